@@ -108,6 +108,7 @@ class ConsumerGroup(Generic[K, V]):
         self._stops = False
         self._is_synced = False
         self._in_transaction = False
+        self._is_worker = False
         self._given_up: set[int] = set()
         """Partitions that were taken away with uncommitted records handed out: a transaction must not rely on them."""
         self._thread = threading.RLock()  # callbacks may commit and seek
@@ -365,7 +366,7 @@ class ConsumerGroup(Generic[K, V]):
         policy, text = self.settings["on_error"], str(error)
         if policy == "dead_letter":
             try:
-                self._send_letter(log_id, columns, f"cannot be decoded: {text}")
+                self._send_letter(log_id, columns.offsets[0], f"cannot be decoded: {text}", 0)
             except FencedMemberError:  # the partition is another member's by now
                 self._assignment.go_to(log_id, columns.offsets[0])
                 self._is_synced = False
@@ -381,10 +382,10 @@ class ConsumerGroup(Generic[K, V]):
         log().warning("group %r: %s; %s", self.group_id, text, _DEALT_WITH[policy])
         self._settle(confirms=True)
 
-    def _send_letter(self, log_id: int, columns: Columns, why: str) -> None:
-        """Send a partition's next record to the dead letter topic."""
+    def _send_letter(self, log_id: int, offset: int, why: str, tries: int) -> None:
+        """Send one of the records that were taken last to the dead letter topic, and commit its offset."""
         assert self._letters is not None
-        self._letters.send(self._entered(), self._assignment.readers[log_id], columns.offsets[0], why, 0)
+        self._letters.send(self._entered(), self._assignment.readers[log_id], offset, why, tries)
 
     def _settle(self, *, confirms: bool) -> None:
         """Write the position of the records in hand: behind the last one, or with `confirms=False` before it."""
@@ -684,3 +685,12 @@ class ConsumerGroup(Generic[K, V]):
         pool.run(
             self, handler, workers=workers, retries=retries, on_error=on_error, dead_letter=dead_letter, until=until
         )
+
+    def _opener(self) -> Callable[[], object]:
+        """A function with which a worker opens the first argument of this class."""
+        return self._engine.opener()
+
+    def _log_id_in_hand(self) -> int:
+        """The number by which all workers know the partition of the record in hand."""
+        assert self._in_flight is not None
+        return self._in_flight.log_id

@@ -13,10 +13,10 @@ by one, so SIGKILL leaves each old or new:
     2  offset    of that record
     3  handled   how many records the handler has done, 4 retried, 5 sent to the dead letter topic
 
-The first record of a new partition may have killed another worker before. So `ConsumerWork` asks the supervisor how
-many workers that record has killed. Later records need no question: no other worker can have had them. The setting
-`on_error` decides about a record that is given up. The worker sends it to the dead letter topic in the commit of its
-offset, or skips it, or reports it and ends without confirming it.
+A record of a new partition may have killed other workers before. So `ConsumerWork` asks the supervisor which one, and
+how many. In a store it can only be the first record; a cluster repeats all records since the last commit. The setting
+`on_error` decides about a record that is given up. The worker sends it to the dead letter topic, or skips it, or
+reports it and ends without confirming it.
 
 After SIGTERM, or the end of the pipe to its supervisor, a worker finishes the record in hand and ends. It leaves SIGINT
 to the supervisor: at a terminal, Ctrl-C reaches both.
@@ -35,7 +35,6 @@ from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from kafkalite.errors import DeserializationError, FencedMemberError, InvalidRecordStateError, RecordTooLargeError
-from kafkalite.groups.dead_letter import DeadLetters
 from kafkalite.groups.member import Membership
 from kafkalite.groups.subscription import Subscription
 from kafkalite.model import Record
@@ -43,7 +42,6 @@ from kafkalite.share_groups.member import ShareSource
 from kafkalite.share_groups.records import ShareRecord
 from kafkalite.share_groups.share_group import ShareGroup
 from kafkalite.share_groups.state_machine import Verb
-from kafkalite.storage.engine import Engine, open_engine
 
 if TYPE_CHECKING:
     from kafkalite.groups.consumer_group import ConsumerGroup
@@ -62,14 +60,14 @@ Place = tuple[str, int, int]
 
 
 class Job(NamedTuple):
-    """A worker's task; `path` is the store's, `begin` is called first of all.
+    """A worker's task; `begin` is called first of all.
 
-    `group_class` is ConsumerGroup or ShareGroup, and the next fields are its arguments. A share group has no callbacks
-    and no retries, and its settings name the dead letter topic.
+    `group_class` is a ConsumerGroup or ShareGroup. `connect` opens its first argument: a store's engine, or the
+    connection to a cluster. The next fields are its other arguments. A share group has no callbacks and no retries.
     """
 
     group_class: type[Any]
-    path: str
+    connect: Callable[[], Any]
     group_id: str
     subscription: Subscription | list[ShareSource]
     settings: dict[str, Any]
@@ -85,10 +83,21 @@ class Ready(NamedTuple):
 
 
 class Ask(NamedTuple):
-    """The worker asks how many workers this record has killed. The answer is a number."""
+    """The worker asks for the `Kills` of a partition, which it begins at this record."""
 
     place: Place
     log_id: int
+
+
+class Kills(NamedTuple):
+    """The last record of a partition that killed workers, and how many."""
+
+    offset: int = -1
+    workers: int = 0
+
+    def by(self, offset: int) -> int:
+        """How many workers the record at this offset has killed."""
+        return self.workers if offset == self.offset else 0
 
 
 class Reads(NamedTuple):
@@ -149,8 +158,8 @@ def main(connection: Connection, words: Any, job: bytes) -> None:
         return
     if given.begin is not None:
         given.begin()
-    with closing(open_engine(given.path, create=False, read_only=False, durability=None, settings={})) as engine:
-        Worker(engine, given, connection, words, stop).run()
+    with closing(given.connect()) as opened:
+        Worker(opened, given, connection, words, stop).run()
 
 
 class Stop:
@@ -182,13 +191,13 @@ class Stop:
 class Worker:
     """The process: a member of the group that calls the handler, and talks to its supervisor."""
 
-    def __init__(self, engine: Engine, job: Job, connection: Connection, words: Any, stop: Stop) -> None:
-        self.engine = engine
+    def __init__(self, opened: object, job: Job, connection: Connection, words: Any, stop: Stop) -> None:
+        self.opened = opened
         self.job = job
         self.words = words
         self.stop = stop
         self._connection = connection
-        self._answers: SimpleQueue[int | None] = SimpleQueue()
+        self._answers: SimpleQueue[Kills | None] = SimpleQueue()
         is_share_group = issubclass(job.group_class, ShareGroup)
         self._work: ConsumerWork | ShareWork = ShareWork(self) if is_share_group else ConsumerWork(self)
 
@@ -246,8 +255,8 @@ class Worker:
         """Send a message to the supervisor."""
         self._connection.send(message)
 
-    def ask(self, place: Place, log_id: int) -> int | None:
-        """How many workers this record has killed; None if the supervisor is gone."""
+    def ask(self, place: Place, log_id: int) -> Kills | None:
+        """Which record of this partition has killed workers; None if the supervisor is gone."""
         self.send(Ask(place, log_id))
         return self._answers.get()
 
@@ -262,17 +271,15 @@ class ConsumerWork:
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
         self._job = job = worker.job
-        engine = worker.engine
-        settings = job.settings | {"on_error": "raise", "dead_letter": None}  # the worker decides itself
+        settings = job.settings | {"on_error": "raise"}  # the worker decides itself
         self.group: ConsumerGroup[Any, Any] = job.group_class(
-            engine, job.group_id, job.subscription, settings, job.callbacks
+            worker.opened, job.group_id, job.subscription, settings, job.callbacks
         )
-        letters = job.settings["dead_letter"]
-        self._letters = None if letters is None else DeadLetters(engine, job.group_id, letters)
+        self.group._is_worker = True
         self._member: Membership | None = None
         self._epoch = -1
-        self._known: dict[tuple[str, int], int] = {}
-        """Log ids by topic and partition, whose first record since the last change was asked about."""
+        self._known: dict[tuple[str, int], tuple[int, Kills]] = {}
+        """Log id and kills of each topic and partition that was asked about since the last change."""
 
     def handle(self, record: Record[Any, Any]) -> bool:
         """Handle one record, with all its retries; return whether to continue."""
@@ -280,7 +287,11 @@ class ConsumerWork:
         if kills is None:
             return False
         if kills >= MOST_KILLS:
-            return self.give_up(record, f"killed its worker {kills} times", kills)
+            goes_on = self.give_up(record, f"killed its worker {kills} times", kills)
+            if goes_on:  # the supervisor forgets this record when a later one kills a worker
+                with suppress(FencedMemberError):
+                    self.group.commit()
+            return goes_on
         for number in count(1):
             error = self._worker.call_handler(record)
             if error is None:
@@ -300,16 +311,16 @@ class ConsumerWork:
         if member is not self._member or member.epoch != self._epoch:
             self._member, self._epoch = member, member.epoch
             self._known.clear()
-        kills: int | None = 0
-        log_id = self._known.get(record[:2])
-        if log_id is None:
-            assert group._in_flight is not None
-            log_id = group._in_flight.log_id
-            kills = self._worker.ask(record[:3], log_id)
-            self._known[record[:2]] = log_id
-        words[LOG] = log_id
+        known = self._known.get(record[:2])
+        if known is None:
+            log_id = group._log_id_in_hand()
+            answer = self._worker.ask(record[:3], log_id)
+            if answer is None:
+                return None
+            known = self._known[record[:2]] = log_id, answer
+        words[LOG], kills = known
         words[OFFSET] = record.offset
-        return kills
+        return kills.by(record.offset)
 
     def _wait_to_retry(self, record: Record[Any, Any], number: int, why: str) -> bool:
         """Wait before the next try; return True if the worker must end instead. Then the record is handed out again."""
@@ -327,14 +338,14 @@ class ConsumerWork:
         if self._job.settings["on_error"] == "skip":
             self._worker.log(logging.ERROR, f"{named(place)} {why}; skipped{lines}")
             return True
-        if self._letters is None:
+        if self._job.settings["dead_letter"] is None:
             self._end(f"{named(place)} {why}; there is no dead letter topic", place, lines)
             return False
         try:
-            with self.group._use() as member:
+            with self.group._use():
                 run = self.group._in_flight
                 assert run is not None
-                self._letters.send(member, self.group._assignment.readers[run.log_id], record.offset, why, tries)
+                self.group._send_letter(run.log_id, record.offset, why, tries)
         except FencedMemberError:
             self._worker.log(logging.WARNING, f"{named(place)} {why}; it is another worker's by now")
         except RecordTooLargeError as error:
@@ -361,7 +372,7 @@ class ShareWork:
         self._worker = worker
         job = worker.job
         self.group: ShareGroup[Any, Any] = job.group_class(
-            worker.engine, job.group_id, job.subscription, **job.settings
+            worker.opened, job.group_id, job.subscription, **job.settings
         )
         self._most: int = job.settings["max_delivery_count"]
         self._has_dead_letter = job.settings["dead_letter"] is not None

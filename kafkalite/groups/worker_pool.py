@@ -58,6 +58,7 @@ from kafkalite.groups.worker import (
     Ended,
     Failed,
     Job,
+    Kills,
     Place,
     Reads,
     Ready,
@@ -152,7 +153,7 @@ def run(
     _check_handler(handler)
     _warn_of_idle_workers(group, workers)
     job = Job(
-        type(group), str(group._engine.here().path), group.group_id, group._subscription, settings,
+        type(group), group._opener(), group.group_id, group._subscription, settings,
         (group._on_assigned, group._on_revoked, group._on_lost), handler, retries, until, begin,
     )  # fmt: skip
     _pickled(job)
@@ -175,8 +176,8 @@ def run_share_group(
     _refuse_entered(group, is_entered=group._is_entered)
     group._engine.use()
     _check_handler(handler)
-    path = str(group._engine.here().path)
-    job = Job(type(group), path, group.group_id, group._sources, group._settings, (), handler, 0, until, begin)
+    connect = group._engine.opener()
+    job = Job(type(group), connect, group.group_id, group._sources, group._settings, (), handler, 0, until, begin)
     _pickled(job)
     return _Pool(group, job, workers, watch, watch_seconds).run()
 
@@ -318,8 +319,8 @@ class _Pool:
         self._watch_at = 0.0
         self._context = multiprocessing.get_context("spawn")
         self._posts = [_Post(number, self._context.RawArray("q", WORDS)) for number in range(1, workers + 1)]
-        self._kills: dict[int, tuple[int, int]] = {}
-        """By log id: the offset of the record that killed workers, and how many."""
+        self._kills: dict[int, Kills] = {}
+        """By log id."""
         self._names: dict[int, tuple[str, int]] = {}
         self._signals: list[int] = []
         self._is_stopping = False
@@ -450,16 +451,15 @@ class _Pool:
                 post.has_ended = True
 
     def _answer(self, post: _Post, place: Place, log_id: int) -> None:
-        """Answer how many workers this record has killed, including those that have just died."""
+        """Answer which record of a partition has killed workers, including those that have just died."""
         self._names[log_id] = place[:2]
         for other in self._posts:
             if other is not post and other.process is not None and other.held() == (log_id, place[2]):
                 other.process.join(DEATH_SECONDS)
                 self._look_at(other)
-        offset, kills = self._kills.get(log_id, (-1, 0))
         assert post.connection is not None
         try:
-            post.connection.send(kills if offset == place[2] else 0)
+            post.connection.send(self._kills.get(log_id, Kills()))
         except OSError:  # the worker has ended meanwhile
             return
 
@@ -502,9 +502,8 @@ class _Pool:
         log_id, offset = held
         if isinstance(self._group, ShareGroup):
             return f" with {named((*self._names[log_id], offset))} in hand"
-        before, kills = self._kills.get(log_id, (-1, 0))
-        kills = kills + 1 if before == offset else 1
-        self._kills[log_id] = offset, kills
+        kills = self._kills.get(log_id, Kills()).by(offset) + 1
+        self._kills[log_id] = Kills(offset, kills)
         place = (*self._names[log_id], offset)
         if kills >= MOST_KILLS and self._job.settings["on_error"] == "raise":
             self._fail(f"{named(place)} killed its worker {kills} times; there is no dead letter topic", place)
@@ -541,7 +540,10 @@ class _Pool:
             self._remove_dead()
 
     def _remove_dead(self) -> None:
-        """Remove dead workers from the group at once. If the store is busy or full, other members do so later."""
+        """Remove dead workers from the group at once. If the store is busy or full, other members do so later.
+
+        A cluster refuses this: it removes them when their sessions end.
+        """
         with suppress(KafkaliteError):
             remove_dead(self._group._engine)
 

@@ -4,23 +4,22 @@ What is handed out, confirmed, committed and raised, and when, is the base class
 with. Unlike in a store, the cluster's decisions arrive only while records are asked for.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kafkalite import model
 from kafkalite.clock import Deadline
-from kafkalite.errors import ConfigError, DeserializationError
+from kafkalite.errors import ConfigError, DeserializationError, FencedMemberError
 from kafkalite.groups import consumer_group as local
 from kafkalite.groups.in_flight import Write
 from kafkalite.groups.step import resolved
 from kafkalite.groups.subscription import Subscription
 from kafkalite.read.iterators import RecordBatch
-from kafkalite.records.native import Columns
-from kafkalite.remote.cluster import Cluster
+from kafkalite.records.checksum import hash64
 from kafkalite.remote.member import Member
 from kafkalite.remote.reading import Place, Run
-from kafkalite.remote.refusal import refuses
 from kafkalite.share_groups.records import letter_headers
 
 if TYPE_CHECKING:
@@ -33,7 +32,6 @@ WAIT_SECONDS: Final = 0.1
 """How long one wait for records takes, at most: then `stop` and a closed store are noticed."""
 
 
-@refuses({"run": "start the program several times; each is a member of the group"})
 class ConsumerGroup(local.ConsumerGroup[K, V]):
     """A member of a group of a cluster, from `Store.consumer_group`. For one `with` block and one thread."""
 
@@ -43,16 +41,14 @@ class ConsumerGroup(local.ConsumerGroup[K, V]):
 
     def __init__(
         self,
-        cluster: Cluster,
+        store: "Store",
         group_id: str,
         subscription: Subscription,
         settings: Mapping[str, Any],
         callbacks: tuple[Any, Any, Any],
-        *,
-        store: "Store",
     ) -> None:
         base: Any = super().__init__
-        base(cluster, group_id, subscription, settings, callbacks, store=store)
+        base(store._engine, group_id, subscription, settings, callbacks, store=store)
         self._store: Store = store
 
     # Entering and leaving
@@ -130,15 +126,23 @@ class ConsumerGroup(local.ConsumerGroup[K, V]):
         write: Write = self._member.writer(place, self._cut)
         return write
 
-    def _send_letter(self, place: Any, columns: Columns, why: str) -> None:
+    def _send_letter(self, place: Any, offset: int, why: str, tries: int) -> None:
         """Send a record to the dead letter topic. After a crash right behind it, the topic may have it twice."""
         assert self._letter_topic is not None
+        columns = self._member.taken(place, offset).columns
         self._letter_topic.append(
             columns.values[0],
             key=columns.keys[0],
-            headers=(*columns.headers[0], *letter_headers(place, columns.offsets[0], self.group_id, 0, why)),
+            headers=(*columns.headers[0], *letter_headers(place, offset, self.group_id, tries, why)),
             timestamp_ms=columns.timestamps_ms[0],
         )
+        if self.settings["enable_auto_commit"]:
+            with suppress(FencedMemberError):  # the group is changing, and the letter is sent: a later commit has it
+                self._member.commit({place: offset + 1})
+
+    def _is_at(self, ends: Any) -> bool:
+        """A worker also waits until the group has settled: no worker may be left for a partition that is moving."""
+        return super()._is_at(ends) and (not self._is_worker or self._member.is_settled)
 
     def _ends(self, until: object) -> Any:
         if until is None:
@@ -154,3 +158,13 @@ class ConsumerGroup(local.ConsumerGroup[K, V]):
 
     def _reconcile(self) -> None:
         """Do nothing: the member applies the group's decisions when it asks for records."""
+
+    # Workers
+
+    def _opener(self) -> Callable[[], object]:
+        connect, arguments = self._store.__reduce__()
+        return partial(connect, *arguments)
+
+    def _log_id_in_hand(self) -> int:
+        topic, number = self._member.owned[super()._log_id_in_hand()]
+        return hash64(repr((topic.name, topic.topic_id, number)).encode()) >> 1

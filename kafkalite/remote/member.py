@@ -77,7 +77,8 @@ class Member:
         self._error: BaseException | None = None
         self._unbegun: list[TopicPartition] = []
         """Partitions of which the cluster did not say where to begin: the next `fetch` asks again."""
-        self._was_assigned = False
+        self.epoch = 0
+        """How many assignments the cluster has sent."""
         self._served = self._looked = clock.monotonic()
         given = {
             name: settings[name]
@@ -134,7 +135,7 @@ class Member:
     # What the cluster decides, told by the library in the thread that asks for records
 
     def _on_assign(self, consumer: Any, partitions: list[TopicPartition]) -> None:
-        self._was_assigned = True
+        self.epoch += 1
         assign = consumer.incremental_assign if self._is_cooperative else consumer.assign
         try:
             starts = self._starts(partitions)
@@ -276,6 +277,12 @@ class Member:
         self.put_back(run.part(count, None))
         return run.part(0, count)
 
+    def taken(self, place: Place, offset: int) -> Run:
+        """One of a partition's records that were taken last."""
+        run = self._given[place]
+        at = run.columns.offsets.index(offset)
+        return run.part(at, at + 1)
+
     def put_back(self, run: Run) -> None:
         """Records that were taken come next again."""
         if run.columns.offsets:
@@ -299,12 +306,14 @@ class Member:
 
     @property
     def is_settled(self) -> bool:
-        """Whether a member without partitions need not wait for any: the others have all."""
-        if not self._was_assigned:
+        """Whether this member need not wait for more partitions: the others have all that it has not begun."""
+        if not self.epoch:
             return not self._names
-        taken = {tuple(place) for places in self.everybody().values() for place in places}
+        others = self.everybody()
+        others.pop(self.member_id, None)
+        taken = set(self.owned).union(*others.values())
         return all(
-            (name, number) in taken for name, topic in self._topics.items() for number in range(topic.partition_count)
+            (name, number) in taken for name in self._names for number in range(self._topics[name].partition_count)
         )
 
     # Positions

@@ -168,7 +168,7 @@ class Store(local.Store):
         self._engine.delete_group(group_id)
 
     def _group_of(self, *given: Any, wait: object = None) -> ConsumerGroup[Any, Any]:  # noqa: ARG002  (its client waits)
-        return ConsumerGroup(self._engine, *given, store=self)
+        return ConsumerGroup(self, *given)
 
 
 def _unpickled(target: str, *, config: ConfigMapping | None, read_only: bool) -> Store:

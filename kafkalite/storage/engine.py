@@ -10,6 +10,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -361,6 +362,10 @@ class Engine:
                 f"the store {self.place.path} was moved or deleted after this process was forked: open it at its new "
                 "path"
             )
+
+    def opener(self) -> "Callable[[], Engine]":
+        """A function that opens this store in another process. It can be pickled."""
+        return partial(open_engine, str(self.here().path), create=False, read_only=False, durability=None, settings={})
 
     def here(self) -> Place:
         """The store's present place: it may have been moved since it was opened. Raises `StoreGoneError`."""

@@ -48,6 +48,12 @@ def handle_slowly(record: Any) -> None:
     note("handled", record)
 
 
+def handle_very_slowly(record: Any) -> None:
+    """So slowly that a cluster moves partitions meanwhile."""
+    time.sleep(0.05)
+    note("handled", record)
+
+
 def wait_for_another(record: Any) -> None:
     """Handle a record once two processes have begun with one."""
     note("began", record)

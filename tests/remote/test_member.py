@@ -25,3 +25,13 @@ def test_a_partition_begins_later_if_the_cluster_did_not_say_where(
         with pytest.raises(kafkalite.KafkaTimeoutError, match="no answer"):
             list(group.records(until="end"))
         assert [one.value for one in group.records(until="end")] == [b"x"]
+
+
+def test_a_member_waits_for_a_partition_that_it_was_given_and_has_not_begun(cluster: kafkalite.Store) -> None:
+    """Otherwise `until="end"` would end, and leave the partition unread."""
+    with cluster.consumer_group("g", cluster.topic("t")) as group:
+        assert list(group.records(until="end")) == []
+        member = group._member
+        assert member.is_settled
+        member._give_up("revoked", [("t", 0)])  # as before the library reports the cluster's assignment
+        assert not member.is_settled
