@@ -20,7 +20,7 @@ IGNORED: Final = {
     "segment.index.bytes", "segment.jitter.ms", "segment.ms", "unclean.leader.election.enable",
 }  # fmt: skip
 """Kafka's settings of topics that mean nothing here."""
-IS_TOPICS: Final = 1
+IS_GIVEN: Final = {"topic": 1, "server": 4}
 IS_DEFAULT: Final = 5
 """Kafka's numbers for the source of a value."""
 TYPES: Final[Mapping[Any, int]] = {bool: 1, str: 2, int: 5, float: 6}
@@ -55,5 +55,5 @@ def described(scope: config.Scope, settings: Mapping[str, Any]) -> list[Describe
 
 
 def _described(row: Setting, value: Any) -> Described:
-    source = IS_DEFAULT if value == row.default else IS_TOPICS
+    source = IS_DEFAULT if value == row.default else IS_GIVEN[row.scope]
     return Described(row.name.replace("_", "."), config.as_text(value), source, TYPES.get(row.type, 2), row.meaning)

@@ -112,6 +112,5 @@ KAFKA_PYTHON_FAILURES: Final[Mapping[str, tuple[str, ...]]] = {
         "test_alter_partition_reassignments",
         "test_list_partition_reassignments",
     ),
-    "`advertised.listeners` may have its default": ("test_describe_configs_broker_resource_returns_configs",),
 }
 """Tests of kafka-python's own integration suite that fail on a served store, by the reason."""

@@ -49,12 +49,14 @@ def _described(wanted: DescribeConfigsResource, call: Call, *, has_synonyms: boo
 
 
 def _settings(wanted: DescribeConfigsResource, call: Call) -> tuple[Scope, Mapping[str, Any]]:
-    brokers = list(map(str, call.brokers.addresses))  # they all have the same settings
+    brokers = {str(number): address for number, address in call.brokers.addresses.items()}
     if wanted.resource_type == TOPIC:
         return "topic", call.topic(wanted.resource_name).settings
     call.check("CLUSTER")
     if wanted.resource_type == BROKER and wanted.resource_name in ("", *brokers):
-        return "server", call.broker.settings
+        host, port = brokers.get(wanted.resource_name, call.address)  # their other settings are the same
+        listener = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return "server", {**call.broker.settings, "advertised_listeners": listener}
     raise RefusalError(
         INVALID_REQUEST,
         f"resource {wanted.resource_name!r} of type {wanted.resource_type} has no settings here: topics (type {TOPIC}) "

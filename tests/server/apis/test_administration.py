@@ -191,6 +191,13 @@ def test_settings_are_described(client: WireClient, store: kafkalite.Store) -> N
     assert client.call(LIST_CONFIG_RESOURCES, ListConfigResourcesRequest(), 0).config_resources == ()
 
 
+def test_a_broker_describes_the_address_that_it_advertises(client: WireClient, server: Server) -> None:
+    keys = ["advertised.listeners"]
+    wanted = DescribeConfigsResource(resource_type=BROKER, resource_name="1", configuration_keys=keys)
+    (found,) = client.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[wanted])).results[0].configs
+    assert (found.value, found.config_source) == (server.bootstrap, 4)  # STATIC_BROKER_CONFIG
+
+
 def test_the_cluster_is_this_server(client: WireClient, server: Server) -> None:
     found = client.call(DESCRIBE_CLUSTER, DescribeClusterRequest(include_cluster_authorized_operations=False))
     (broker,) = found.brokers
