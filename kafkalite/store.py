@@ -401,12 +401,12 @@ class Store(StoreHandle):
 
     # Groups
 
-    def groups(self) -> "list[GroupInfo]":
-        """All consumer groups and share groups, by name: their type, state, members, partitions and lag."""
-        from kafkalite.groups.admin import list_groups  # noqa: PLC0415  (as above)
+    def groups(self, *names: str) -> "list[GroupInfo]":
+        """These groups, or all by name: type, state, members, partitions and lag. Raises `GroupNotFoundError`."""
+        from kafkalite.groups.admin import describe_group, list_groups  # noqa: PLC0415  (as above)
 
         self._use()
-        return list_groups(self)
+        return [describe_group(self, name) for name in names] if names else list_groups(self)
 
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Set the committed offsets of a group without members, in one commit: the *next* ones, where it continues.

@@ -271,10 +271,10 @@ class Store:
 
     # Groups
 
-    async def groups(self) -> list[GroupInfo]:
-        """All consumer groups, by name: their state, members, partitions and lag."""
+    async def groups(self, *names: str) -> list[GroupInfo]:
+        """These groups, or all by name, as `kafkalite.Store.groups`."""
         self._host.use()
-        return await self._host.threads.call(self._sync.groups)
+        return await self._host.threads.call(lambda: self._sync.groups(*names))
 
     async def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Set the committed offsets of a group without members, as `kafkalite.Store.alter_offsets`."""

@@ -1,15 +1,13 @@
 """`kafkalite console`: a page in the browser that shows a store or a cluster."""
 
-import functools
 import signal
 import webbrowser
 
 import rich_click as click
 
-import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.options import open_store, read_settings, store_argument
+from kafkalite.cli.options import open_store, store_or_cluster_argument
 from kafkalite.cli.verb import Verb
 
 
@@ -18,30 +16,23 @@ from kafkalite.cli.verb import Verb
     epilog=examples(
         "kafkalite console shop.klite",
         "kafkalite console shop.klite --write --port 8080",
-        "kafkalite console kafka://kafka-1:9092 --config login.properties",
+        "kafkalite console kafka://kafka-1:9092 --command-config login.properties",
     ),
 )
-@functools.partial(store_argument, may_be_cluster=True)
+@store_or_cluster_argument
 @click.option(
     "-p", "--port", type=click.IntRange(0, 65535), default=0, show_default=True,
     help="The port to listen at; 0 picks a free one.",
 )  # fmt: skip
 @click.option("--write", is_flag=True, help="Let the page append records, clean, and run INSERT.")
 @click.option("--no-browser", is_flag=True, help="Print the address, and open no browser.")
-@click.option(
-    "--config", "settings", type=click.File(), callback=read_settings, metavar="FILE",
-    help="Settings for the connection to a cluster, such as a login: a line NAME=VALUE for each.",
-)  # fmt: skip
-def console(store: str, *, port: int, write: bool, no_browser: bool, settings: dict[str, str] | None) -> None:
+def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
     """Look into a store in the browser: topics, messages, groups, the cleaner, and SQL.
 
     STORE may also be a cluster: kafka://HOST:PORT.
 
     Only this machine reaches the page, and only with the token in the address that is printed. Ctrl-C ends it.
     """
-    is_cluster = store.startswith("kafka://")
-    if settings and not is_cluster:
-        raise click.UsageError(f"--config is for clusters, and {store!r} is none: leave it out")
     try:
         from kafkalite.console.server import serve  # noqa: PLC0415  (it needs the extra)
     except ModuleNotFoundError as error:
@@ -53,10 +44,7 @@ def console(store: str, *, port: int, write: bool, no_browser: bool, settings: d
             _open(address)
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    opened = (
-        kafkalite.connect(store, read_only=not write, config=settings) if is_cluster else open_store(store, write=write)
-    )
-    with opened:
+    with open_store(store, write=write) as opened:
         try:
             serve(opened, store, port, write=write, tell=tell)
         except KeyboardInterrupt:

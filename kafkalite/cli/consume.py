@@ -23,7 +23,7 @@ from kafkalite.cli.options import (
     json_option,
     open_store,
     start_option,
-    store_argument,
+    store_or_cluster_argument,
     until_option,
 )
 from kafkalite.cli.position import Place, bounds_of
@@ -46,7 +46,7 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
         r"kafkalite consume shop.klite blobs -f '%V{big4}%v' > blobs.bin",
     ),
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("topics", nargs=-1, required=True, metavar="TOPIC...", shell_complete=complete_topic)
 @start_option
 @until_option

@@ -9,27 +9,27 @@ from click.shell_completion import CompletionItem
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
-from kafkalite.cli.options import complete_topic, get_topic, json_option, open_store, store_argument
+from kafkalite.cli.options import (
+    complete_topic,
+    get_topic,
+    is_cluster,
+    json_option,
+    open_store,
+    store_or_cluster_argument,
+)
 from kafkalite.cli.position import Place, PlaceType, offsets_at
 from kafkalite.cli.topic import is_asked
 from kafkalite.cli.verb import store_of
-from kafkalite.groups.admin import (
-    GroupInfo,
-    alter_offsets,
-    delete_group,
-    describe_group,
-    list_groups,
-)
 
 
 def complete_group(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:
     """Names of the store's groups, for shell completion; none if there is no readable store."""
     store = store_of(ctx)
-    if not store:
+    if not store or is_cluster(store):
         return []
     try:
         with open_store(store) as opened:
-            names = [one.group_id for one in list_groups(opened)]
+            names = [one.group_id for one in opened.groups()]
     except (kafkalite.KafkaliteError, CommandFailedError):
         return []
     return [CompletionItem(name) for name in names if name.startswith(incomplete)]
@@ -44,12 +44,12 @@ def group() -> None:
 
 
 @group.command("list", epilog=examples("kafkalite group list shop.klite", "kafkalite group list shop.klite --json"))
-@store_argument
+@store_or_cluster_argument
 @json_option
 def list_(store: str, *, as_json: bool) -> None:
     """List the groups of a store: type, state, members, and the number of unfinished records."""
     with open_store(store) as opened:
-        found = list_groups(opened)
+        found = opened.groups()
     if as_json:
         for one in found:
             facts = {"group": one.group_id, "type": one.type, "state": one.state}
@@ -66,7 +66,7 @@ def list_(store: str, *, as_json: bool) -> None:
         "kafkalite group describe -s shop.klite billing", "kafkalite group describe -s shop.klite billing --json"
     )
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("names", nargs=-1, metavar="[GROUP]...", shell_complete=complete_group)
 @json_option
 def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
@@ -77,9 +77,9 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
     """
     failed = 0
     with open_store(store) as opened:
-        for name in dict.fromkeys(names or [one.group_id for one in list_groups(opened)]):
+        for name in dict.fromkeys(names or [one.group_id for one in opened.groups()]):
             try:
-                found = describe_group(opened, name)
+                (found,) = opened.groups(name)
             except kafkalite.KafkaliteError as error:
                 show_error(error)
                 failed += 1
@@ -92,7 +92,7 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
         fail()
 
 
-def _as_json(found: GroupInfo) -> dict[str, Any]:
+def _as_json(found: kafkalite.GroupInfo) -> dict[str, Any]:
     return {
         "group": found.group_id,
         "type": found.type,
@@ -114,7 +114,7 @@ def _as_json(found: GroupInfo) -> dict[str, Any]:
     }
 
 
-def _print(found: GroupInfo) -> None:
+def _print(found: kafkalite.GroupInfo) -> None:
     facts = {"group": found.group_id, "type": found.type, "state": found.state, "epoch": found.epoch, "lag": found.lag}
     output.print_facts(facts | ({"assignor": found.assignor} if found.assignor else {}))
     if found.members:
@@ -144,7 +144,7 @@ def _print(found: GroupInfo) -> None:
         "kafkalite group seek -s shop.klite billing -t orders -p 2 -o 1500 --dry-run",
     )
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("name", metavar="GROUP", shell_complete=complete_group)
 @click.option(
     "-o", "--offset", "place", type=PlaceType(), required=True, metavar="WHERE",
@@ -182,7 +182,7 @@ def seek(
             offsets = offsets_at(get_topic(opened, topic), place, partitions)
             found |= {kafkalite.TopicPartition(topic, number): offset for number, offset in offsets.items()}
         if not dry_run:
-            alter_offsets(opened, name, found)
+            opened.alter_offsets(name, found)
     rows = [(one.topic, str(one.partition), known.get(one), offset) for one, offset in sorted(found.items())]
     if as_json:
         for topic, partition, before, offset in rows:
@@ -196,7 +196,7 @@ def _known_offsets(
     opened: kafkalite.Store, name: str, *, must_exist: bool
 ) -> Mapping[kafkalite.TopicPartition, int | None]:
     try:
-        info = describe_group(opened, name)
+        (info,) = opened.groups(name)
     except LookupError:
         if must_exist:
             raise
@@ -209,7 +209,7 @@ def _known_offsets(
         "kafkalite group delete -s shop.klite billing", "kafkalite group delete -s shop.klite old-1 old-2 --yes"
     )
 )
-@store_argument
+@store_or_cluster_argument
 @groups_argument
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 @json_option
@@ -222,7 +222,7 @@ def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> Non
             done = "deleted"
             try:
                 if yes or not is_asked() or click.confirm(question, err=True):
-                    delete_group(opened, name)
+                    opened.delete_group(name)
                 else:
                     done = "kept"
             except kafkalite.KafkaliteError as error:

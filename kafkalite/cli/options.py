@@ -28,6 +28,7 @@ from kafkalite.cli.position import PlaceType
 from kafkalite.cli.verb import ARGUMENT, ENVIRONMENT, OPTION, store_of
 
 SHOWN_TOPICS: Final = 10
+_CONNECTION: Final = f"{__name__}.connection"
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -52,6 +53,25 @@ def store_argument(command: F, *, may_be_cluster: bool = False) -> F:
     return argument(option(with_store))  # type: ignore[return-value]
 
 
+def store_or_cluster_argument(command: F) -> F:
+    """As `store_argument`, for a verb that works on `kafka://HOST:PORT` too. `connect` uses its `--command-config`."""
+    option = click.option(
+        "--command-config", type=click.File(), callback=_keep_connection, expose_value=False, metavar="FILE",
+        envvar="KAFKALITE_COMMAND_CONFIG", show_envvar=True,
+        help="If the store is a cluster, kafka://HOST:PORT: its login and other settings, a line NAME=VALUE for each.",
+    )  # fmt: skip
+    return option(store_argument(command, may_be_cluster=True))
+
+
+def _keep_connection(ctx: click.Context, parameter: click.Parameter, file: TextIO | None) -> None:
+    ctx.meta[_CONNECTION] = read_settings(ctx, parameter, file)
+
+
+def is_cluster(store: str) -> bool:
+    """Whether this is the address of a Kafka cluster."""
+    return store.startswith("kafka://")
+
+
 def _given(store: str | None, *, may_be_cluster: bool) -> str:
     if not store:
         raise click.UsageError(
@@ -61,8 +81,8 @@ def _given(store: str | None, *, may_be_cluster: bool) -> str:
         raise click.UsageError(
             "':memory:' is a store inside one process: name a file; below /dev/shm it is in memory too"
         )
-    if store.startswith("kafka://") and not may_be_cluster:
-        raise click.UsageError(f"{store!r} is a Kafka cluster, and commands work on stores of kafkalite: name a path")
+    if is_cluster(store) and not may_be_cluster:
+        raise click.UsageError(f"{store!r} is a Kafka cluster, and this command needs a store's files: name a path")
     return store
 
 
@@ -102,11 +122,11 @@ def read_settings(_: click.Context, __: click.Parameter, file: TextIO | None) ->
     with file:
         lines = [line.strip() for line in file]
     found = {}
-    for line in lines:
+    for number, line in enumerate(lines, start=1):
         name, separator, value = line.partition("=")
         if line and not line.startswith("#"):
             if not separator:
-                raise click.BadParameter(f"{line!r} is not NAME=VALUE")
+                raise click.BadParameter(f"line {number} is not NAME=VALUE")  # not shown: it may be a password
             found[name.strip()] = value.strip()
     return found
 
@@ -121,12 +141,18 @@ def _pairs(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> di
     return found
 
 
+def connect(store: str, **options: Any) -> kafkalite.Store:
+    """`kafkalite.connect`; a cluster gets the settings of `--command-config`."""
+    config = get_current_context().meta.get(_CONNECTION) if is_cluster(store) else None
+    return kafkalite.connect(store, config=config, **options)
+
+
 def open_store(store: str, *, write: bool = False) -> kafkalite.Store:
     """Open an existing store, read-only unless `write`. Raises what `kafkalite.connect` does, with advice for the
     shell.
     """
     try:
-        return kafkalite.connect(store, create=False, read_only=not write)
+        return connect(store, create=False, read_only=not write)
     except kafkalite.StoreNotFoundError as error:
         raise CommandFailedError(
             f"there is no store at {store}: check the path, or make one with `kafkalite topic create {store} TOPIC`"
@@ -138,18 +164,18 @@ def get_topic(opened: kafkalite.Store, name: str) -> kafkalite.Topic[bytes, byte
     try:
         return opened.topic(name, create=False)
     except kafkalite.UnknownTopicError as error:
-        names = opened.topics()
+        store, names = opened._name, opened.topics()  # noqa: SLF001  (a cluster has no path)
         near = get_close_matches(name, names, n=1)
         hint = f"did you mean {near[0]!r}?" if near else f"there are {', '.join(names[:SHOWN_TOPICS])}"
-        hint = hint if names else f"it has none; `kafkalite topic create {opened.path} {name}` makes one"
+        hint = hint if names else f"it has none; `kafkalite topic create {store} {name}` makes one"
         hint += " …" if not near and len(names) > SHOWN_TOPICS else ""
-        raise CommandFailedError(f"there is no topic {name!r} in {opened.path}: {hint}") from error
+        raise CommandFailedError(f"there is no topic {name!r} in {store}: {hint}") from error
 
 
 def complete_topic(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:
     """Names of the store's topics, for shell completion; none if there is no readable store."""
     store = store_of(ctx)
-    if not store:
+    if not store or is_cluster(store):  # a key press must not wait for a network
         return []
     try:
         with open_store(store) as opened:

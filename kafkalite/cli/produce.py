@@ -18,7 +18,14 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples, fail, show_error
-from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_argument
+from kafkalite.cli.options import (
+    complete_topic,
+    connect,
+    get_topic,
+    open_store,
+    settings_option,
+    store_or_cluster_argument,
+)
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, read_json
 from kafkalite.cli.verb import Verb
 
@@ -39,7 +46,7 @@ Read = Callable[[bytes], Line]
         "echo | kafkalite produce shop.klite orders -k alice -Z",
     ),
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("topic", shell_complete=complete_topic)
 @click.argument("files", nargs=-1, type=click.Path(exists=True, dir_okay=False, allow_dash=True))
 @click.option(
@@ -93,7 +100,7 @@ def produce(
         raise click.UsageError(str(error)) from error
     if compression:
         settings = {**settings, "compression.type": compression}
-    with kafkalite.connect(store) if create else open_store(store, write=True) as opened:
+    with connect(store) if create else open_store(store, write=True) as opened:
         try:
             opened.topic(topic) if create else get_topic(opened, topic)
         except CommandFailedError as error:

@@ -1,6 +1,7 @@
 """`kafkalite resend`: dead letters, back to where they came from."""
 
 from collections import Counter
+from functools import cache, partial
 from typing import Final
 
 import rich_click as click
@@ -8,7 +9,8 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.options import complete_topic, get_topic, json_option, open_store, store_argument
+from kafkalite.cli.options import complete_topic, get_topic, json_option, open_store, store_or_cluster_argument
+from kafkalite.cli.verb import Verb
 
 PREFIX: Final = "_dlq.errors."
 """Begins the names of the headers that a dead letter has more than its record."""
@@ -17,11 +19,12 @@ MOST_BYTES: Final = 1 << 20
 
 
 @click.command(
+    cls=Verb,
     epilog=examples(
         "kafkalite resend shop.klite orders.failed", "kafkalite resend shop.klite orders.failed --to orders"
-    )
+    ),
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("name", metavar="TOPIC", shell_complete=complete_topic)
 @click.option(
     "--to", "target", metavar="TOPIC", shell_complete=complete_topic,
@@ -36,8 +39,9 @@ def resend(store: str, name: str, *, target: str | None, as_json: bool) -> None:
     """
     with open_store(store, write=True) as opened:
         letters = get_topic(opened, name)
+        topic_named = cache(partial(get_topic, opened))
         if target is not None:
-            get_topic(opened, target)
+            topic_named(target)
         sent: Counter[str] = Counter()
         group = opened.consumer_group(f"resend-{letters.name}", letters, enable_auto_commit=False)
         with opened.producer() as producer, group:
@@ -50,7 +54,7 @@ def resend(store: str, name: str, *, target: str | None, as_json: bool) -> None:
                     for letter in records:
                         topic = target or _source(letter)
                         headers = [one for one in letter.headers if not one[0].startswith(PREFIX)]
-                        transaction.send(get_topic(opened, topic).name, letter.value, key=letter.key, headers=headers)
+                        transaction.send(topic_named(topic), letter.value, key=letter.key, headers=headers)
                         found[topic] += 1
                         size += len(letter.value or b"")
                         if size > MOST_BYTES:

@@ -13,11 +13,13 @@ from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
 from kafkalite.cli.options import (
     complete_topic,
+    connect,
     get_topic,
     json_option,
     open_store,
     settings_option,
     store_argument,
+    store_or_cluster_argument,
 )
 from kafkalite.cli.position import Place, PlaceType, bounds_of, offsets_at
 
@@ -38,7 +40,7 @@ def topic() -> None:
         "kafkalite topic create shop.klite prices -c max.message.bytes=65536 -c compression.type=zstd",
     )
 )
-@store_argument
+@store_or_cluster_argument
 @topics_argument
 @click.option(
     "-p", "--partitions", type=click.IntRange(1), metavar="N",
@@ -65,7 +67,7 @@ def create(
 
     Records are kept without limit unless retention.ms or retention.bytes are set.
     """
-    with kafkalite.connect(store, durability=durability) as opened:
+    with connect(store, durability=durability) as opened:
         there = set(opened.topics())
 
         def one(name: str) -> str:
@@ -80,7 +82,7 @@ def create(
 
 
 @topic.command("list", epilog=examples("kafkalite topic list shop.klite", "kafkalite topic list shop.klite --json"))
-@store_argument
+@store_or_cluster_argument
 @click.option("--match", metavar="PATTERN", default="*", help="Only names that match, such as 'order*'.")
 @json_option
 def list_(store: str, *, match: str, as_json: bool) -> None:
@@ -105,7 +107,7 @@ def records_of(found: kafkalite.Topic[Any, Any]) -> int:
 @topic.command(
     epilog=examples("kafkalite topic describe shop.klite orders", "kafkalite topic describe shop.klite orders --json")
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("names", nargs=-1, metavar="[TOPIC]...", shell_complete=complete_topic)
 @json_option
 def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
@@ -161,7 +163,7 @@ def _print_topic(found: kafkalite.Topic[Any, Any], bounds: Mapping[int, tuple[in
         "kafkalite topic alter shop.klite orders --partitions 6",
     )
 )
-@store_argument
+@store_or_cluster_argument
 @topics_argument
 @click.option(
     "-p", "--partitions", type=click.IntRange(1), metavar="N", help="The new number of partitions, more than there are."
@@ -218,7 +220,7 @@ def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: b
         "kafkalite topic trim shop.klite orders --before 1000 -p 0 --yes",
     )
 )
-@store_argument
+@store_or_cluster_argument
 @topics_argument
 @click.option(
     "--before", "place", type=PlaceType(), required=True, metavar="WHERE",
@@ -252,7 +254,7 @@ def trim(
 @topic.command(
     epilog=examples("kafkalite topic delete shop.klite refunds", "kafkalite topic delete shop.klite old-1 --yes")
 )
-@store_argument
+@store_or_cluster_argument
 @topics_argument
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 @json_option

@@ -29,10 +29,9 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.group import complete_group
-from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_argument
+from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_or_cluster_argument
 from kafkalite.cli.verb import Verb
 from kafkalite.groups import worker_pool as pool
-from kafkalite.groups.admin import group_lag
 
 FORMAT: Final = "[%(asctime)s] [PID %(process)d] [%(name)s] [%(levelname)s] %(message)s"
 TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSON, "msgpack": kafkalite.MSGPACK}
@@ -47,7 +46,7 @@ TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSO
         "kafkalite work shop.klite mails:send --share -g senders -t mails --workers 8",
     ),
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("handler", metavar="MODULE:FUNCTION")
 @click.option(
     "-g", "--group", required=True, metavar="GROUP", shell_complete=complete_group, help="The group of the workers."
@@ -244,8 +243,8 @@ class _View:
         rate = (handled - self._handled) / max(now - self._at, 1e-9)
         self._at, self._handled = now, handled
         try:
-            lag = output.count(group_lag(self._opened, self._group))
-        except kafkalite.KafkaliteError:  # the store is busy, or a topic was deleted: try again with the next line
+            lag = output.count(self._opened.groups(self._group)[0].lag)
+        except kafkalite.KafkaliteError:  # the store is busy, or no worker has joined yet: the next line tries again
             lag = "?"
         text = f"{output.count(handled)} handled, {output.count(round(rate))}/s, lag {lag}"
         text += f", {output.count(status.retried)} retried" if status.retried else ""

@@ -123,13 +123,8 @@ def describe_group(store: StoreHandle, group_id: str) -> GroupInfo:
     remove_dead(engine)
     with engine.reading, engine.snapshot() as transaction:
         if not _exists(transaction, group_id):
-            raise _not_found(group_id)
+            raise not_found(group_id)
     return _info(engine, group_id)
-
-
-def group_lag(store: StoreHandle, group_id: str) -> int:
-    """How many offsets a group has not confirmed yet; 0 for an unknown group."""
-    return _info(_engine(store), group_id).lag
 
 
 def alter_offsets(store: StoreHandle, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
@@ -181,7 +176,7 @@ def delete_group(store: StoreHandle, group_id: str) -> None:
 
     def decide(transaction: lmdb.Transaction) -> list[Append]:
         if not _exists(transaction, group_id):
-            raise _not_found(group_id)
+            raise not_found(group_id)
         _refuse_members(engine, transaction, group_id)
         gone: list[KeyedRecord] = [
             (key, None)
@@ -208,7 +203,7 @@ def delete_offsets(store: StoreHandle, group_id: str, places: Iterable[TopicPart
 
     def decide(transaction: lmdb.Transaction) -> list[Append]:
         if not _exists(transaction, group_id):
-            raise _not_found(group_id)
+            raise not_found(group_id)
         _refuse_members(engine, transaction, group_id)
         if is_share_group(transaction, group_id):
             topics = Topics(transaction, read_positions(transaction).catalogue)
@@ -368,7 +363,8 @@ def _exists(transaction: lmdb.Transaction, group_id: str) -> bool:
     return any(next(internal.states(transaction, OFFSETS_LOG, prefix), None) is not None for prefix in prefixes)
 
 
-def _not_found(group_id: str) -> GroupNotFoundError:
+def not_found(group_id: str) -> GroupNotFoundError:
+    """The error for a group that does not exist."""
     return GroupNotFoundError(f"there is no group {group_id!r}: it has neither members nor offsets")
 
 

@@ -1,26 +1,33 @@
 """The consumer groups of a cluster, as `Store.groups` lists them."""
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from confluent_kafka import ConsumerGroupTopicPartitions
 
 from kafkalite import model
 from kafkalite.errors import UnknownTopicError
-from kafkalite.groups.admin import GroupInfo, GroupMember, GroupPartition
+from kafkalite.groups.admin import GroupInfo, GroupMember, GroupPartition, not_found
 from kafkalite.remote.cluster import Cluster
 from kafkalite.remote.reading import Place
+from kafkalite.schemas.internal_records import check_group_id
 
 NO_EPOCH: Final = -1
 """Clients are not told a group's epoch."""
 
 
-def list_groups(cluster: Cluster) -> list[GroupInfo]:
-    """All consumer groups, by name."""
+def list_groups(cluster: Cluster, wanted: Sequence[str]) -> list[GroupInfo]:
+    """The wanted consumer groups, or else all by name; raises `GroupNotFoundError`."""
     listed: Any = cluster.outcome(cluster.admin.list_consumer_groups(), "listing groups")
-    names = sorted(one.group_id for one in listed.valid)
+    known = {one.group_id for one in listed.valid}
+    for name in wanted:
+        check_group_id(name)
+        if name not in known:
+            raise not_found(name)
+    names = wanted or sorted(known)
     if not names:
         return []
-    answers = cluster.admin.describe_consumer_groups(names)
+    answers = cluster.admin.describe_consumer_groups(list(set(names)))
     return [_info(cluster, cluster.outcome(answers[name], f"group {name!r}")) for name in names]
 
 

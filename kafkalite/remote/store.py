@@ -150,10 +150,10 @@ class Store(local.Store):
 
     # Groups
 
-    def groups(self) -> list[GroupInfo]:
-        """All consumer groups, by name: their type, state, members, partitions and lag."""
+    def groups(self, *names: str) -> list[GroupInfo]:
+        """These consumer groups, or all by name; raises `GroupNotFoundError`."""
         self._use()
-        return list_groups(self._engine)
+        return list_groups(self._engine, names)
 
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Set the committed offsets of a group without members: the *next* ones, where it continues."""

@@ -85,7 +85,7 @@ def test_verb_with_one_argument_counts_what_it_is_given(run: Run, orders: Path, 
     ],
 )
 def test_store_that_cannot_be_meant_is_wrong_usage(run: Run, arguments: tuple[str, ...], complaint: str) -> None:
-    result = run("topic", "list", *arguments)
+    result = run("info", *arguments)
     assert result.exit_code == 2
     assert complaint in " ".join(result.stderr.split())
 
@@ -142,3 +142,21 @@ def test_reading_verbs_open_the_store_to_read(orders: Path) -> None:
 @pytest.mark.parametrize("pair", ["retention.ms", "=5", ""])
 def test_setting_without_value_is_wrong_usage(run: Run, orders: Path, pair: str) -> None:
     assert run("topic", "alter", "-s", orders, "orders", "-c", pair).exit_code == 2
+
+
+def test_a_cluster_gets_its_login_from_a_file(run: Run, orders: Path, tmp_path: Path) -> None:
+    login = tmp_path / "login.properties"
+    login.write_text("security.protocol=SASL_PLAINTEXT\nsasl.username=alice\nsasl.password=open sesame\n")
+    with kafkalite.connect(orders) as store:
+        store.add_user("alice", "open sesame")
+        with kafkalite.serve(store, port=0) as server:
+            command = "topic", "list", f"kafka://{server.bootstrap}"
+            assert "orders" in run(*command, "--command-config", login).stdout
+            assert "orders" in run(*command, env={"KAFKALITE_COMMAND_CONFIG": str(login)}).stdout
+
+
+def test_a_wrong_line_of_a_login_is_not_printed(run: Run, tmp_path: Path) -> None:
+    login = tmp_path / "login.properties"
+    login.write_text("sasl.username=alice\nsasl.password: sesame\n")
+    result = run("topic", "list", "kafka://host", "--command-config", login)
+    assert (result.exit_code, "line 2" in result.stderr, "sesame" in result.stderr) == (2, True, False)

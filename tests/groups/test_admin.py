@@ -12,7 +12,6 @@ from kafkalite.groups.admin import (
     alter_offsets,
     delete_group,
     describe_group,
-    group_lag,
     list_groups,
 )
 from kafkalite.records import control
@@ -38,7 +37,7 @@ def test_partition_without_an_offset_lags_by_all_that_it_holds(store: kafkalite.
     alter_offsets(store, "g", {ZERO: 1})
     (info,) = list_groups(store)
     assert [(one.committed, one.end, one.lag) for one in info.partitions] == [(1, 2, 1), (None, 1, None)]
-    assert (info.lag, group_lag(store, "g"), group_lag(store, "nobody")) == (2, 2, 0)
+    assert (info.lag, store.groups("g")) == (2, [info])
 
 
 def test_the_marker_of_a_transaction_is_no_lag(store: kafkalite.Store) -> None:
