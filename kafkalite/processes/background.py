@@ -33,6 +33,7 @@ class BackgroundThread:
         self._asked: queue.SimpleQueue[_Task] = queue.SimpleQueue()
         self._numbers = itertools.count()
         self._thread: threading.Thread | None = None
+        self._starting: threading.Thread | None = None
         self._running = threading.Lock()
         self._runs_in = 0
 
@@ -40,9 +41,15 @@ class BackgroundThread:
         """Run `task` once, `seconds` from now."""
         self._asked.put((clock.monotonic() + seconds, next(self._numbers), task))
         thread = self._thread
-        if thread is None or not thread.is_alive():
-            self._thread = thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+        if thread is not None and thread.is_alive():
+            return
+        if thread is self._starting and thread in threading.enumerate():  # launched, and `start` waits for it
+            return
+        try:
+            self._thread = self._starting = thread = threading.Thread(target=self._run, name=self._name, daemon=True)
             thread.start()
+        finally:
+            self._starting = None
 
     def finish(self, timeout: float | None) -> bool:
         """Wait until the tasks that are due by now have run; return False after `timeout` seconds.

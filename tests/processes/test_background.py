@@ -4,6 +4,7 @@ import logging
 import signal
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -112,3 +113,24 @@ def test_a_signal_handler_may_ask_while_it_interrupts_one_who_asks() -> None:
     tasks.after(0, done.set)
     assert done.wait(PATIENCE)
     assert len(ran) == asked > 20_000
+
+
+def test_a_signal_handler_starts_no_thread_while_one_is_starting(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine each handler waited for a thread of its own, and was interrupted by the next handler."""
+    tasks, done = BackgroundThread(), threading.Event()
+    made: list[threading.Thread] = []
+
+    class Slow(threading.Thread):
+        def start(self) -> None:
+            made.append(self)
+            super().start()
+            if len(made) == 1:
+                tasks.after(0, done.set)
+
+        def is_alive(self) -> bool:
+            return False
+
+    monkeypatch.setattr(background, "threading", SimpleNamespace(**vars(threading) | {"Thread": Slow}))
+    tasks.after(0, int)
+    assert done.wait(PATIENCE)
+    assert len(made) == 1
