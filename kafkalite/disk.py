@@ -4,8 +4,9 @@ Everything the engine does to a file goes through a function here, so a test can
 kill the process at it: `on_step`, when set, is called with the step's name before each one that changes anything,
 `on_look` before each one that only opens, maps or reads a file. What either raises is treated as the system's error.
 
-What differs on macOS (best effort, not tested): `F_FULLFSYNC` for a flush, `flock`-free OFD locks are missing there,
-so opening a store raises `UnsupportedError` unless the platform has them.
+macOS is best effort, and has never been tested. A flush is `F_FULLFSYNC` there, and `struct flock` has another layout.
+It has no /proc: readers poll, and the index is rebuilt after every crash. Opening a store raises `UnsupportedError`
+where Python knows no OFD locks.
 """
 
 import contextlib
@@ -438,10 +439,17 @@ def map_shared(fd: int, size: int) -> Map:
 
 # Locks: open file description byte ranges (fcntl(2), F_OFD_SETLK)
 
-_FLOCK: Final = struct.Struct("@hhqqi4x")
+_KIND_AT: Final = 20 if sys.platform == "darwin" else 0
 _SET_LOCK: Final = getattr(fcntl, "F_OFD_SETLK", None)
 _GET_LOCK: Final = getattr(fcntl, "F_OFD_GETLK", None)
 LOCK_CONFLICTS: Final = (errno.EAGAIN, errno.EACCES)
+
+
+def _flock(kind: int, byte: int) -> bytes:
+    """The system's `struct flock` for one byte."""
+    if sys.platform == "darwin":  # pragma: no cover
+        return struct.pack("@qqihh", byte, 1, 0, kind, os.SEEK_SET)
+    return struct.pack("@hhqqi4x", kind, os.SEEK_SET, byte, 1, 0)
 
 
 def lock_call(fd: int, byte: int, *, exclusive: bool = True) -> Callable[[], object]:
@@ -449,14 +457,14 @@ def lock_call(fd: int, byte: int, *, exclusive: bool = True) -> Callable[[], obj
     if _SET_LOCK is None:  # pragma: no cover
         raise UnsupportedError("this platform has no open-file-description locks (Linux has them since 3.15)")
     kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
-    return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _FLOCK.pack(kind, os.SEEK_SET, byte, 1, 0))
+    return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _flock(kind, byte))
 
 
 def unlock_call(fd: int, byte: int) -> Callable[[], object]:
     """A call that lets the lock go; harmless when it is not held."""
     if _SET_LOCK is None:  # pragma: no cover
         raise UnsupportedError("this platform has no open-file-description locks (Linux has them since 3.15)")
-    return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _FLOCK.pack(fcntl.F_UNLCK, os.SEEK_SET, byte, 1, 0))
+    return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _flock(fcntl.F_UNLCK, byte))
 
 
 def is_taken(take: Callable[[], object]) -> bool:
@@ -474,8 +482,8 @@ def is_locked(fd: int, byte: int) -> bool:
     """Whether another open file description has a lock on the byte; takes none."""
     if _GET_LOCK is None:  # pragma: no cover
         raise UnsupportedError("this platform has no open-file-description locks (Linux has them since 3.15)")
-    said = fcntl.fcntl(fd, _GET_LOCK, _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, byte, 1, 0))
-    return bool(_FLOCK.unpack(said)[0] != fcntl.F_UNLCK)
+    said = fcntl.fcntl(fd, _GET_LOCK, _flock(fcntl.F_WRLCK, byte))
+    return bool(struct.unpack_from("@h", said, _KIND_AT)[0] != fcntl.F_UNLCK)
 
 
 # The machine
