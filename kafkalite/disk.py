@@ -19,7 +19,7 @@ import struct
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from kafkalite.errors import (
     KafkaliteError,
@@ -415,19 +415,27 @@ Map = mmap.mmap
 
 
 @translated("cannot map a file of the store")
-def map_read_only(fd: int, start: int, size: int) -> Map:
-    """A read-only map of [start, start + size); `start` is a multiple of the page size."""
+def map_read_only(fd: int, start: int, size: int) -> memoryview:
+    """A read-only view of [start, start + size). Its map begins at a page, and some machines' pages exceed 4 KiB."""
     look("map")
-    return mmap.mmap(fd, size, access=mmap.ACCESS_READ, offset=start)
+    before = start % PAGE
+    return memoryview(mmap.mmap(fd, before + size, access=mmap.ACCESS_READ, offset=start - before))[before:]
 
 
-def find(data: bytes | Map, what: bytes, start: int) -> int:
+def map_of(view: memoryview) -> Map:
+    """The map of a view from `map_read_only`. Both end at the same byte."""
+    return cast("Map", view.obj)
+
+
+def find(data: bytes | memoryview, what: bytes, start: int) -> int:
     """Where something longer than a byte is, from `start` on; -1 when nowhere, and where it ends with the last byte.
 
     That byte is left out because Python before 3.11.5 looks at one more than it searches (python/cpython#105235), and
     behind a map there may be nothing: SIGSEGV.
     """
-    return data.find(what, start, len(data) - 1)
+    whole = data if isinstance(data, bytes) else map_of(data)
+    before = len(whole) - len(data)
+    return max(-1, whole.find(what, before + start, len(whole) - 1) - before)
 
 
 @translated("cannot map the shared page")

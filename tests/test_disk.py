@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import gc
+import mmap
 import os
 import sys
 import weakref
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import kafkalite
 from kafkalite import disk
 from kafkalite.errors import StoreFullError
 from tests.kit import procs
@@ -20,7 +22,7 @@ from kafkalite import disk
 maps = []
 for _ in range(50):  # one below the other: behind each of the first kind lies one of the second
     maps.append((mmap.mmap(-1, 4 * mmap.PAGESIZE), mmap.mmap(-1, mmap.PAGESIZE, prot=0)))
-assert [disk.find(data, b"klfr", 0) for data, _ in maps] == [-1] * 50
+assert [disk.find(memoryview(data), b"klfr", 0) for data, _ in maps] == [-1] * 50
 """
 
 
@@ -107,3 +109,26 @@ def test_no_descriptor_stays_open_after_an_error(tmp_path: Path) -> None:
         assert seen[0]() is None
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("page", [16 << 10, 64 << 10])
+def test_a_single_file_works_with_larger_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, page: int) -> None:
+    """Many ARM machines have them, and segments begin at multiples of 4 KiB."""
+
+    class Strict(mmap.mmap):
+        def __init__(self, *_: int, offset: int = 0, **__: int) -> None:
+            if offset % page:
+                raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
+
+    monkeypatch.setattr(mmap, "mmap", Strict)
+    monkeypatch.setattr(disk, "PAGE", page)
+    path, values = tmp_path / "store.klite", [bytes([number]) * 50_000 for number in range(1, 20)]
+    with kafkalite.connect(path) as store:
+        for value in values:
+            store.topic("t").append(value)
+        assert [one.value for one in store.topic("t").read()] == values
+    path.write_bytes(path.read_bytes().replace(values.pop(9), bytes(50_000)))
+    kafkalite.repair(path)
+    with kafkalite.connect(path) as store:
+        assert [one.value for one in store.topic("t").read()] == values
+        assert store.check().ok

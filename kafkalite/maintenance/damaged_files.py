@@ -103,7 +103,7 @@ def _read(file: Path, at: int, size: int) -> bytes:
         disk.close(fd)
 
 
-def data_of(piece: Piece) -> disk.Map | bytes:
+def data_of(piece: Piece) -> memoryview | bytes:
     """The bytes of a piece."""
     if not piece.size:
         return b""
@@ -189,7 +189,7 @@ def _headless(file: Path, start: int, end: int, hints: Sequence[int]) -> Iterato
         yield Piece(number, file, start + first, last - first, last - first, None)
 
 
-def _anchor(data: disk.Map | bytes, at: int, low: int, hints: Sequence[int]) -> tuple[int, int] | None:
+def _anchor(data: memoryview | bytes, at: int, low: int, hints: Sequence[int]) -> tuple[int, int] | None:
     """The segment (its number, and where it starts) in which the bytes at `at` are a valid frame."""
     head = bytes(data[at : at + frame.HEADER_SIZE])
     if len(head) < frame.HEADER_SIZE:

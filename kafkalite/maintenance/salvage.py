@@ -37,7 +37,6 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from kafkalite import disk
 from kafkalite.errors import CorruptRecordError, UnsupportedError
 from kafkalite.maintenance.damaged_files import (
     Stretch,
@@ -313,11 +312,11 @@ class Salvage:
         elif not bound and not ended:
             yield from self._cut(stretch, data, at)
 
-    def _cut(self, stretch: Stretch, data: disk.Map | bytes, end: int) -> Iterator[Damage]:
+    def _cut(self, stretch: Stretch, data: memoryview | bytes, end: int) -> Iterator[Damage]:
         """Report what follows the last frame if no end is known: a torn commit, or damage that left no trace."""
         is_open_end = stretch is self.path[-1] and self._limit < NO_LIMIT
         self.unplaced |= not is_open_end
-        rest = len(data[segment.byte_of(end) :].rstrip(b"\0"))
+        rest = len(bytes(data[segment.byte_of(end) :]).rstrip(b"\0"))
         if rest:
             self.unplaced = True
             what = "a torn end, or damage to what was last written: cut off"
@@ -326,7 +325,7 @@ class Salvage:
             if not is_open_end:
                 yield damage
 
-    def _damage(self, data: disk.Map | bytes, start: int, end: int) -> Damage:
+    def _damage(self, data: memoryview | bytes, start: int, end: int) -> Damage:
         number, byte = segment.number_of(start), segment.byte_of(start)
         what = "no valid frame" if len(data) >= segment.byte_of(end) else f"the segment ends at byte {len(data)}"
         damage = Damage(number, byte, end - start, what)
@@ -470,7 +469,7 @@ class Salvage:
 
     # Headers within the damage
 
-    def _claim(self, data: disk.Map | bytes, damage: Damage) -> tuple[bool | None, bool | None]:
+    def _claim(self, data: memoryview | bytes, damage: Damage) -> tuple[bool | None, bool | None]:
         """Read the headers within a damage. Return whether a commit ended within it, and whether one ended at its end;
         None where that is not known.
         """

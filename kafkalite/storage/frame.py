@@ -26,7 +26,6 @@ The digest (`records.checksum.batch_digest`) covers the batch from byte 21 on; t
 from struct import Struct
 from typing import Final, NamedTuple
 
-from kafkalite.disk import Map
 from kafkalite.errors import StoreVersionError
 from kafkalite.records.checksum import batch_digest, hash64
 from kafkalite.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
@@ -145,7 +144,7 @@ def batch_of(data: bytes, position: int, log_id: int) -> memoryview | None:
     return view[HEADER_SIZE:] if CHAIN.pack(hash64(covered)) == data[HEAD.size : HEADER_SIZE] else None
 
 
-def decode(data: bytes | memoryview | Map, at: int, position: int) -> Frame | None:
+def decode(data: bytes | memoryview, at: int, position: int) -> Frame | None:
     """The frame at `data[at:]`, whose place in the journal is `position`; None unless it passes its check.
 
     Raises `StoreVersionError` for a frame of an unknown kind that must be understood.

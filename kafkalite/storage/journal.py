@@ -33,12 +33,12 @@ class _Map(NamedTuple):
 
     file: "ref[disk.OpenFile]"
     end: int
-    data: disk.Map
+    data: memoryview
 
     def file_size(self) -> int:
         """The file's size, as `disk.file_size`; for a file that other processes may write to."""
         file = self.file()
-        return self.data.size() if file is None else disk.file_size(file.fd)
+        return disk.map_of(self.data).size() if file is None else disk.file_size(file.fd)
 
 
 class _Maps(dict[int, _Map]):
@@ -148,12 +148,12 @@ class Journal:
     def read(self, position: int, length: int) -> bytes:
         """A copy of `length` bytes; raises `CorruptRecordError` if the file does not have them (any more)."""
         at = position & BYTE_MASK
-        data = self._whole(position)[at : at + length]
+        data = self._whole(position)[at : at + length].tobytes()
         if len(data) != length:
             raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} has no {length} bytes at byte {at}")
         return data
 
-    def _whole(self, position: int) -> disk.Map:
+    def _whole(self, position: int) -> memoryview:
         """The map of the segment that a position lies in, after a check that the file is as long as the map."""
         found = self._maps.get(position >> NUMBER_SHIFT) or self._map(position)
         if found.file_size() < found.end:
@@ -283,7 +283,7 @@ def _make_room() -> None:
             most.pop(number, None)
 
 
-def valid_frames(data: bytes | disk.Map, number: int, at: int = segment.HEADER_SIZE) -> Iterator[Frame]:
+def valid_frames(data: bytes | memoryview, number: int, at: int = segment.HEADER_SIZE) -> Iterator[Frame]:
     """Every valid frame of a segment, whatever lies between."""
     while (at := disk.find(data, frame.MAGIC, at)) >= 0:
         found = None
