@@ -14,7 +14,7 @@ import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overload
 
 from kafkalite import clock
 from kafkalite.clock import Deadline
@@ -56,6 +56,17 @@ MAX_TARGETS: Final = 10_000
 SHOWN_FAILURES: Final = 3
 
 _wall_ns = clock.wall_ns
+
+
+class Pace(NamedTuple):
+    """When a producer commits. By default a sender may block; asyncio gives functions that never do."""
+
+    on_open: Callable[[], None]
+    """A batch is opened: have it committed when its linger time is over."""
+    on_full: Callable[[], None]
+    """A batch was sealed: commit it, or have it committed."""
+    wait_for_memory: Callable[[], None]
+    """Return when `buffer_memory` has room for another batch, or raise."""
 
 
 class _Buffer:
@@ -113,7 +124,9 @@ class Producer:
         topics: "Callable[[str], Topic[bytes, Raw]]",
         settings: Mapping[str, Any],
         identity: "Identity | None" = None,
+        pace: Pace | None = None,
     ) -> None:
+        self._pace = pace or Pace(self._linger_from_now, self._make_room, self._wait_for_memory)
         self._engine = engine
         self._topics = topics
         self.settings = dict(settings)
@@ -238,7 +251,7 @@ class Producer:
         batch.size = size = batch.size + size
         if size >= self._full_at:
             self._seal(target.buffer, batch)
-            self._make_room()
+            self._pace.on_full()
         delivery: Delivery[RecordMetadata] = Delivery()
         delivery._pending = batch
         delivery._token = token
@@ -287,12 +300,12 @@ class Producer:
 
     def _open(self, buffer: _Buffer, partition: int, log_id: int) -> PendingBatch:
         """Open a new batch for a partition, unless another thread has just done so."""
-        self._wait_for_memory()
+        self._pace.wait_for_memory()
         with self._queue.lock:
             self._use()
             batch = buffer.open.get(partition)
             if batch is None:
-                self._linger_from_now()  # do this first: an interrupt must not leave an open batch that nobody commits
+                self._pace.on_open()  # do this first: an interrupt must not leave an open batch that nobody commits
                 expires = clock.monotonic() + self._delivery_timeout
                 batch = PendingBatch(self._queue, self._deliver, buffer.topic, partition, log_id, expires)
                 batch.is_done = not self._awaits
@@ -391,7 +404,7 @@ class Producer:
                 refuse_longer(taken[1:])
                 break
             batches += self._send_columns(handle._encoder, buffer, taken, partition)
-            self._make_room()
+            self._pace.on_full()
         return delivery_of(PendingGroup(batches))
 
     def _send_columns(
@@ -554,6 +567,12 @@ class Producer:
         if not getattr(self, "_closed", True) and self._engine.is_open:
             warnings.warn(f"{self!r} was not closed: use `with`, or call close()", ResourceWarning, stacklevel=2)
 
+    def _refuse_more(self) -> None:
+        """Count as closed, whatever is not committed."""
+        with self._queue.lock:
+            self._closed = True
+            self._targets = {}
+
     def close(self) -> None:
         """Commit what is left; idempotent. Raises `DeliveryError` for failures that no delivery has reported."""
         if self._closed:
@@ -567,9 +586,7 @@ class Producer:
         try:
             self._flush(deadline)
         finally:
-            with self._queue.lock:
-                self._closed = True
-                self._targets = {}
+            self._refuse_more()
         self._flush(deadline)  # what callbacks and other threads sent meanwhile; from now on `send` raises
         failures = tuple(failure for batch in self._queue.failed for failure in batch.failures())
         if failures:

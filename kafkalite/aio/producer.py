@@ -43,8 +43,8 @@ class _NoRoom(Exception):  # noqa: N818  (a signal, not an error)
     """`buffer_memory` is full."""
 
 
-class _Turns(sync.Producer):
-    """A producer whose batches are committed by a thread, at the end of the loop's turn."""
+class _Turns:
+    """Has a thread commit the batches of a synchronous producer, at the end of the loop's turn."""
 
     def __init__(
         self,
@@ -56,22 +56,22 @@ class _Turns(sync.Producer):
         """The thread that commits calls `tell` after each commit, with the error that stopped it, or None."""
         self._host = host
         self._tell = tell
-        super().__init__(host.engine, host.store._known_topic, settings, identity)
-        host.store._made.add(self)
+        self._linger: float = settings["linger_ms"] / 1000
+        pace = sync.Pace(self._commit_later, self.commit_soon, self._check_room)
+        self.producer = sync.Producer(host.engine, host.store._known_topic, settings, identity, pace)
+        host.store._made.add(self.producer)
+        self._begin()
+        host.engine.after_fork(self._begin)
 
     def _begin(self) -> None:
-        super()._begin()
         self._guard = threading.Lock()
         self._is_running = self._is_wanted = False
         self._due_in: asyncio.AbstractEventLoop | None = None
 
     # What the synchronous producer asks for
 
-    def _linger_from_now(self, seconds: float | None = None) -> None:
-        """Schedule a commit, as a batch was opened in the loop. With `seconds`, schedule a retry."""
-        if seconds is not None:
-            super()._linger_from_now(seconds)
-            return
+    def _commit_later(self) -> None:
+        """Schedule a commit, as a batch was opened in the loop."""
         loop = asyncio.get_running_loop()
         if self._due_in is loop:
             return
@@ -81,11 +81,8 @@ class _Turns(sync.Producer):
         else:
             loop.call_soon(self._turn_is_over)
 
-    def _make_room(self) -> None:
-        self.commit_soon()
-
-    def _wait_for_memory(self) -> None:
-        if not self._has_room():
+    def _check_room(self) -> None:
+        if not self.producer._has_room():
             raise _NoRoom
 
     # Committing
@@ -117,11 +114,11 @@ class _Turns(sync.Producer):
         while self._goes_on():
             error: BaseException | None = None
             try:
-                self._seal_all()
-                self._commit(Deadline(None))
+                self.producer._seal_all()
+                self.producer._commit(Deadline(None))
             except BaseException as unforeseen:  # noqa: BLE001  (every delivery is told)
                 error = unforeseen
-                self._linger_from_now(RETRY_SECONDS)
+                self.producer._linger_from_now(RETRY_SECONDS)
             self._tell(error)
 
     def _goes_on(self) -> bool:
@@ -133,13 +130,7 @@ class _Turns(sync.Producer):
 
     def settle(self) -> None:
         """Commit everything, and raise what `close` is to raise. Runs in a thread."""
-        self._flush(Deadline(self._delivery_timeout))
-
-    def abandon(self) -> None:
-        """Close although some records are not committed."""
-        with self._queue.lock:
-            self._closed = True
-            self._targets = {}
+        self.producer._flush(Deadline(self.producer._delivery_timeout))
 
 
 class Producer:
@@ -151,7 +142,8 @@ class Producer:
         self._is_closing = False
         self._made: weakref.WeakSet[Transaction] = weakref.WeakSet()
         self._begin()
-        self._sync = _Turns(host, settings, identity, self._was_run)
+        self._turns = _Turns(host, settings, identity, self._was_run)
+        self._sync = self._turns.producer
         self.settings: Mapping[str, Any] = self._sync.settings
         host.engine.after_fork(self._begin)
 
@@ -183,7 +175,7 @@ class Producer:
         if self._loop is not loop:
             self._begin()  # forgets the tasks of an earlier loop
             self._loop = loop
-            self._sync.begin_anew_in(loop)
+            self._turns.begin_anew_in(loop)
         return loop
 
     # Sending
@@ -263,7 +255,7 @@ class Producer:
         """Wait until less than `buffer_memory` is uncommitted; raises `KafkaTimeoutError` at the deadline."""
         loop = asyncio.get_running_loop()
         while not self._sync._has_room():
-            self._sync.commit_soon()
+            self._turns.commit_soon()
             if deadline.passed():
                 raise KafkaTimeoutError(
                     f"more than buffer_memory={self.settings['buffer_memory']} bytes still wait to be committed "
@@ -433,9 +425,9 @@ class Producer:
         for transaction in list(self._made):
             await transaction.close()
         try:
-            await self._host.threads.call(self._sync.settle)
+            await self._host.threads.call(self._turns.settle)
         except KafkaTimeoutError:
-            self._sync.abandon()
+            self._sync._refuse_more()
             raise
         self._sync.close()  # nothing is left, so it does not wait
 
