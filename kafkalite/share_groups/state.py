@@ -395,6 +395,12 @@ class ShareState:
                 f"the group {group_id!r} is a consumer group with members, and a group has one type: give this "
                 "share group another id"
             )
+        offsets = records.group_prefix(records.OffsetCommit, group_id)
+        if any(True for _ in internal.states(transaction, OFFSETS_LOG, offsets)):
+            raise ConfigError(
+                f"the group {group_id!r} is a consumer group with committed offsets, and a group has one type: give "
+                "this share group another id, or delete that group first"
+            )
         own = ShareGroupMetadata(group_id=group_id, epoch=1)
         said: list[internal.KeyedRecord] = [(own.key(), own.value())]
         former = [kind.key_of(group_id=group_id) for kind in (ConsumerGroupMetadata, GroupMetadata)]

@@ -181,3 +181,14 @@ def test_state_of_a_newer_version_and_damaged_state_are_said_and_not_written_ove
         with engine.reading, engine.snapshot() as transaction:
             assert internal.state(transaction, internal.SHARE_LOG, key) == value
     engine.append([Append(internal.SHARE_LOG, internal.batch_of([(key, None)]))])
+
+
+def test_an_idle_consumer_group_keeps_its_id_and_its_offsets(store: Store, jobs: Topic[bytes, int]) -> None:
+    with store.consumer_group("g", jobs) as group:
+        assert len(list(group.records())) == 10
+    with pytest.raises(ConfigError, match="'g' is a consumer group with committed offsets"):
+        store.share_group("g", [jobs]).__enter__()
+    with store.consumer_group("g", jobs) as group:
+        assert list(group.records()) == []
+    store.delete_group("g")
+    assert len(drained(store, jobs)) == 10
