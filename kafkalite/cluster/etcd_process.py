@@ -1,7 +1,9 @@
 """Starts an `etcd` on this host, if none is given with `--etcd`. Each host of the cluster runs one."""
 
 import contextlib
+import os
 import shutil
+import signal
 import socket
 import subprocess
 import threading
@@ -105,7 +107,16 @@ class EtcdProcess:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 self._process.wait(END_SECONDS)
             self._process.kill()
+        else:
+            self._end_left_behind()
         self._thread.join()
+
+    def _end_left_behind(self) -> None:
+        """End the etcd that a killed process left running on this directory."""
+        for pid, command in disk.processes_with(self._directory / "data" / "member" / "snap" / "db"):
+            if f"--advertise-client-urls {self._me.etcd_client} " in command:
+                with contextlib.suppress(OSError):
+                    os.kill(pid, signal.SIGTERM)
 
 
 def own_etcd(members: Sequence[Member]) -> Etcd:

@@ -57,6 +57,18 @@ def test_an_etcd_that_a_killed_process_left_behind_is_replaced_when_it_ends(
     until(lambda: is_member(members["c"]))
 
 
+@needs_etcd
+@pytest.mark.long
+def test_an_etcd_that_a_killed_process_left_behind_ends_with_the_next_one(
+    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess]
+) -> None:
+    until(lambda: all(map(is_member, members.values())))
+    killed = running["c"]
+    killed._ending.set()
+    EtcdProcess(tmp_path / "c", "c", members, lambda _: False).close()
+    until(lambda: not killed._thread.is_alive(), 20)
+
+
 def has_written(etcd: Etcd, value: str) -> bool:
     with contextlib.suppress(Unanswered):
         etcd.put("record", value)

@@ -110,6 +110,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "disk": "the only module that calls the system for files, maps and locks",
         "cli.user": "reads KAFKALITE_PASSWORD, since a password must not be an argument",
         "cluster.etcd": "reads the variables of etcdctl, of which one has a password",
+        "cluster.etcd_process": "as `signal`",
     },
     "mmap": {"disk": "as `os`"},
     "fcntl": {"disk": "as `os`"},
@@ -143,6 +144,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "cluster.secret": "starts openssl, which makes keys",
     },
     "signal": {
+        "cluster.etcd_process": "ends an etcd that is not its child",
         "groups.worker": "a worker ends on SIGTERM",
         "groups.worker_pool": "the supervisor receives signals and ends its workers",
         "cli.serve": "SIGTERM ends the server as Ctrl-C does",
