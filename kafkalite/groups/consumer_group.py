@@ -514,6 +514,11 @@ class ConsumerGroup(Generic[K, V]):
     def _lose(self) -> None:
         """The group has removed this member, and its partitions belong to others: join again."""
         member, lost = self._entered(), self.assignment
+        log().warning(
+            "group %r has removed this member, which joins again; its unconfirmed records are repeated. If one record "
+            "takes longer than max_poll_interval_ms=%d, raise that setting",
+            self.group_id, self.settings["max_poll_interval_ms"],
+        )  # fmt: skip
         members_of_store(self._engine).remove(member)
         self._cut()
         self._forget()

@@ -644,3 +644,12 @@ def test_a_callback_that_raises_on_leaving_leaves_all_the_same(store: Store, top
         list(group.records(max_records=2))
     assert next_offset(store) == 2
     assert member_files(store) == 0
+
+
+def test_a_removed_member_logs_why_its_records_come_again(
+    store: Store, topic: Topic[Any, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    with store.consumer_group("g", topic) as group:
+        group._member.remove("the test says so")
+        group.poll(timeout=0)
+    assert "max_poll_interval_ms" in caplog.text
