@@ -57,6 +57,7 @@ T = TypeVar("T")
 DEFAULT_PORT: Final = 9092
 CALL_SECONDS: Final = 60.0
 """How long a call waits for the cluster: Kafka's `default.api.timeout.ms`."""
+FIRST_TRY_SECONDS: Final = 2.0
 VISIBLE_SECONDS: Final = 1.0
 LOOK_SECONDS: Final = 0.02
 """The time between looks for a topic that was just created or deleted: brokers learn of it one after another."""
@@ -95,8 +96,9 @@ def hosts_of(target: str) -> str:
     """The cluster's hosts with their ports, as clients take them; raises `ConfigError`."""
     hosts = target.partition("://")[2].rstrip("/").split(",")
     if not all(map(_HOST.fullmatch, hosts)):
+        shown = re.sub(r"//.*@", "//…@", target)  # without a password
         raise ConfigError(
-            f"{target!r} is not the address of a cluster: give kafka://HOST:PORT, and further hosts behind commas; "
+            f"{shown!r} is not the address of a cluster: give kafka://HOST:PORT, and further hosts behind commas; "
             "a user's name and password go into config="
         )
     return ",".join(host if re.search(r":\d+$", host) else f"{host}:{DEFAULT_PORT}" for host in hosts)
@@ -201,6 +203,7 @@ class Cluster:
 
     def outcome(self, answer: "Future[T]", what: str) -> T:
         """The answer to a request; raises it as an error of kafkalite."""
+        _held = self._admins.get(self.incarnation)  # another thread may replace the client that has to answer
         try:
             return answer.result(CALL_SECONDS)
         except KafkaException as error:
@@ -210,6 +213,47 @@ class Cluster:
 
     def _all(self, answers: Mapping[Any, "Future[T]"], what: str) -> list[T]:
         return [self.outcome(answer, what) for answer in answers.values()]
+
+    def ask(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
+        """The answers to a method of `admin` that may be repeated, by their keys."""
+
+        def look(seconds: float) -> dict[Any, Any]:
+            admin = self.admin  # held until all answers are there
+            answers = getattr(admin, method)(*arguments, request_timeout=seconds, **options)
+            return {key: self.outcome(answer, what) for key, answer in answers.items()}
+
+        return self.retried(look)
+
+    def retried(self, look: Callable[[float], T]) -> T:
+        """Call `look` with growing time limits: the library would wait for a broker that is gone, and ask no other."""
+        began = clock.monotonic()
+
+        def once() -> T:
+            passed = clock.monotonic() - began
+            try:
+                return look(max(FIRST_TRY_SECONDS, min(passed, CALL_SECONDS - passed)))
+            except KafkaTimeoutError:
+                if clock.monotonic() - began > FIRST_TRY_SECONDS / 2:
+                    self._renew_admin()
+                else:
+                    self._brokers()
+                raise
+
+        return self.until(once, KafkaTimeoutError)
+
+    def _brokers(self) -> list[str]:
+        """The brokers' addresses, if the cluster answers soon. By this the library learns who leads partitions now."""
+        try:
+            found = self.admin.list_topics(timeout=FIRST_TRY_SECONDS).brokers.values()
+        except KafkaException:
+            return []
+        return [f"[{one.host}]:{one.port}" if ":" in str(one.host) else f"{one.host}:{one.port}" for one in found]
+
+    def _renew_admin(self) -> None:
+        """Use a new client from now on: the old one remembers a group's coordinator even when that is gone."""
+        if brokers := self._brokers():
+            self._settings["bootstrap.servers"] = ",".join(dict.fromkeys([*brokers, *hosts_of(self.name).split(",")]))
+            self._admins[self.incarnation] = self.client(AdminClient)
 
     # Topics
 
@@ -223,17 +267,15 @@ class Cluster:
 
     def topic(self, name: str) -> TopicState:
         """A topic's current state; raises `UnknownTopicError`."""
-        answers = self.admin.describe_topics(TopicCollection([name]))
         resource = ConfigResource(ResourceType.TOPIC, name)
-        configs = self.admin.describe_configs([resource])
         try:
-            (found,) = self._all(answers, f"topic {name!r}")
+            found = self.ask(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
         except UnknownTopicError as error:
             raise UnknownTopicError(
                 f"there is no topic {name!r} in {self.name}: create it with store.topic({name!r})"
             ) from error
         try:
-            (entries,) = self._all(configs, f"settings of topic {name!r}")
+            (entries,) = self.ask(f"settings of topic {name!r}", "describe_configs", [resource]).values()
         except StorePermissionError:  # this user may write and read all the same
             entries = {}
         value = {
@@ -267,7 +309,8 @@ class Cluster:
         """
         written = _written({"retention_ms": SETTINGS["topic"]["retention_ms"].default} | dict(settings))
         new = NewTopic(name, num_partitions=partitions or 1, replication_factor=-1, config=written)
-        (answer,) = self.admin.create_topics([new]).values()
+        admin = self.admin  # held until the answer is there
+        (answer,) = admin.create_topics([new]).values()
         error = answer.exception(CALL_SECONDS)
         if error is not None and _code(error) != KafkaError.TOPIC_ALREADY_EXISTS:
             self.outcome(answer, f"creating topic {name!r}")
@@ -329,10 +372,9 @@ class Cluster:
         """Set the committed offsets of a group without members; raises `GroupNotEmptyError`."""
         places = [TopicPartition(*place, offset) for place, offset in offsets.items()]
         wanted = ConsumerGroupTopicPartitions(group_id, places)
-        (answer,) = self.admin.alter_consumer_group_offsets([wanted]).values()
         what = f"altering offsets of group {group_id!r}"
         try:
-            found = self.outcome(answer, what)
+            (found,) = self.ask(what, "alter_consumer_group_offsets", [wanted]).values()
         except FencedMemberError as error:  # the number that Kafka has for it
             raise GroupNotEmptyError(f"{self.name}: group {group_id!r} has members: end them first") from error
         for place in found.topic_partitions:
@@ -341,21 +383,15 @@ class Cluster:
 
     def delete_group(self, group_id: str) -> None:
         """Delete a group; raises `GroupNotFoundError`, `GroupNotEmptyError`."""
-        self._all(self.admin.delete_consumer_groups([group_id]), f"deleting group {group_id!r}")
+        self.ask(f"deleting group {group_id!r}", "delete_consumer_groups", [group_id])
 
     def _offsets(self, topic: TopicState, partitions: Iterable[int], wanted: OffsetSpec) -> dict[int, int]:
         asked = {TopicPartition(topic.name, topic.log_id(number)): wanted for number in partitions}
-
-        def look() -> dict[int, int]:
-            answers = self.admin.list_offsets(asked, isolation_level=IsolationLevel.READ_COMMITTED)
-            what = f"offsets of topic {topic.name!r}"
-            try:
-                return {place.partition: self.outcome(answer, what).offset for place, answer in answers.items()}
-            except KafkaTimeoutError:
-                self.topic_names()  # with these the client learns who leads the partitions now
-                raise
-
-        return self.until(look, KafkaTimeoutError) if asked else {}
+        if not asked:
+            return {}
+        what = f"offsets of topic {topic.name!r}"
+        found = self.ask(what, "list_offsets", asked, isolation_level=IsolationLevel.READ_COMMITTED)
+        return {place.partition: one.offset for place, one in found.items()}
 
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
         """For each partition the first offset, and the end that readers see."""

@@ -5,13 +5,12 @@ with. Unlike in a store, the cluster's decisions arrive only while records are a
 """
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kafkalite import model
 from kafkalite.clock import Deadline
-from kafkalite.errors import ConfigError, DeserializationError, FencedMemberError
+from kafkalite.errors import ConfigError, DeserializationError
 from kafkalite.groups import consumer_group as local
 from kafkalite.groups.in_flight import Write
 from kafkalite.groups.step import resolved
@@ -136,9 +135,6 @@ class ConsumerGroup(local.ConsumerGroup[K, V]):
             headers=(*columns.headers[0], *letter_headers(place, offset, self.group_id, tries, why)),
             timestamp_ms=columns.timestamps_ms[0],
         )
-        if self.settings["enable_auto_commit"]:
-            with suppress(FencedMemberError):  # the group is changing, and the letter is sent: a later commit has it
-                self._member.commit({place: offset + 1})
 
     def _is_at(self, ends: Any) -> bool:
         """A worker also waits until the group has settled: no worker may be left for a partition that is moving."""

@@ -51,6 +51,8 @@ KINDS: Final[dict[int, type[KafkaliteError]]] = _FIRST | {
     KafkaError.CLUSTER_AUTHORIZATION_FAILED: StorePermissionError,
     KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: StorePermissionError,
     KafkaError._TIMED_OUT: KafkaTimeoutError,
+    KafkaError._TIMED_OUT_QUEUE: KafkaTimeoutError,
+    KafkaError._DESTROY_BROKER: KafkaTimeoutError,
     KafkaError._TRANSPORT: KafkaTimeoutError,
     KafkaError._ALL_BROKERS_DOWN: KafkaTimeoutError,
     KafkaError._RESOLVE: KafkaTimeoutError,

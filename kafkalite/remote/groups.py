@@ -9,6 +9,7 @@ from kafkalite import model
 from kafkalite.errors import UnknownTopicError
 from kafkalite.groups.admin import GroupInfo, GroupMember, GroupPartition, not_found
 from kafkalite.remote.cluster import Cluster
+from kafkalite.remote.failure import failure
 from kafkalite.remote.reading import Place
 from kafkalite.schemas.internal_records import check_group_id
 
@@ -18,8 +19,7 @@ NO_EPOCH: Final = -1
 
 def list_groups(cluster: Cluster, wanted: Sequence[str]) -> list[GroupInfo]:
     """The wanted consumer groups, or else all by name; raises `GroupNotFoundError`."""
-    listed: Any = cluster.outcome(cluster.admin.list_consumer_groups(), "listing groups")
-    known = {one.group_id for one in listed.valid}
+    known = cluster.retried(lambda seconds: _names(cluster, seconds))
     for name in wanted:
         check_group_id(name)
         if name not in known:
@@ -27,15 +27,23 @@ def list_groups(cluster: Cluster, wanted: Sequence[str]) -> list[GroupInfo]:
     names = wanted or sorted(known)
     if not names:
         return []
-    answers = cluster.admin.describe_consumer_groups(list(set(names)))
-    return [_info(cluster, cluster.outcome(answers[name], f"group {name!r}")) for name in names]
+    found = cluster.ask("describing groups", "describe_consumer_groups", list(set(names)))
+    return [_info(cluster, found[name]) for name in names]
+
+
+def _names(cluster: Cluster, seconds: float) -> set[str]:
+    """The groups of all brokers. If one does not answer, some may be missing: that is an error."""
+    listed: Any = cluster.outcome(cluster.admin.list_consumer_groups(request_timeout=seconds), "listing groups")
+    if listed.errors:
+        raise failure(listed.errors[0], f"{cluster.name}: listing groups")
+    return {one.group_id for one in listed.valid}
 
 
 def _info(cluster: Cluster, group: Any) -> GroupInfo:
     members = tuple(_member(one) for one in group.members)
     owners = {tuple(place): one.member_id for one in members for place in one.partitions}
-    asked = cluster.admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group.group_id)])
-    found: Any = cluster.outcome(asked[group.group_id], f"offsets of group {group.group_id!r}")
+    asked = [ConsumerGroupTopicPartitions(group.group_id)]
+    (found,) = cluster.ask(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", asked).values()
     offsets = {(one.topic, one.partition): one.offset for one in found.topic_partitions if one.offset >= 0}
     partitions = []
     for name in sorted({place[0] for place in (*owners, *offsets)}):

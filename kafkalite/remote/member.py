@@ -15,10 +15,10 @@ from contextlib import suppress
 from itertools import groupby
 from typing import Any, Final, Self
 
-from confluent_kafka import KafkaError, KafkaException, TopicPartition
+from confluent_kafka import ConsumerGroupState, KafkaError, KafkaException, TopicPartition
 
 from kafkalite import clock, model
-from kafkalite.errors import KafkaliteError, KafkaTimeoutError, OffsetOutOfRangeError
+from kafkalite.errors import FencedMemberError, KafkaliteError, KafkaTimeoutError, OffsetOutOfRangeError
 from kafkalite.groups.step import resolved
 from kafkalite.groups.subscription import Subscription
 from kafkalite.log import log
@@ -309,10 +309,10 @@ class Member:
         """Whether this member need not wait for more partitions: the others have all that it has not begun."""
         if not self.epoch:
             return not self._names
-        others = self.everybody()
-        others.pop(self.member_id, None)
-        taken = set(self.owned).union(*others.values())
-        return all(
+        group = self._described()
+        others = [one.assignment.topic_partitions for one in group.members if one.member_id != self.member_id]
+        taken = {*self.owned, *((one.topic, one.partition) for places in others for one in places)}
+        return group.state is ConsumerGroupState.STABLE and all(
             (name, number) in taken for name in self._names for number in range(self._topics[name].partition_count)
         )
 
@@ -402,8 +402,12 @@ class Member:
             self.move(place, offset)
 
     def commit_confirmed(self) -> bool:
-        """Commit the confirmed positions now."""
-        self.commit(self.uncommitted(self))
+        """Commit the confirmed positions now; return False if the group refuses that, since it has just changed."""
+        try:
+            self.commit(self.uncommitted(self))
+        except FencedMemberError as error:
+            log().warning("%s; the records since the last commit are handed out again", error)
+            return False
         return True
 
     def uncommitted(self, _: object) -> dict[Place, int]:
@@ -421,11 +425,13 @@ class Member:
 
     def everybody(self) -> dict[str, list[model.TopicPartition]]:
         """All members, with their partitions."""
-        answer = self._cluster.admin.describe_consumer_groups([self._group_id])[self._group_id]
-        found: Any = self._cluster.outcome(answer, f"group {self._group_id!r}")
         return {
             member.member_id: sorted(
                 model.TopicPartition(one.topic, one.partition) for one in member.assignment.topic_partitions
             )
-            for member in found.members
+            for member in self._described().members
         }
+
+    def _described(self) -> Any:
+        name = self._group_id
+        return self._cluster.ask(f"group {name!r}", "describe_consumer_groups", [name])[name]

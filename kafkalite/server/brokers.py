@@ -17,6 +17,16 @@ class Brokers(NamedTuple):
     epoch: int
 
     @property
+    def online(self) -> Mapping[int, tuple[str, int]]:
+        """The brokers that clients are told of. Some requests go to each, and would wait for one that is gone."""
+        return {number: self.addresses[number] for number in self.in_sync} or self.addresses
+
+    @property
+    def offline(self) -> list[int]:
+        """The ids of the other brokers."""
+        return sorted(self.addresses.keys() - self.online.keys())
+
+    @property
     def leader_address(self) -> tuple[str, int]:
         """Host and port of the leader, or an empty host."""
         return self.addresses.get(self.leader, ("", -1))

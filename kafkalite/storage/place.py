@@ -62,9 +62,11 @@ def resolve(target: str | os.PathLike[str]) -> Place:
     if not text:
         raise ConfigError("the path '' is empty: give a file, a directory, or ':memory:'")
     path = Path(os.path.realpath(text))
-    if BOOTSTRAP.fullmatch(text) and not path.exists():
+    hosts = text.removeprefix("kafka:/").lstrip("/")  # a `Path` makes one slash of two
+    if (BOOTSTRAP.fullmatch(text) or text.startswith("kafka:/")) and not path.exists():
         raise ConfigError(
-            f"{text!r} looks like the address of a Kafka cluster: write 'kafka://{text}', or './{text}' for a directory"
+            f"{text!r} looks like the address of a Kafka cluster: write 'kafka://{hosts}', "
+            f"or './{text}' for a directory"
         )
     # In this order, the answer stays the same if another process creates the store meanwhile.
     if path.is_dir() if path.exists() else text.endswith(os.sep) or not path.suffix:

@@ -43,7 +43,7 @@ def test_errors_are_one_line(shop: Path) -> None:
 
 @pytest.mark.parametrize(
     ("line", "status", "message"),
-    [("sasl.username=alice", 1, "unknown store setting 'sasl.username'"), ("alice", 2, "'alice' is not NAME=VALUE")],
+    [("sasl.username=alice", 1, "unknown store setting 'sasl.username'"), ("alice", 2, "line 3 is not NAME=VALUE")],
 )
 def test_settings_of_a_connection_come_from_a_file(
     shop: Path, tmp_path: Path, line: str, status: int, message: str

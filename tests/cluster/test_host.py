@@ -206,6 +206,7 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
     with hosts.leader("a") as first, hosts.client("b") as follower:
         append(first, b"after")
+        until(lambda: all(is_in_sync for _, is_in_sync in quorum(follower)[1]))
         found = follower.call(METADATA, MetadataRequest(topics=None))
         (partition,) = found.topics[0].partitions
         assert (partition.leader_id, partition.leader_epoch, list(partition.replica_nodes)) == (1, 1, [1, 2, 3])
@@ -460,3 +461,27 @@ def test_a_host_does_not_wait_for_ever_for_a_copy(tmp_path: Path, monkeypatch: p
     waiting.start()
     waiting.join(60)
     assert not waiting.is_alive()
+
+
+@needs_etcd
+@pytest.mark.long
+@pytest.mark.parametrize("name", "ac")
+def test_clients_do_not_wait_for_a_host_that_is_gone(hosts: Hosts, name: str) -> None:
+    """They ask every broker that they are told of for its groups."""
+    hosts.start("abc")
+    until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
+    until(lambda: all(len(hosts.node(one).record.in_sync) == 3 for one in "abc"))
+    with hosts.leader("a") as first:
+        create_topic(first, "t")
+        commit_offset(first, "g")
+    with kafkalite.connect(f"kafka://127.0.0.1:{hosts.ports[name]}") as cluster:
+        topic = cluster.topic("t")
+        topic.append(b"x")
+        assert (topic.end_offsets(), cluster.groups("g")[0].lag) == ({0: 1}, 0)
+        hosts.stop(name)
+        assert (topic.end_offsets(), cluster.groups("g")[0].lag) == ({0: 1}, 0)
+    until(lambda: len(hosts.node("b").record.in_sync) == 2)
+    with hosts.client("b") as client:
+        found = client.call(METADATA, MetadataRequest(topics=None))
+    assert {one.port for one in found.brokers} == set(hosts.ports.values()) - {hosts.ports[name]}
+    assert list(found.topics[0].partitions[0].offline_replicas) == ["abc".index(name) + 1]

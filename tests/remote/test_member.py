@@ -1,5 +1,7 @@
 """A member of a group of a cluster, when the cluster fails at a bad moment."""
 
+from unittest.mock import Mock
+
 import pytest
 
 import kafkalite
@@ -35,3 +37,11 @@ def test_a_member_waits_for_a_partition_that_it_was_given_and_has_not_begun(clus
         assert member.is_settled
         member._give_up("revoked", [("t", 0)])  # as before the library reports the cluster's assignment
         assert not member.is_settled
+
+
+def test_a_member_leaves_although_the_group_refuses_its_last_commit(
+    cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with cluster.consumer_group("g", cluster.topic("t")):
+        monkeypatch.setattr(Member, "commit", Mock(side_effect=kafkalite.FencedMemberError("the group is changing")))
+    assert "handed out again" in caplog.text

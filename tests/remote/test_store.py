@@ -32,7 +32,7 @@ HANDLED = {
     transaction.Transaction: {"commit", "abort", "close"},
     consumer_group.ConsumerGroup: {
         *("records", "batches", "poll", "commit", "committed", "position", "assignment", "seek", "pause", "resume"),
-        *("lag", "members", "join", "close", "member_id"),
+        *("lag", "members", "join", "close", "member_id", "run"),
     },
 }
 """What the classes of a cluster inherit: it works there through their engine, or raises `UnsupportedError`."""
@@ -74,8 +74,15 @@ def test_an_unreachable_host_is_named() -> None:
 
 @pytest.mark.parametrize("target", ["kafka://", "kafka://me:secret@host:9092", "kafka://host/topic", "kafka://a,,b"])
 def test_an_address_is_hosts_only(target: str) -> None:
-    with pytest.raises(ConfigError, match="is not the address of a cluster"):
+    with pytest.raises(ConfigError, match="is not the address of a cluster") as raised:
         kafkalite.connect(target)
+    assert "secret" not in str(raised.value)
+
+
+def test_an_address_that_lost_a_slash_makes_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(ConfigError, match="write 'kafka://host:9092'"):
+        kafkalite.connect(Path("kafka://host:9092"))
 
 
 def test_the_extra_is_named_where_it_is_missing() -> None:

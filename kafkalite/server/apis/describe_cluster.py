@@ -29,6 +29,6 @@ async def describe_cluster(request: DescribeClusterRequest, call: Call) -> Descr
         cluster_authorized_operations=rights,
         brokers=[
             DescribeClusterBroker(broker_id=node_id, host=host, port=port)
-            for node_id, (host, port) in brokers.addresses.items()
+            for node_id, (host, port) in brokers.online.items()
         ],
     )  # fmt: skip

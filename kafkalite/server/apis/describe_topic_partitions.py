@@ -63,11 +63,11 @@ def _topic(
     name: str, topic_id: bytes, numbers: Sequence[int], call: Call, code: int = 0
 ) -> DescribeTopicPartitionsResponseTopic:
     brokers = call.brokers
-    replicas = list(brokers.addresses)
+    replicas, offline = list(brokers.addresses), brokers.offline
     partitions = [
         DescribeTopicPartitionsResponsePartition(
             error_code=0, partition_index=number, leader_id=brokers.leader, leader_epoch=brokers.epoch,
-            replica_nodes=replicas, isr_nodes=brokers.in_sync, offline_replicas=(),
+            replica_nodes=replicas, isr_nodes=brokers.in_sync, offline_replicas=offline,
             eligible_leader_replicas=(), last_known_elr=(),  # the Java client fails at null
         )
         for number in numbers

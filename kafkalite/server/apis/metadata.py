@@ -39,7 +39,7 @@ async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
     return MetadataResponse(
         brokers=[
             MetadataResponseBroker(node_id=node_id, host=host, port=port)
-            for node_id, (host, port) in brokers.addresses.items()
+            for node_id, (host, port) in brokers.online.items()
         ],
         cluster_id=call.broker.cluster_id,
         controller_id=brokers.leader,
@@ -87,11 +87,11 @@ def _find(wanted: MetadataRequestTopic, call: Call, *, may_create: bool) -> Topi
 
 
 def _described(topic: TopicState, brokers: Brokers, rights: int) -> MetadataResponseTopic:
-    replicas = list(brokers.addresses)
+    replicas, offline = list(brokers.addresses), brokers.offline
     partitions = [
         MetadataResponsePartition(
             error_code=0, partition_index=number, leader_id=brokers.leader, leader_epoch=brokers.epoch,
-            replica_nodes=replicas, isr_nodes=brokers.in_sync,
+            replica_nodes=replicas, isr_nodes=brokers.in_sync, offline_replicas=offline,
         )
         for number in range(topic.partition_count)
     ]  # fmt: skip
