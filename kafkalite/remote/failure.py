@@ -53,6 +53,7 @@ KINDS: Final[dict[int, type[KafkaliteError]]] = _FIRST | {
     KafkaError._TIMED_OUT: KafkaTimeoutError,
     KafkaError._TIMED_OUT_QUEUE: KafkaTimeoutError,
     KafkaError._DESTROY_BROKER: KafkaTimeoutError,
+    KafkaError._NOENT: KafkaTimeoutError,  # the library knows no leader of a partition yet
     KafkaError._TRANSPORT: KafkaTimeoutError,
     KafkaError._ALL_BROKERS_DOWN: KafkaTimeoutError,
     KafkaError._RESOLVE: KafkaTimeoutError,

@@ -6,10 +6,13 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable
+from concurrent.futures import Future
 from pathlib import Path
+from unittest.mock import DEFAULT, patch
 
 import pytest
 import trustme
+from confluent_kafka import KafkaError, KafkaException
 
 import kafkalite
 from kafkalite import (
@@ -83,6 +86,14 @@ def test_an_address_that_lost_a_slash_makes_no_directory(tmp_path: Path, monkeyp
     monkeypatch.chdir(tmp_path)
     with pytest.raises(ConfigError, match="write 'kafka://host:9092'"):
         kafkalite.connect(Path("kafka://host:9092"))
+
+
+def test_offsets_are_asked_for_again_while_the_library_knows_no_leader(cluster: kafkalite.Store) -> None:
+    topic, admin = cluster.topic("t"), cluster._engine.admin
+    failed: Future[None] = Future()
+    failed.set_exception(KafkaException(KafkaError(KafkaError._NOENT)))
+    with patch.object(admin, "list_offsets", wraps=admin.list_offsets, side_effect=[{0: failed}, DEFAULT, DEFAULT]):
+        assert topic.end_offsets() == {0: 0}
 
 
 def test_the_extra_is_named_where_it_is_missing() -> None:
