@@ -184,7 +184,7 @@ def test_canary_a_segment_whose_size_is_not_compared(tmp_path: Path, monkeypatch
     monkeypatch.setattr(
         Journal,
         "read",
-        lambda self, at, size: (self._maps.get(at >> 32) or self._map(at)).data[at & BYTE_MASK :][:size],
+        lambda self, at, size: (self._maps.get(at >> 32) or self._map(at)).data[at & BYTE_MASK :][:size].tobytes(),
     )
     assert forked(lambda: cut_and_read(truth, 0, is_mapped=True)) == "signal 7"
     file = max((tmp_path / "s").glob("*.segment"))

@@ -522,6 +522,8 @@ def test_a_group_has_one_type(store: kafkalite.Store, topic: Any, worker: Callab
     with store.consumer_group("g", topic):
         assert one.beat(0, "mails").error_code == GROUP_ID_NOT_FOUND
         assert one.fetch().error_code == GROUP_ID_NOT_FOUND
+    assert one.beat(0, "mails").error_code == GROUP_ID_NOT_FOUND  # it has offsets
+    delete_group(store, "g")
     assert one.beat(0, "mails").error_code == 0
     with pytest.raises(kafkalite.GroupNotEmptyError):
         delete_group(store, "g")
