@@ -130,7 +130,7 @@ class Assignment:
     def catch_up(self, member: Membership, kept: Iterable[int]) -> None:
         """Go to the group's offsets in partitions that were other members' since this member last looked at the group.
 
-        The step that took such a partition has cleared its position in the member's file.
+        The step that gave such a partition back has cleared its position in the member's file.
         """
         owners = [member.owned[log_id] for log_id in kept if log_id in self.positions]
         confirmed = member.file.confirmed()

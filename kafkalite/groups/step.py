@@ -14,7 +14,7 @@ confirmed record is repeated, whether the member gives the partition up, leaves,
 
 import re
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kafkalite import clock
@@ -38,24 +38,15 @@ def fence() -> None:
 
 @dataclass(slots=True)
 class Stepped:
-    """The result of a step: records to append, whether the group changed, the partitions that members lost, and members
-    that are removed or away.
-    """
+    """The result of a step: records to append, whether the group changed, members that are removed or away."""
 
     records: list[KeyedRecord] = field(default_factory=list)
     is_changed: bool = False
-    lost: dict[str, Partitions] = field(default_factory=dict)
     gone: list[str] = field(default_factory=list)
     away: list[str] = field(default_factory=list)
 
     def settle(self, files: MemberFiles) -> None:
-        """After the commit: clear the positions that it committed, since another member may rewind these partitions.
-        Mark the files of removed and absent members as ended, so that no process reads them any more.
-        """
-        for member_id, logs in self.lost.items():
-            file = files.find(member_id) if logs else None
-            if file is not None:
-                file.clear(logs)
+        """After the commit: mark the files of these members as ended, so that no process reads them any more."""
         for member_id in [*self.gone, *self.away]:
             file = files.find(member_id)
             if file is not None:
@@ -80,12 +71,13 @@ def step(loaded: Loaded, events: Sequence[Event], files: MemberFiles, page: Shar
         fence()
         _move_idle(group, files, now)
     after = _owned(group)
+    _clear_gained(files, before, after)
     for event in events:
         if isinstance(event, Owns) and event.owned is not None and event.member_id in after:
             # What it gave up it begins anew, even if it gets that back at once.
             after[event.member_id] -= revoking.get(event.member_id, NONE) - event.owned
-    stepped.lost = {name: owned - after.get(name, NONE) for name, owned in before.items()}
-    kept = [record for name, logs in stepped.lost.items() if logs for record in confirmed(loaded, files, name, logs)]
+    lost = {name: owned - after.get(name, NONE) for name, owned in before.items()}
+    kept = [record for name, logs in lost.items() if logs for record in confirmed(loaded, files, name, logs)]
     stepped.records = [*kept, *loaded.changes()]
     stepped.gone = sorted(members - group.members.keys())
     stepped.away = [name for name, member in group.members.items() if member.is_away]
@@ -96,6 +88,18 @@ def step(loaded: Loaded, events: Sequence[Event], files: MemberFiles, page: Shar
 def _owned(group: Group) -> dict[str, Partitions]:
     """The partitions of each member, by its id, without absent members: they confirm nothing."""
     return {one.member_id: one.owned for one in group.members.values() if not one.is_away}
+
+
+def _clear_gained(files: MemberFiles, before: Mapping[str, Partitions], after: Mapping[str, Partitions]) -> None:
+    """Clear the positions that members still have in partitions that come back: another member may have rewound them.
+
+    This must happen under WRITE: right after the commit, a member may confirm new positions there.
+    """
+    for member_id, owned in after.items():
+        gained = owned - before.get(member_id, NONE)
+        file = files.find(member_id) if gained else None
+        if file is not None:
+            file.clear(gained)
 
 
 def _bury(group: Group, files: MemberFiles, now: int) -> None:

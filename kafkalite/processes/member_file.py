@@ -74,9 +74,7 @@ class MemberFile:
             self.words[place] = max(self.words[place], position)
 
     def clear(self, logs: Container[int]) -> None:
-        """Set the positions of these partitions to 0, which confirms nothing: the member has lost them. Any process may
-        call this.
-        """
+        """Set the positions of these partitions to 0, which confirms nothing. Any process may, under WRITE."""
         for place in range(CELLS, len(self.words) - 1, 2):
             if self.words[place] in logs:
                 self.words[place + 1] = 0

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -26,6 +27,7 @@ from kafkalite import (
 )
 from kafkalite.errors import FencedMemberError
 from kafkalite.groups.heartbeat import members_of_store
+from kafkalite.groups.step import Stepped
 from tests.conftest import OpenStore
 from tests.groups.kit import (
     FIRST,
@@ -653,3 +655,16 @@ def test_a_removed_member_logs_why_its_records_come_again(
         group._member.remove("the test says so")
         group.poll(timeout=0)
     assert "max_poll_interval_ms" in caplog.text
+
+
+def test_a_step_that_ends_late_takes_no_progress_in_a_partition_that_came_back(store: Store) -> None:
+    """A thread may stand still between its commit and what it does behind it."""
+    topic = filled(store, 5, partitions=2)
+    with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
+        with patch.object(Stepped, "settle", autospec=True) as late, store.consumer_group("g", topic):
+            pass
+        assert len(list(group.records(max_records=10))) == 10
+        for call in late.call_args_list:
+            Stepped.settle(*call.args)
+    with store.consumer_group("g", topic) as group:
+        assert list(group.records()) == []
