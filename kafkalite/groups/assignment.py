@@ -46,8 +46,8 @@ class Assignment:
         """Begin partitions at the group's offsets. Without an offset a new partition begins at its start, others by
         `auto_offset_reset`; this is committed at once.
 
-        Raises `OffsetOutOfRangeError`, or `FencedMemberError` if another member owns one of them by now. Then none is
-        begun.
+        Raises `OffsetOutOfRangeError`, or `FencedMemberError` if another member has had one of them meanwhile. Then
+        none is begun.
         """
         starts: dict[int, int] = {}
         try:
@@ -65,12 +65,11 @@ class Assignment:
             for log_id, offset in starts.items():
                 member.moved(log_id, offset)
             if starts:
-                member.commit(starts)
+                member.commit_starts(starts, offsets)
         except KafkaliteError:
             logs = {topic.log_ids[number] for topic, number in owners}
             self.drop(logs)
-            for log_id in logs:
-                member.owned.pop(log_id, None)
+            member.release(frozenset(logs))
             raise
 
     def reset(self, member: Membership, log_id: int) -> None:

@@ -472,7 +472,7 @@ class ConsumerGroup(Generic[K, V]):
             raise
 
     def _apply(self, member: Membership) -> None:
-        kept = list(member.owned)
+        epochs = dict.fromkeys(member.owned, member.applied_epoch)  # at which each position was up to date
         while True:
             try:
                 assigned, revoked = member.sync()
@@ -485,9 +485,10 @@ class ConsumerGroup(Generic[K, V]):
             gained = assigned - member.owned.keys()
             if not gained:
                 break
+            epochs |= dict.fromkeys(gained, member.epoch)
             self._gain(member, gained)
         if self.settings["enable_auto_commit"]:  # only then can a partition go to another member and back unnoticed
-            if member.epoch != member.applied_epoch:
+            if kept := [log_id for log_id, epoch in epochs.items() if epoch != member.epoch]:
                 self._assignment.catch_up(member, kept)
             member.file.keep(self._assignment.positions)
         member.applied()

@@ -430,6 +430,20 @@ class Membership:
         self._commit(wanted, metadata)
         self.noted(offsets)
 
+    def commit_starts(self, starts: Offsets, known: Offsets) -> None:
+        """Commit where partitions begin. Raises `FencedMemberError` unless their offsets are still the known ones."""
+
+        def wanted(transaction: lmdb.Transaction) -> Offsets:
+            self._refuse_foreign(transaction, starts)
+            for log_id in starts:
+                topic, number = self.owned[log_id]
+                if committed_offset(transaction, self._encoder, topic, number) != known.get(log_id):
+                    raise FencedMemberError(f"another member of group {self.group_id!r} began {topic.name}-{number}")
+            return starts
+
+        self._commit(wanted)
+        self.noted(starts)
+
     def _ahead(self, transaction: lmdb.Transaction, offsets: Offsets) -> Offsets:
         """These offsets, without those that would take back what was committed for another member; under WRITE.
 

@@ -72,10 +72,8 @@ def step(loaded: Loaded, events: Sequence[Event], files: MemberFiles, page: Shar
         _move_idle(group, files, now)
     after = _owned(group)
     _clear_gained(files, before, after)
-    for event in events:
-        if isinstance(event, Owns) and event.owned is not None and event.member_id in after:
-            # What it gave up it begins anew, even if it gets that back at once.
-            after[event.member_id] -= revoking.get(event.member_id, NONE) - event.owned
+    for name in after:  # a member begins anew what it had to give up, even if this step gives that back
+        after[name] -= revoking.get(name, NONE) - group.members[name].revoking
     lost = {name: owned - after.get(name, NONE) for name, owned in before.items()}
     kept = [record for name, logs in lost.items() if logs for record in confirmed(loaded, files, name, logs)]
     stepped.records = [*kept, *loaded.changes()]

@@ -668,3 +668,53 @@ def test_a_step_that_ends_late_takes_no_progress_in_a_partition_that_came_back(s
             Stepped.settle(*call.args)
     with store.consumer_group("g", topic) as group:
         assert list(group.records()) == []
+
+
+def test_a_partition_that_another_member_reads_while_it_is_begun_is_not_read_again(store: Store) -> None:
+    topic, seen = filled(store, 5, partitions=2), []
+    group = store.consumer_group("g", topic)
+    gain = group._gain
+
+    def gain_slowly(*given: Any) -> None:
+        gain(*given)
+        with store.consumer_group("g", topic) as other:
+            seen.extend(other.records())
+
+    with patch.object(group, "_gain", gain_slowly), group:
+        assert len(seen) == 5
+        seen.extend(group.records())
+    assert len(seen) == 10
+
+
+def test_a_partition_that_the_step_of_another_member_gives_back_goes_on_where_it_was(store: Store) -> None:
+    topic, elsewhere = filled(store, 5, partitions=2), store.topic("elsewhere")
+    with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
+        seen, give_up = group.poll(2), group._give_up
+        with store.consumer_group("g", topic):
+            pass
+
+        def give_up_slowly(*given: Any) -> None:
+            give_up(*given)
+            with store.consumer_group("g", elsewhere):
+                pass
+
+        with patch.object(group, "_give_up", give_up_slowly):
+            while found := group.poll(timeout=0):
+                seen += found
+    assert len(seen) == 10
+
+
+def test_the_first_offset_of_a_group_takes_back_nothing_that_another_member_read_meanwhile(store: Store) -> None:
+    topic, seen = filled(store, 5, partitions=2), []
+    group = store.consumer_group("g", topic)
+    bounds_of = group._assignment._bounds_of
+
+    def look_slowly(owners: Any) -> Any:
+        if not seen:
+            with store.consumer_group("g", topic) as other:
+                seen.extend(other.records())
+        return bounds_of(owners)
+
+    with patch.object(group._assignment, "_bounds_of", look_slowly), group:
+        seen.extend(group.records())
+    assert len(seen) == 10
