@@ -13,6 +13,7 @@ that runs in each layout runs in one of them in the quick run; its other layouts
 tests with many cases that each take a second or more: one case is in the quick run, the others are long.
 """
 
+import gc
 import os
 import pwd
 import random
@@ -24,7 +25,7 @@ import sys
 import tempfile
 import zlib
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -100,6 +101,17 @@ def has_much_memory() -> bool:
 
 def pytest_report_header() -> str:
     return f"seed: {SEED_VARIABLE}={os.environ[SEED_VARIABLE]} replays this run's random choices"
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from ten thousand tests and their modules: each of its rounds would walk them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` is asked
