@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import StoreGoneError
+from kafkalite.processes import background
 from kafkalite.storage.place import resolve
 from tests.conftest import OpenStore
 from tests.processes.forks import Forked
@@ -57,6 +58,7 @@ def test_a_moved_store_goes_on_and_never_touches_the_new_one_at_its_old_path(
     assert values(old) == of_old
     assert values(new) == of_new
     assert old.check().ok
+    background.finish(60)  # it may be preparing the next segment
     assert old.stats().segments == len(old._engine.journal.segments.extents())
     old.backup(tmp_path / "copy.klite")
     assert values(open_store(tmp_path / "copy.klite")) == of_old
