@@ -14,7 +14,7 @@ from confluent_kafka import KafkaError, KafkaException
 
 from kafkalite import clock, disk
 from kafkalite.clock import Deadline
-from kafkalite.errors import ConfigError, KafkaliteError, KafkaTimeoutError, TransactionStateError
+from kafkalite.errors import ConfigError, KafkaliteError, KafkaTimeoutError, SequenceError, TransactionStateError
 from kafkalite.model import Headers, RecordMetadata
 from kafkalite.processes.background import BackgroundThread
 from kafkalite.records.native import HeaderTuple
@@ -143,6 +143,8 @@ class Sender:
         offset = NO_OFFSET if known is None or known < 0 else known
         what = f"{self._cluster.name}: a record for topic {batch.topic.name!r}, partition {batch.partition}"
         found = None if error is None else failure(error, what)
+        if isinstance(found, SequenceError):  # now: the caller may send again before `_work` has the fatal error
+            self.is_broken = True
         if self._holds:
             self._held.append((batch, offset, found))
             return

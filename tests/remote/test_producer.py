@@ -1,11 +1,15 @@
 """Records that a cluster does not take."""
 
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from confluent_kafka import KafkaException
 
 import kafkalite
 from kafkalite import DeliveryError, KafkaTimeoutError, OutcomeUnknownError, RecordTooLargeError, SequenceError
+from kafkalite.remote.sender import Sender
 from tests.conftest import OpenStore
 
 
@@ -45,8 +49,19 @@ def test_without_acknowledgement_no_offset_is_known(cluster: kafkalite.Store) ->
         assert producer.send(orders, b"1").result().offset == -1
 
 
-def test_appends_go_on_after_the_cluster_lost_records(open_store: OpenStore, tmp_path: Path) -> None:
+def work_unaware(sender: Sender, call: Callable[[float], int], seconds: float) -> int:
+    """As a thread that got the library's fatal error, and stands still before it notes that."""
+    with suppress(KafkaException):
+        call(seconds)
+    return len(sender.client)
+
+
+@pytest.mark.parametrize("work", [Sender._work, work_unaware])
+def test_appends_go_on_after_the_cluster_lost_records(
+    open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, work: object
+) -> None:
     """The client library ends such a producer for good, and a program may keep its connection for months."""
+    monkeypatch.setattr(Sender, "_work", work)
     store = open_store(tmp_path / "store")
     server = kafkalite.serve(store, port=0)
     with kafkalite.connect(f"kafka://{server.bootstrap}") as cluster:
