@@ -91,6 +91,7 @@ class Engine:
         self._needs_reopening = False
         self._armed = opened.page.armed
         self._checkpoints = background.BackgroundThread("kafkalite-checkpoint")
+        self._copying_index = threading.RLock()
         self._is_ready = not opened.is_read_only
         if not opened.is_read_only:
             self.committer = Committer(self.index, self.journal, self.locks, opened.page)
@@ -300,7 +301,11 @@ class Engine:
     def _take_checkpoint(self) -> None:
         """Copy the index for a later recovery; a failure is retried with the next segment."""
         try:
-            checkpoint.take(self.index, self.here(), lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT)))
+            with self._copying_index:
+                if self.is_open:
+                    checkpoint.take(
+                        self.index, self.here(), lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT))
+                    )
         except (KafkaliteError, OSError) as error:
             log().info("%s has no new checkpoint: %s", self.place.path, str(error))
 
@@ -603,7 +608,9 @@ class Engine:
 
     def _close_resources(self) -> None:
         try:
-            self._checkpoints.finish(None)
+            # Wait for a checkpoint, but not for its thread: that may need a lock of `logging` that this thread holds.
+            with self._copying_index:
+                pass
             if self._owes_flush:
                 self._flush(Deadline(DEFAULT_TIMEOUT))
         finally:

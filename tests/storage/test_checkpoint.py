@@ -1,6 +1,7 @@
 """Checkpoints: recovery goes on from one, and arrives where a whole scan does, whatever became of it meanwhile."""
 
 import random
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -12,6 +13,7 @@ import kafkalite
 from kafkalite import disk
 from kafkalite.errors import StoreBusyError
 from kafkalite.groups import admin
+from kafkalite.log import log
 from kafkalite.maintenance.check import TABLE_NAMES
 from kafkalite.maintenance.cleaner import Cleaner, cleaner_of
 from kafkalite.processes import background
@@ -284,6 +286,27 @@ def test_one_is_taken_when_the_journal_has_grown_unless_it_is_never_flushed(
         assert not any(found)
     else:
         assert 1 <= len(set(found) - {0}) <= 3, found
+
+
+def test_closing_does_not_wait_for_the_log(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The closing thread may hold a lock of `logging`: in a signal handler, or for good after a Ctrl-C."""
+    logs, may_log = threading.Event(), threading.Event()
+
+    def refuse(*_: object) -> None:
+        raise StoreBusyError("another process takes one")
+
+    store = kafkalite.connect(path)
+    monkeypatch.setattr(checkpoint, "is_due", lambda *_: True)
+    monkeypatch.setattr(checkpoint, "take", refuse)
+    monkeypatch.setattr(log(), "info", lambda *_: (logs.set(), may_log.wait()))
+    with ThreadPoolExecutor() as pool:
+        try:
+            store._engine.prepare_later()
+            assert logs.wait(30)
+            assert store.check().ok
+            pool.submit(store.close).result(30)
+        finally:
+            may_log.set()
 
 
 def test_a_new_store_removes_the_checkpoint_of_the_last_one(tmp_path: Path) -> None:
