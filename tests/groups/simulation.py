@@ -260,6 +260,10 @@ class World:
                 if member.state is State.UNREVOKED_PARTITIONS and not member.revoking:
                     member.state = State.STABLE
             self.group.target = {name: target - gone for name, target in self.group.target.items()}
+            self.computed = [  # a member loads a target before it applies it, which leaves them out too
+                Install(one.epoch, {name: target - gone for name, target in one.target.items()})
+                for one in self.computed
+            ]
             self.reload()
 
     def existing(self) -> Partitions:

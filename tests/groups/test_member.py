@@ -521,6 +521,20 @@ def test_a_function_as_strategy(store: Store) -> None:
     assert len(asked[0]["t"]) == 3
 
 
+def test_a_topic_is_deleted_while_its_partitions_are_assigned(store: Store) -> None:
+    store.topic("t").append(b"kept")
+    store.topic("gone", partitions=2).append(b"gone")
+
+    def delete_meanwhile(members: Mapping[str, Any], topics: Mapping[str, range]) -> dict[str, set[int]]:
+        if "gone" in topics:
+            store.delete_topic("gone")
+        return {name: {one for some in topics.values() for one in some} for name in members}
+
+    with store.consumer_group("g", re.compile(r"t|gone"), partition_assignment_strategy=delete_meanwhile) as group:
+        assert [record.value for record in group.records(until="end")] == [b"kept"]
+        assert group.assignment == [FIRST]
+
+
 @pytest.mark.parametrize(
     "strategy",
     [

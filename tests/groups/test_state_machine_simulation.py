@@ -19,6 +19,10 @@ def test_storms_leave_no_partition_with_two_owners_or_none() -> None:
         World(seed).run(EVENTS)
 
 
+def test_a_storm_installs_a_target_that_was_computed_before_its_topic_went_unheard() -> None:
+    World(99016857117).run(EVENTS * 4)
+
+
 @pytest.mark.long
 def test_storms_take_every_entry_of_the_table() -> None:
     """The table allows nothing that cannot happen."""
