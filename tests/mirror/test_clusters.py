@@ -1,5 +1,6 @@
 """Between a store and a cluster: a served store, and Apache Kafka."""
 
+import hashlib
 import os
 import random
 import time
@@ -44,6 +45,11 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield found.bootstrap
 
 
+def digests(found: Rows) -> dict[tuple[str, int], tuple[int, str]]:
+    """Count and hash of each partition's records: pytest takes hours to show how millions of records differ."""
+    return {place: (len(some), hashlib.sha256(repr(some).encode()).hexdigest()) for place, some in found.items()}
+
+
 def unread(store: kafkalite.Store) -> Rows:
     """The records that the group of `READ` has not read yet."""
     (group,) = [group for group in store.groups() if group.group_id == "billing"]
@@ -79,6 +85,8 @@ def test_settings_that_no_store_has_get_near_ones(
     assert Mirror(f"kafka://{broker}", tmp_path / "copy.klite", topics=[topic.topic]).run(until="end") == (1, 0)
     with kafkalite.connect(tmp_path / "copy.klite") as copy:
         assert copy.topic(topic.topic).settings.items() >= copied.items()
+    (deleted,) = admin.delete_topics([topic.topic]).values()  # the next test copies all that the broker has
+    deleted.result()
 
 
 @pytest.mark.long
@@ -104,13 +112,13 @@ def test_there_and_back_with_kills(broker: str, tmp_path: Path, seed: int) -> No
         store.groups()  # commits what the dead reader had confirmed
         for _ in range(2):
             assert Mirror(source, cluster).run(until="end").lag == 0
-            assert rows(copy) == rows(store)
-            assert unread(copy) == unread(store)
+            assert digests(rows(copy)) == digests(rows(store))
+            assert digests(unread(copy)) == digests(unread(store))
             store.topic("orders").append(b"last", partition=0)
         Mirror(cluster, back).run(until="end")
         with kafkalite.connect(back) as again:
-            assert rows(again) == rows(copy)
-            assert unread(again) == unread(copy)
+            assert digests(rows(again)) == digests(rows(copy))
+            assert digests(unread(again)) == digests(unread(copy))
             assert again.check().ok
         assert store.check().ok
         for name in copy.topics():

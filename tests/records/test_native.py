@@ -1,5 +1,7 @@
 """The native payload: what is left out of it, and columns that are no columns."""
 
+import multiprocessing
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -94,9 +96,15 @@ def resident_mib() -> int:
     return int(line.split()[1]) >> 10
 
 
-def test_memory_for_a_large_value_is_given_back() -> None:
+def mib_kept_after_large_values() -> int:
     before = resident_mib()
     for _ in range(2):
         native.encode([bytes(100 << 20)], base_timestamp=0)
         native.encode_one(bytes(100 << 20), None, 0, None, 0, 0)
-    assert resident_mib() - before < 50
+    return resident_mib() - before
+
+
+def test_memory_for_a_large_value_is_given_back() -> None:
+    """In a new process: the allocator of an old one may put the values into gaps of its heap, which it keeps."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        assert pool.submit(mib_kept_after_large_values).result() < 50
