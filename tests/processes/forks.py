@@ -12,6 +12,7 @@ a fork itself is what is tested, or a process must share nothing, `tests.kit.pro
 
 import contextlib
 import faulthandler
+import gc
 import mmap
 import os
 import pickle
@@ -172,6 +173,7 @@ def _run(end: int, work: Callable[[], object], unmasked: set[signal.Signals]) ->
     answer: tuple[bool, object] = (False, "it was interrupted while it ended")
     try:
         try:
+            gc.freeze()  # or a collection would copy all that earlier tests left in the parent
             signal.pthread_sigmask(signal.SIG_SETMASK, unmasked)
             answer = (True, work())
         except BaseException:

@@ -12,6 +12,7 @@ commit is whole; the numbers of a key rise with the offsets; every acknowledgeme
 value. It returns what it counted, and raises `AssertionError` at the first thing that does not hold.
 """
 
+import gc
 import hashlib
 import random
 from collections import defaultdict
@@ -208,6 +209,7 @@ def write(path: Path | str, writer: int, acks: Path, count: int) -> None:
 
 def follow(path: Path | str, board: Board, cell: int, stop_at: int = PARTITIONS) -> dict[int, str]:
     """Read until STOP in each partition; the board counts records. Returns the partitions' digests."""
+    gc.disable()  # a collection over the notes of millions of records would look like a stall of the store
     with kafkalite.connect(path, create=False) as store:
         reader = Reader()
         for record in store.topic(TOPIC).read(until=None):

@@ -54,6 +54,7 @@ class Hunt:
             for slot, victim in victims.items():
                 if victim.is_due(self._board[slot]):
                     victim.child.kill()
+                    victim.child.close()  # or each later child inherits its descriptors
                     killed += 1
                     victims[slot] = self._new(slot)
         for victim in victims.values():
