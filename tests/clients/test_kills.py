@@ -148,7 +148,7 @@ def judge(events: Log, copies: Log, said: list[tuple[str, list[str]]]) -> tuple[
 
 
 @pytest.mark.long
-def test_kills_break_no_rule(tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_kills_break_no_rule(tmp_path: Path, seed: int) -> None:
     path, chance, begin = tmp_path / "s.klite", random.Random(seed), time.monotonic()
     with kafkalite.connect(path) as store:
         for name in (EVENTS, COPIES):
@@ -172,8 +172,7 @@ def test_kills_break_no_rule(tmp_path: Path, seed: int, capsys: pytest.CaptureFi
             processes.close()
         counts, problems = judge(events, Log(store, COPIES), processes.said)
         assert store.check().ok
-    with capsys.disabled():
-        shown = ", ".join(f"{count:,} {what}" for what, count in counts.items())
-        print(f"\n{KILLS} kills in {time.monotonic() - begin:.0f} s: {shown}; {len(problems)} problems")
-        print(*processes.complaints.most_common(10), sep="\n")
+    shown = ", ".join(f"{count:,} {what}" for what, count in counts.items())
+    print(f"{KILLS} kills in {time.monotonic() - begin:.0f} s: {shown}; {len(problems)} problems")
+    print(*processes.complaints.most_common(10), sep="\n")
     assert not problems, "\n".join(problems[:50])
