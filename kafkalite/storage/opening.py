@@ -572,6 +572,12 @@ def close_store(opened: Opened, flush: Callable[[], None], quiet: Callable[[], A
                     locks.open.release()
             if here is not None and is_sealed:
                 disk.unlink(here.index_lock)
+    except BaseException:
+        if not opened.is_read_only:
+            with quiet():  # Ctrl-C may have come while this waited for a lock: other threads still use the descriptor
+                locks.close()
+                opened.environment.close()
+        raise
     finally:
         opened.page.close()
         opened.journal.close()

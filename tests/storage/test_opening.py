@@ -594,3 +594,22 @@ def test_read_only_where_one_may_write_works_beside_writers(path: Path) -> None:
     with kafkalite.connect(path, read_only=True) as store:
         assert values(store) == NAMES
         assert store.check().ok
+
+
+def test_an_interrupted_closing_keeps_other_threads_from_its_descriptor(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its number may belong to another file by then."""
+
+    def interrupt(_: float) -> None:
+        raise KeyboardInterrupt
+
+    store = kafkalite.connect(path)
+    locks = store._engine.locks
+    monkeypatch.setattr(locks.recover, "take", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        store.close()
+    with pytest.raises(kafkalite.ClosedError):
+        locks.write.holding(1, bool)
+    with kafkalite.connect(path) as again:
+        assert again.check().ok
