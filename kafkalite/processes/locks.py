@@ -180,6 +180,30 @@ class Lock:
         )
 
 
+class HeldForFork(threading.local):
+    """The locks between threads that a thread has taken for its fork. A call that was interrupted can be repeated."""
+
+    def __init__(self) -> None:
+        self._taken: list[tuple[threading.RLock, Lock | None]] = []
+
+    def take(self, threads: threading.RLock, lock: Lock | None = None) -> None:
+        """Take `threads`, unless this thread has it. Mark its `lock` as held, so that a signal handler is refused."""
+        if not is_own(threads):
+            self._taken.append((threads, lock))
+            threads.acquire()
+        if lock is not None and (threads, lock) in self._taken:
+            lock.is_held = True
+
+    def release(self) -> None:
+        """Release what `take` took."""
+        for threads, lock in reversed(self._taken):
+            if is_own(threads):
+                if lock is not None:
+                    lock.is_held = False
+                threads.release()
+        self._taken.clear()
+
+
 def interrupted_call() -> InterruptedCallError:
     """The error for a signal handler that calls the store while it interrupts another call."""
     return InterruptedCallError(

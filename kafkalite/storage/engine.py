@@ -34,7 +34,7 @@ from kafkalite.errors import (
 )
 from kafkalite.log import log
 from kafkalite.processes import background
-from kafkalite.processes.locks import FIRST_BYTE, SERVER, interrupted_call
+from kafkalite.processes.locks import FIRST_BYTE, SERVER, HeldForFork, interrupted_call
 from kafkalite.processes.member_file import MemberFiles
 from kafkalite.processes.shared_page import ARMED_MASK
 from kafkalite.processes.wakeup import Wakeup
@@ -53,6 +53,7 @@ RETRY_SECONDS: Final = 1.0
 
 _engines: dict[tuple[int, int], "Engine"] = {}
 _registry = threading.RLock()
+_held: Final = HeldForFork()
 
 
 class Engine:
@@ -637,23 +638,14 @@ class Engine:
         """Wait until this process has no transaction and no flush in progress, and prevent new ones."""
         if not self.is_read_only:
             for lock in (self.locks.flush, self.locks.spare, self.locks.write):
-                lock.threads.acquire()
-                lock.is_held = True  # a signal handler that calls the store meanwhile interrupts the fork
-        self.index.reading.acquire()
-        self.index.copying.acquire()
+                _held.take(lock.threads, lock)
+        _held.take(self.index.reading)
+        _held.take(self.index.copying)
 
     def after_fork(self, begin_anew: Callable[[], None]) -> None:
         """Call a bound method in every forked child, as long as its object exists."""
         self._after_fork = [known for known in self._after_fork if known() is not None]
         self._after_fork.append(weakref.WeakMethod(begin_anew))
-
-    def after_fork_in_parent(self) -> None:
-        self.index.copying.release()
-        self.index.reading.release()
-        if not self.is_read_only:
-            for lock in (self.locks.write, self.locks.spare, self.locks.flush):
-                lock.is_held = False
-                lock.threads.release()
 
     def after_fork_in_child(self) -> None:
         """Close what was inherited, without unlocking: the locks are the parent's too."""
@@ -746,35 +738,23 @@ def _compare_settings(engine: Engine, wanted: Mapping[str, Any]) -> None:
 
 
 def _before_fork() -> None:
-    _registry.acquire()
+    _held.take(_registry)
     for engine in _open_engines():
         engine.before_fork()
-
-
-def _after_fork_in_parent() -> None:
-    for engine in _open_engines():
-        engine.after_fork_in_parent()
-    _registry.release()
 
 
 def _after_fork_in_child() -> None:
     background.forget()
     for engine in _open_engines():
         engine.after_fork_in_child()
-    _registry.release()
+    _held.release()
 
 
 def _open_engines() -> list[Engine]:
     return [engine for engine in _engines.values() if engine.is_open and not engine._needs_reopening]
 
 
-def _let_handlers_run() -> None:
-    """Do nothing: when this is called, Python runs the handlers of signals that came during the fork.
-
-    If a handler raises, Python ends the interrupted function and drops the exception. In `_after_fork_in_parent`,
-    Ctrl-C would so leave locks held.
-    """
-
-
-disk.at_fork(after_in_parent=_let_handlers_run)
-disk.at_fork(before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child)
+# If a signal handler raises, Python ends the interrupted function, drops the exception, and goes on with the fork. So
+# the functions are registered twice: the second call does what Ctrl-C kept the first one from doing.
+disk.at_fork(before=_before_fork, after_in_parent=_held.release)
+disk.at_fork(before=_before_fork, after_in_parent=_held.release, after_in_child=_after_fork_in_child)

@@ -394,3 +394,41 @@ def test_a_signal_at_the_fork_leaves_no_lock_held(tmp_path: Path, handler: str) 
         parent.wait_for("closed", timeout=20)
     with kafkalite.connect(path) as store:
         assert store.check().ok
+
+
+CTRL_C_WHILE_IT_WAITS = """
+import os, signal, sys, threading, time
+import kafkalite
+from kafkalite.processes.locks import is_free_within
+
+def interrupt_the_fork():
+    holds.set()
+    while is_free_within(locks.spare.threads, 0):
+        time.sleep(0.001)
+    signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+    interrupted.wait(5)
+    time.sleep(0.1)
+    holds.clear()
+
+store = kafkalite.connect(sys.argv[1])
+topic, locks = store.topic("t"), store._engine.locks
+kafkalite.processes.background.finish(10)
+holds, interrupted = threading.Event(), threading.Event()
+sys.unraisablehook = lambda _: interrupted.set()
+threading.Thread(target=locks.write.holding, args=(10, interrupt_the_fork)).start()
+holds.wait()
+if not os.fork():
+    os._exit(holds.is_set())
+assert os.wait()[1] == 0, "forked while a thread was appending"
+threading.Thread(target=lambda: print("appended", topic.append(b"v").offset), daemon=True).start()
+sys.stdin.readline()
+"""
+
+
+def test_ctrl_c_while_a_fork_waits_for_an_append_leaves_no_lock_held(tmp_path: Path) -> None:
+    """Python drops the exception, and forks all the same."""
+    path = tmp_path / "s.klite"
+    with procs.python(CTRL_C_WHILE_IT_WAITS, path) as parent:
+        parent.wait_for("appended 0", timeout=20)
+    with kafkalite.connect(path) as store:
+        assert store.check().ok
