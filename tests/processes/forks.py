@@ -79,9 +79,7 @@ class Forked:
     def wait(self, timeout: float = PATIENCE_S) -> int:
         """Wait for its end, return its status: 0, 1 after an exception, negative for a signal."""
         if self.status is None and not self._wait(timeout):
-            raise ChildFailedError(
-                f"{self._name} in process {self.pid} did not end within {timeout:g} s{self._where()}"
-            )
+            raise ChildFailedError(f"{self._name} in process {self.pid} did not end within {timeout:g} s{self.where()}")
         assert self.status is not None
         return self.status
 
@@ -133,7 +131,7 @@ class Forked:
         os.close(self._pidfd)
         os.close(self._trace)
 
-    def _where(self) -> str:
+    def where(self) -> str:
         """Where its threads stand, unless it is stopped."""
         self.signal(signal.SIGUSR1)
         time.sleep(0.5)
@@ -162,7 +160,7 @@ class Forked:
             data += part
         else:
             raise ChildFailedError(
-                f"{self._name} in process {self.pid} did not answer within {timeout:g} s{self._where()}"
+                f"{self._name} in process {self.pid} did not answer within {timeout:g} s{self.where()}"
             )
         with contextlib.suppress(EOFError, pickle.UnpicklingError):  # killed in mid-sentence
             self._answer = pickle.loads(data)

@@ -90,7 +90,7 @@ class Arena:
             if began:
                 self.longest = max(self.longest, took)
             if began and took > LONGEST_CALL_S:
-                where = f"{abuse.ROLES[place].__name__} hangs for {took:.1f} s{worker._where()}"
+                where = f"{abuse.ROLES[place].__name__} hangs for {took:.1f} s{worker.where()}"
                 (self.notes / f"raw-hang-{worker.pid}").write_text(where)
                 worker.close()
 

@@ -30,7 +30,7 @@ class Victim:
 
     def is_due(self, commits: int) -> bool:
         age = time.monotonic() - self.born
-        assert age < STALL_S, f"a writer made {commits} commits in {age:.1f} s: it stalls"
+        assert age < STALL_S, f"a writer made {commits} commits in {age:.1f} s: it stalls{self.child.where()}"
         return age >= self.seconds and commits >= self.commits
 
 
