@@ -331,6 +331,8 @@ class SingleFileSegments:
                 at += UNIT
                 continue
             if at + header.size > end:
+                end = disk.file_size(fd)  # another process may have finished this segment's preparation meanwhile
+            if at + header.size > end:
                 raise CorruptRecordError(
                     f"{self._path} ends at byte {end}, within segment {header.number} ({header.size} bytes from {at})"
                 )
@@ -353,19 +355,22 @@ class SingleFileSegments:
 
     def _start_of(self, number: int) -> int:
         """The byte at which a segment starts: at its header, or behind all others if it does not exist yet."""
-        if number not in self._found:
-            self.extents()
-        if number in self._found:
-            return self._found[number].start
-        return self._end_of_segments()
+        known = self._found.get(number)
+        return known.start if known is not None else self._find_start(number)
 
-    def _end_of_segments(self) -> int:
-        return max((extent.start + extent.size for extent in self._found.values()), default=superblock.SIZE)
+    def _find_start(self, number: int) -> int:
+        """As `_start_of`, by a walk. It does not read `_found`: another thread may put an older walk there."""
+        start = superblock.SIZE
+        for extent in self.extents():
+            if extent.header is not None:
+                if extent.number == number:
+                    return extent.start
+                start = extent.start + extent.size
+        return start
 
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
         file = self.root.verified()
-        self.extents()
-        start = self._start_of(number)
+        start = self._find_start(number)
         with disk.translated(f"cannot extend {self._path} by {size} bytes"):
             (disk.fill_with_zeros if zeros else disk.reserve)(file.fd, start, start + size)
             disk.flush(file.fd)

@@ -29,6 +29,7 @@ class Victim:
     born: float = field(default_factory=time.monotonic)
 
     def is_due(self, commits: int) -> bool:
+        assert self.child.is_running(), f"a writer ended with {self.child.result()!r}"
         age = time.monotonic() - self.born
         assert age < STALL_S, f"a writer made {commits} commits in {age:.1f} s: it stalls{self.child.where()}"
         return age >= self.seconds and commits >= self.commits

@@ -178,3 +178,40 @@ def test_a_header_of_another_store_is_none(segments: Segments) -> None:
     fd, start, _held = segments.open(1, write=True)
     os.pwrite(fd, EXAMPLE._replace(number=1, store_id=bytes(16)).encode(), start)
     assert [extent.header for extent in segments.extents()] == [None]
+
+
+def test_a_single_file_that_grows_while_it_is_walked_is_not_damaged(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another process finishes a half prepared segment, and begins it."""
+    file, read = tmp_path / "s.klite", disk.read
+    file.write_bytes(bytes(superblock.SIZE + UNIT))
+    ours, theirs = (segment.SingleFileSegments(file, EXAMPLE.store_id) for _ in range(2))
+
+    def read_late(fd: int, size: int, at: int) -> bytes:
+        monkeypatch.setattr(disk, "read", read)
+        theirs.prepare(1, FIRST_SIZE, zeros=True)
+        begin(theirs, 1)
+        return read(fd, size, at)
+
+    monkeypatch.setattr(disk, "read", read_late)
+    assert [(extent.number, extent.size) for extent in ours.extents()] == [(1, FIRST_SIZE)]
+
+
+def test_an_older_walk_of_another_thread_does_not_misplace_a_new_segment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "s.klite"
+    file.write_bytes(bytes(superblock.SIZE))
+    segments = segment.SingleFileSegments(file, EXAMPLE.store_id)
+    segments.prepare(1, FIRST_SIZE, zeros=True)
+    first, extents = begin(segments, 1), segments.extents
+
+    def overtaken() -> list[segment.Extent]:
+        found = extents()
+        segments._found = {}  # as a walk that began before the first segment, and ends now
+        return found
+
+    monkeypatch.setattr(segments, "extents", overtaken)
+    segments.prepare(2, FIRST_SIZE, zeros=True)
+    assert [extent.header for extent in extents()] == [first, None]
