@@ -377,9 +377,7 @@ class SingleFileSegments:
 
     def empty(self, number: int) -> None:
         file = self.root.verified()
-        if number not in self._found:
-            self.extents()
-        extent = self._found.get(number)
+        extent = self._found.get(number) or {one.number: one for one in self.extents() if one.header}.get(number)
         if extent is not None:
             disk.punch_hole(file.fd, extent.start + UNIT, extent.start + extent.size)
 

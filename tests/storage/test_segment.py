@@ -198,9 +198,7 @@ def test_a_single_file_that_grows_while_it_is_walked_is_not_damaged(
     assert [(extent.number, extent.size) for extent in ours.extents()] == [(1, FIRST_SIZE)]
 
 
-def test_an_older_walk_of_another_thread_does_not_misplace_a_new_segment(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_older_walk_of_another_thread_hides_no_segment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "s.klite"
     file.write_bytes(bytes(superblock.SIZE))
     segments = segment.SingleFileSegments(file, EXAMPLE.store_id)
@@ -215,3 +213,8 @@ def test_an_older_walk_of_another_thread_does_not_misplace_a_new_segment(
     monkeypatch.setattr(segments, "extents", overtaken)
     segments.prepare(2, FIRST_SIZE, zeros=True)
     assert [extent.header for extent in extents()] == [first, None]
+    holes = []
+    monkeypatch.setattr(disk, "punch_hole", lambda _, start, end: holes.append((start, end)))
+    segments._found = {}
+    segments.empty(1)
+    assert holes == [(superblock.SIZE + UNIT, superblock.SIZE + FIRST_SIZE)]
