@@ -34,7 +34,7 @@ from kafkalite.errors import (
 )
 from kafkalite.log import log
 from kafkalite.processes import background
-from kafkalite.processes.locks import FIRST_BYTE, SERVER, HeldForFork, interrupted_call
+from kafkalite.processes.locks import FIRST_BYTE, SERVER, HeldForFork, interrupted_call, is_free_within
 from kafkalite.processes.member_file import MemberFiles
 from kafkalite.processes.shared_page import ARMED_MASK
 from kafkalite.processes.wakeup import Wakeup
@@ -92,7 +92,7 @@ class Engine:
         self._needs_reopening = False
         self._armed = opened.page.armed
         self._checkpoints = background.BackgroundThread("kafkalite-checkpoint")
-        self._copying_index = threading.RLock()
+        self._taking_checkpoint = threading.RLock()
         self._is_ready = not opened.is_read_only
         if not opened.is_read_only:
             self.committer = Committer(self.index, self.journal, self.locks, opened.page)
@@ -302,7 +302,7 @@ class Engine:
     def _take_checkpoint(self) -> None:
         """Copy the index for a later recovery; a failure is retried with the next segment."""
         try:
-            with self._copying_index:
+            with self._taking_checkpoint:
                 if self.is_open:
                     checkpoint.take(
                         self.index, self.here(), lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT))
@@ -610,8 +610,7 @@ class Engine:
     def _close_resources(self) -> None:
         try:
             # Wait for a checkpoint, but not for its thread: that may need a lock of `logging` that this thread holds.
-            with self._copying_index:
-                pass
+            is_free_within(self._taking_checkpoint, None)
             if self._owes_flush:
                 self._flush(Deadline(DEFAULT_TIMEOUT))
         finally:

@@ -260,7 +260,7 @@ class World:
                 if member.state is State.UNREVOKED_PARTITIONS and not member.revoking:
                     member.state = State.STABLE
             self.group.target = {name: target - gone for name, target in self.group.target.items()}
-            self.computed = [  # a member loads a target before it applies it, which leaves them out too
+            self.computed = [  # `group_log.load` also drops deleted partitions from a target that is installed later
                 Install(one.epoch, {name: target - gone for name, target in one.target.items()})
                 for one in self.computed
             ]

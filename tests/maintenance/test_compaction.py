@@ -225,8 +225,9 @@ def test_a_store_is_compacted_and_the_rebuilt_index_is_the_same(
     path: Path, open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(path)
+    # A cleaning in the background may leave too few new records for the default ratio.
     store.topic("t", cleanup_policy="compact", delete_retention_ms=0, min_cleanable_dirty_ratio=0.0)
-    for round_number in range(3):  # the ratio: a cleaning in the background may leave only a few new records
+    for round_number in range(3):
         write(store, round_number)
         before, end = kept(store), store.topic("t").end_offsets()
         clean(store)

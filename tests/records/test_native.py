@@ -1,7 +1,5 @@
 """The native payload: what is left out of it, and columns that are no columns."""
 
-import multiprocessing
-from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +9,7 @@ import pytest
 from kafkalite.errors import CorruptRecordError, SerializationError
 from kafkalite.records import native
 from kafkalite.records.envelope import MAGIC_NATIVE, Envelope
+from tests.kit import procs
 
 
 def read(columns: Any, count: int = 2, last_offset_delta: int = 9) -> native.Columns:
@@ -96,15 +95,15 @@ def resident_mib() -> int:
     return int(line.split()[1]) >> 10
 
 
-def mib_kept_after_large_values() -> int:
+def encode_large_values() -> None:
     before = resident_mib()
     for _ in range(2):
         native.encode([bytes(100 << 20)], base_timestamp=0)
         native.encode_one(bytes(100 << 20), None, 0, None, 0, 0)
-    return resident_mib() - before
+    assert resident_mib() - before < 50
 
 
 def test_memory_for_a_large_value_is_given_back() -> None:
     """In a new process: the allocator of an old one may put the values into gaps of its heap, which it keeps."""
-    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
-        assert pool.submit(mib_kept_after_large_values).result() < 50
+    with procs.function(f"{__name__}:encode_large_values") as child:
+        child.succeed()
