@@ -63,6 +63,8 @@ LOOK_SECONDS: Final = 0.02
 """The time between looks for a topic that was just created or deleted: brokers learn of it one after another."""
 METADATA_SECONDS: Final = 300
 """The age at which a producer looks for new partitions of a topic: Kafka's `metadata.max.age.ms`."""
+CONNECTING_SECONDS: Final = 0.5
+"""How long a new client is taken to be connecting."""
 _HOST: Final = re.compile(r"(\[[0-9a-fA-F:]+\]|[^\s:/@\[\]]+)(:\d{1,5})?")
 _HOPELESS: Final = {KafkaError._AUTHENTICATION, KafkaError.SASL_AUTHENTICATION_FAILED, KafkaError._SSL}
 """Errors of a connection that trying again does not mend."""
@@ -70,6 +72,8 @@ _HOPELESS: Final = {KafkaError._AUTHENTICATION, KafkaError.SASL_AUTHENTICATION_F
 
 _after_fork: Final[list[weakref.WeakMethod[Callable[[], None]]]] = []
 _clients: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+_connecting: Final[list[Deadline]] = []
+"""The end of the newest client's `CONNECTING_SECONDS`, if there was a client."""
 
 
 class Producer(confluent_kafka.Producer):
@@ -78,6 +82,16 @@ class Producer(confluent_kafka.Producer):
 
 class Consumer(confluent_kafka.Consumer):
     """The library's consumer, likewise."""
+
+
+def _let_clients_connect() -> None:
+    """Before a fork, give new clients time to look up their brokers' addresses.
+
+    Their threads hold a lock of the C library for that. A child that inherits it held can never look up an address.
+    """
+    for deadline in _connecting:
+        if not deadline.passed():
+            clock.sleep(min(deadline.left(), CONNECTING_SECONDS))
 
 
 def _keep_for_ever() -> None:
@@ -89,7 +103,7 @@ def _keep_for_ever() -> None:
             begin_anew()
 
 
-disk.at_fork(after_in_child=_keep_for_ever)
+disk.at_fork(before=_let_clients_connect, after_in_child=_keep_for_ever)
 
 
 def hosts_of(target: str) -> str:
@@ -138,6 +152,7 @@ class Cluster:
         except KafkaException as error:
             raise failure(error, f"{self.name}: connecting") from error
         _clients.add(client)
+        _connecting[:] = [Deadline(CONNECTING_SECONDS)]
         return client
 
     def _note(self, error: KafkaError) -> None:

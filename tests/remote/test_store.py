@@ -189,6 +189,23 @@ with kafkalite.connect(sys.argv[1]) as cluster:
         sys.exit()
     print(os.waitpid(child, 0)[1])
 """
+FORKING_TWICE = """
+import os, sys, kafkalite
+with kafkalite.connect(sys.argv[1]) as cluster:
+    slept = []
+    kafkalite.clock.monotonic, kafkalite.clock.sleep = lambda: sum(slept), slept.append
+    producer = cluster.producer()
+    for _ in range(2):
+        os.waitpid(os.fork() or os._exit(0), 0)
+    print(slept)
+"""
+
+
+def test_a_fork_gives_a_new_client_time_to_look_up_addresses(server: kafkalite.Server) -> None:
+    """Or the child may inherit the held lock of `getaddrinfo`."""
+    program = [sys.executable, "-c", FORKING_TWICE, f"kafka://{server.bootstrap}"]
+    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)
+    assert done.stdout == "[0.5]\n", done.stderr
 
 
 def test_a_forked_child_connects_anew(server: kafkalite.Server, cluster: kafkalite.Store) -> None:
