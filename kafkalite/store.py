@@ -673,8 +673,8 @@ class Store(StoreHandle):
         """
         if self._closed:
             return
-        producers = [made for made in self._made if isinstance(made, Producer)]
-        if self._engine.is_interrupted() or any(producer._is_interrupted() for producer in producers):
+        with_locks = [made for made in self._made if hasattr(made, "_is_interrupted")]
+        if self._engine.is_interrupted() or any(made._is_interrupted() for made in with_locks):
             threading.Thread(target=self.close, name="kafkalite-close").start()
             return
         self._closed = True
@@ -683,7 +683,8 @@ class Store(StoreHandle):
             if self._private_pid is not None:
                 stack.callback(self._remove_private)
             stack.callback(self._engine.close)
-            for made in list(self._made):
+            # Groups are closed first: their callbacks may use producers, and no transaction has to rewind them then.
+            for made in sorted(self._made, key=lambda made: hasattr(made, "group_id")):
                 stack.callback(made.close)
 
     def _remove_private(self) -> None:

@@ -456,9 +456,9 @@ class ConsumerGroup(Generic[K, V]):
     # The group's changes
 
     def _entered(self) -> Membership:
-        if self._member is None:
+        if (member := self._member) is None:
             raise ClosedError(f"group {self.group_id!r} is used outside of its block: enter it with `with`")
-        return self._member
+        return member
 
     def _reconcile(self) -> None:
         """Apply the group's decisions: give up partitions, begin new ones. A removed member joins again."""

@@ -1,12 +1,15 @@
 """Use: one call on a group. It refuses a second thread, a forked child, a closed store, and a group not entered."""
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite.errors import ClosedError, ConcurrentUseError, ForkedError
 from kafkalite.groups.member import Membership
 
 if TYPE_CHECKING:
     from kafkalite.groups.consumer_group import ConsumerGroup
+
+_AFTER_CLOSING: Final = (AttributeError, KeyError, ValueError)
+"""What a call meets if a signal handler closes the group under it: no member, no partition, no shared page."""
 
 
 class Use:
@@ -41,6 +44,10 @@ class Use:
         return self._group._thread.acquire(timeout=self._patience)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._group._thread.release()
-        if kind is ValueError and not self._group._engine.is_open:  # the shared page was closed with the store
-            raise ClosedError("the store was closed meanwhile: open it again") from error
+        group = self._group
+        group._thread.release()
+        if kind in _AFTER_CLOSING:
+            if not group._engine.is_open:
+                raise ClosedError("the store was closed meanwhile: open it again") from error
+            if group._member is None and not self._joins:
+                raise ClosedError(f"group {group.group_id!r} was closed meanwhile: enter it again") from error

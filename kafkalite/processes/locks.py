@@ -138,10 +138,7 @@ class Lock:
 
     def is_interrupted(self) -> bool:
         """Whether the calling thread holds the lock already: a signal handler is calling, and must not wait."""
-        if not self.is_held or not is_free_within(self.threads, 0):
-            return False
-        with self.threads:
-            return self.is_held
+        return is_own(self.threads)
 
     def _refuse(self) -> NoReturn:
         if self.is_closed:

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Final
 
 from kafkalite import clock, disk
-from kafkalite.errors import StorePermissionError
+from kafkalite.errors import ClosedError, StorePermissionError
 from kafkalite.processes.locks import FIRST_BYTE, FIRST_MEMBER
 
 DIRECTORY: Final = "members"
@@ -107,16 +107,25 @@ class MemberFiles:
     def __init__(self, fd: int, run: Path | None) -> None:
         self._fd = fd
         self._directory = disk.OpenFile(disk.open_directory(run / DIRECTORY)) if run else None
+        """Read it once in a call: another thread or a signal handler may close the store."""
+        self._is_read_only = run is None
         self.own: dict[str, MemberFile] = {}
+
+    def _open_directory(self) -> disk.OpenFile:
+        if (directory := self._directory) is None:
+            raise ClosedError("the store was closed meanwhile: open it again")
+        return directory
 
     def create(self, name: str, session_timeout_ms: int = 0, *, is_passive: bool = False) -> MemberFile:
         """Create the file of a new member of this process. The name is a `new_name`."""
-        if self._directory is None:
+        if self._is_read_only:
             raise StorePermissionError("the store was opened for reading only: this user cannot be a member of a group")
-        disk.lock_call(self._fd, _byte(name))()
+        self._open_directory()
         try:
+            disk.lock_call(self._fd, _byte(name))()
             self.own[name] = file = self._made(name, session_timeout_ms)
         except BaseException:  # a full disk: leave neither a part of the file nor the lock
+            self._open_directory()  # the descriptor of a closed store may be another file's by now
             disk.unlock_call(self._fd, _byte(name))()
             self.remove(name)
             raise
@@ -133,8 +142,8 @@ class MemberFiles:
         """The words of a file of at least that size. The file is created or grown as needed, and filled with zeros: on
         a full disk, a hole in the map would kill the process.
         """
-        assert self._directory is not None
-        fd = disk.open_file(Path(name), write=True, create=True, directory=self._directory.fd)
+        directory = self._open_directory()
+        fd = disk.open_file(Path(name), write=True, create=True, directory=directory.fd)
         try:
             with disk.translated("cannot write a member's file"):
                 end = -(-size // PAGE) * PAGE
@@ -146,12 +155,12 @@ class MemberFiles:
     def find(self, member_id: str) -> MemberFile | None:
         """A member's file by the member's id; None when there is none."""
         name = file_name(member_id)
-        if name in self.own:
-            return self.own[name]
-        if self._directory is None:
+        if (own := self.own.get(name)) is not None:
+            return own
+        if (directory := self._directory) is None:
             return None
         try:
-            fd = disk.open_file(Path(name), write=True, directory=self._directory.fd)
+            fd = disk.open_file(Path(name), write=True, directory=directory.fd)
         except FileNotFoundError:
             return None
         try:
@@ -168,7 +177,8 @@ class MemberFiles:
 
     def names(self) -> set[str]:
         """The names of all files."""
-        return set(disk.names_in(self._directory.fd)) if self._directory is not None else set()
+        directory = self._directory
+        return set(disk.names_in(directory.fd)) if directory is not None else set()
 
     def is_alive(self, member_id: str) -> bool:
         """Whether a member's process runs and has not ended the member."""
@@ -191,8 +201,8 @@ class MemberFiles:
         """Delete the file of a member that the group has removed. If the member still writes into it, no process reads
         it.
         """
-        if self._directory is not None:
-            disk.unlink(Path(name), self._directory.fd)
+        if (directory := self._directory) is not None:
+            disk.unlink(Path(name), directory.fd)
 
     def release(self, file: MemberFile) -> None:
         """Unlock a member of this process that has ended. Its file was removed, or is kept for an absent static

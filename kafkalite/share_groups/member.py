@@ -8,7 +8,7 @@ is shared evenly and fast work costs little. Acquired records that were never ha
 delivery is not counted.
 
 `_visiting` lets one thread at a time step the store: a user's thread or the background thread. `_lock` guards the lists
-above, briefly. `_visiting` is taken before `_lock`.
+above, briefly. `_visiting` is taken before `_lock`. Both know their owner, so a signal handler never waits for itself.
 """
 
 import threading
@@ -23,6 +23,7 @@ from kafkalite.errors import ClosedError, CorruptRecordError, InvalidRecordState
 from kafkalite.log import log
 from kafkalite.model import Record
 from kafkalite.processes import background
+from kafkalite.processes.locks import interrupted_call, is_own
 from kafkalite.processes.member_file import new_name
 from kafkalite.processes.wakeup import Wait
 from kafkalite.serde import BatchSerde, resolve, resolve_key
@@ -105,8 +106,8 @@ class ShareMember:
         """
         self._touched: set[SharePartitionKey] = set()
         self._turn = 0
-        self._visiting = threading.Lock()
-        self._lock = threading.Lock()
+        self._visiting = threading.RLock()
+        self._lock = threading.RLock()
         self._ready: deque[Item] = deque()
         self._noted: dict[SharePartitionKey, list[Acknowledgement]] = {}
         self._messages: dict[SharePartitionKey, dict[int, str]] = {}
@@ -118,6 +119,10 @@ class ShareMember:
     def is_here(self) -> bool:
         """Whether this is the process that entered the group, with the store still open."""
         return self.incarnation == self.engine.incarnation and self.engine.is_open
+
+    def is_interrupted(self) -> bool:
+        """Whether a signal handler calls while it interrupts a call of the same thread that holds a lock."""
+        return is_own(self._visiting) or is_own(self._lock)
 
     def enter(self) -> None:
         """Join the group, and make it a share group. Raises `ConfigError` when it is a consumer group with members."""
@@ -229,6 +234,8 @@ class ShareMember:
 
         `message` goes into its dead letter.
         """
+        if is_own(self._lock):
+            raise interrupted_call()
         with self._lock:
             item = self.hand.held.pop((record.topic, record.partition, record.offset), None)
             if item is None or item.until_ms <= clock.boot_ms():
@@ -382,6 +389,8 @@ class ShareMember:
         is_last: bool = False,
     ) -> Visit:
         """Write acknowledgements, acquire and read records, and send archived ones to the dead letter topic."""
+        if self.is_interrupted():
+            raise interrupted_call()
         with self._visiting:
             if self.is_closed and not is_last:
                 raise ClosedError(f"the share group {self.group_id!r} was closed meanwhile: enter it again")

@@ -14,6 +14,7 @@ from kafkalite.clock import Deadline
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
 from kafkalite.model import Record, TopicPartition
 from kafkalite.processes import background
+from kafkalite.processes.locks import interrupted_call
 from kafkalite.schemas.internal_records import check_group_id
 from kafkalite.share_groups.member import Ends, Hand, ShareMember, ShareSource
 from kafkalite.share_groups.records import ShareRecord
@@ -99,9 +100,14 @@ class ShareGroup(Generic[K, V]):
     def close(self) -> None:
         """Leave: write the acknowledgements, release all other records. Idempotent. Raises as any commit."""
         if not self._closed:
+            if self._is_interrupted():
+                raise interrupted_call()
             self._closed = True
             if self._is_entered and self._member.is_here:
                 self._member.leave()
+
+    def _is_interrupted(self) -> bool:
+        return self._member.is_here and self._member.is_interrupted()
 
     def stop(self) -> None:
         """End the running iteration, or else the next one, as if there were no more records.

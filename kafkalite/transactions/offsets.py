@@ -8,12 +8,20 @@ So it is named with its epoch, which must be current when the offsets are sent, 
 only when they are sent (KIP-447), and makes the next owner wait for the end of the transaction.
 """
 
+import contextlib
 from collections.abc import Mapping
 from typing import Any
 
 import lmdb
 
-from kafkalite.errors import ConfigError, FencedMemberError, StaleMemberEpochError, TransactionStateError
+from kafkalite.errors import (
+    ClosedError,
+    ConcurrentUseError,
+    ConfigError,
+    FencedMemberError,
+    StaleMemberEpochError,
+    TransactionStateError,
+)
 from kafkalite.groups.admin import Committed, offset_records
 from kafkalite.groups.classic_log import refuse_other_type
 from kafkalite.groups.consumer_group import ConsumerGroup
@@ -75,7 +83,7 @@ def _uncommitted(group: Group, member: Membership) -> dict[int, int]:
 def committed(group: Group, member: Membership, offsets: Mapping[int, int]) -> None:
     """Note that the transaction committed these offsets."""
     group._in_transaction = member.is_held = False
-    with group._use():
+    with contextlib.suppress(ClosedError, ConcurrentUseError), group._use():  # closed meanwhile, but the commit stands
         member.noted(offsets)
         if group._in_flight is not None:
             group._in_flight.commit()

@@ -159,3 +159,23 @@ def test_a_handler_closes_the_store_while_it_interrupts_a_reader(
         topic.end_offsets()
     with kafkalite.connect(tmp_path / "s.klite") as again:
         assert again.check().ok
+
+
+@pytest.mark.parametrize("call", ["commit", "close"])
+def test_a_handler_that_interrupts_a_share_group_does_not_wait_for_it(
+    open_store: Callable[..., kafkalite.Store], tmp_path: Path, handle: Handle, call: str
+) -> None:
+    store = open_store(tmp_path / "s.klite")
+    store.topic("t").append(b"v")
+    refused: list[object] = []
+    with store.share_group("g", ["t"]) as group:
+
+        def called() -> None:
+            with pytest.raises(InterruptedCallError):
+                getattr(group, call)()
+            refused.append(call)
+
+        handle(called)
+        interrupt_at("index commit")
+        assert [record.value for record in group.records()] == [b"v"]
+    assert refused == [call]
