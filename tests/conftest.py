@@ -116,7 +116,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` is asked
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out long tests, unless `-m` says what to do with them, and give these more time."""
+    """Leave out slow and long tests, unless `-m` says what to do with them, and give long ones more time."""
     for item in repetitions(items):
         item.add_marker(pytest.mark.long)
     for item in items:
@@ -124,10 +124,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
     if names_long(config):
         return
-    left_out = [item for item in items if item.get_closest_marker("long")]
+    unwanted = ("long",) if "slow" in config.option.markexpr else ("long", "slow")
+    left_out = [item for item in items if any(map(item.get_closest_marker, unwanted))]
     if left_out:
         config.hook.pytest_deselected(items=left_out)
-        items[:] = [item for item in items if not item.get_closest_marker("long")]
+        items[:] = [item for item in items if not any(map(item.get_closest_marker, unwanted))]
 
 
 def repetitions(items: list[pytest.Item]) -> Iterator[pytest.Item]:

@@ -105,6 +105,7 @@ def test_what_is_no_number_of_partitions_is_refused(store: Store, count: Any) ->
         store.topic("t").alter(partitions=count)
 
 
+@pytest.mark.slow
 def test_another_process_adds_partitions_and_this_one_sees_them(store: Store) -> None:
     topic = store.topic("t", partitions=2)
     topic.append(b"old", key=b"k")

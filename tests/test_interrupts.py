@@ -193,6 +193,7 @@ input()
 # Once broken: interrupted in its producer's flush, it waits a minute for the same leader once more.
 @pytest.mark.matrix
 @pytest.mark.parametrize("call", ["append", "result", "close", "store close"])
+@pytest.mark.slow
 def test_ctrl_c_ends_a_call_that_waits_for_the_flush_of_a_stopped_leader(
     open_store: OpenStore, tmp_path: Path, call: str
 ) -> None:
@@ -209,6 +210,7 @@ def test_ctrl_c_ends_a_call_that_waits_for_the_flush_of_a_stopped_leader(
         assert store.check().ok
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_a_send_that_waits_for_memory(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s.klite")
     store.topic("t")

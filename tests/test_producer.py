@@ -513,6 +513,7 @@ def test_failures_that_somebody_looked_at_do_not_raise_again(store: Store) -> No
             many.result(PATIENCE)
 
 
+@pytest.mark.slow
 def test_failures_that_somebody_looked_at_are_not_kept_in_memory(store: Store, refusals: Refusals) -> None:
     topic = store.topic("t")
     producer = store.producer(linger_ms=AN_HOUR, delivery_timeout_ms=1)

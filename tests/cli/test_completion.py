@@ -75,6 +75,7 @@ def completed(words: str, **environment: str) -> list[str]:
     return [line.partition(",")[2] for line in done.stdout.splitlines() if line]
 
 
+@pytest.mark.slow
 def test_verbs_options_and_topics_complete(orders: Path) -> None:
     assert completed("kafkalite cons") == ["console", "consume"]
     assert completed("kafkalite topic de") == ["delete", "describe"]

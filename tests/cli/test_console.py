@@ -14,6 +14,7 @@ from .test_terminal import PROGRAM, environment
 pytest.importorskip("starlette", reason="the console needs its extra")
 
 
+@pytest.mark.slow
 def test_it_prints_the_address_of_the_page_until_ctrl_c(orders: Path) -> None:
     command = [*PROGRAM, "console", orders, "--no-browser"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=environment()) as child:

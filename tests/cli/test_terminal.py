@@ -130,6 +130,7 @@ def test_no_color_is_honoured(many: Path) -> None:
     assert b"\x1b[3" not in shown
 
 
+@pytest.mark.slow
 def test_long_verb_draws_its_bar_and_ctrl_c_wipes_it(tmp_path: Path) -> None:
     status, shown = in_terminal(
         "bench", "produce", "--num-records", 100_000_000, "--durability", "none",
@@ -205,6 +206,7 @@ cli(arguments, prog_name="kafkalite")
 
 
 @pytest.mark.needs("root", "nobody")
+@pytest.mark.slow
 def test_store_that_may_only_be_read_is_shown_and_not_written(orders: Path, open_to_all: Path) -> None:
     store = str(open_to_all / "shop.klite")
     with kafkalite.connect(store) as opened:
@@ -226,6 +228,7 @@ def test_store_that_may_only_be_read_is_shown_and_not_written(orders: Path, open
 
 
 @pytest.mark.parametrize("ending", [b"\x04", b"exit\n"])
+@pytest.mark.slow
 def test_sql_asks_for_queries_and_goes_on_after_a_wrong_one(orders: Path, ending: bytes) -> None:
     pytest.importorskip("duckdb")
     status, shown = in_terminal(

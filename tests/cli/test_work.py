@@ -76,6 +76,7 @@ def worker_of(process: "subprocess.Popen[str]") -> int:
     return int(found[1])
 
 
+@pytest.mark.slow
 def test_burst_handles_all_that_there_is_and_ends(directory: Path, orders: Path) -> None:
     with started(directory, orders, "handlers:handle", "--burst", "-p", "2", "--value", "str") as process:
         output, log = process.communicate(timeout=PATIENCE_S)
@@ -107,6 +108,7 @@ def test_setting_that_no_share_group_has_is_told(run: Run, directory: Path, orde
     assert (done.exit_code, "cannot be used with --share" in " ".join(done.stderr.split())) == (2, True)
 
 
+@pytest.mark.slow
 def test_failure_is_one_line_and_status_1_after_the_handlers_traceback(directory: Path, orders: Path) -> None:
     with started(directory, orders, "handlers:Desk.fail", "--retries", "0") as process:
         _, log = process.communicate(timeout=PATIENCE_S)
@@ -116,6 +118,7 @@ def test_failure_is_one_line_and_status_1_after_the_handlers_traceback(directory
     assert re.search(r'File ".*handlers.py", line \d+, in fail\n', log)
 
 
+@pytest.mark.slow
 def test_failed_records_go_to_the_dead_letter_topic(directory: Path, orders: Path) -> None:
     with kafkalite.connect(orders) as store:
         store.topic("failed")
@@ -143,6 +146,7 @@ def test_first_signal_finishes_the_record_in_hand_with_status_0(
     assert "1 record handled" in log
 
 
+@pytest.mark.slow
 def test_second_signal_ends_at_once(waiting: "subprocess.Popen[str]") -> None:
     waiting.send_signal(signal.SIGINT)
     assert waiting.stderr is not None
@@ -153,6 +157,7 @@ def test_second_signal_ends_at_once(waiting: "subprocess.Popen[str]") -> None:
     assert not is_running(worker_of(waiting))
 
 
+@pytest.mark.slow
 def test_workers_end_when_their_supervisor_was_killed(waiting: "subprocess.Popen[str]", directory: Path) -> None:
     waiting.kill()
     (directory / "release").touch()

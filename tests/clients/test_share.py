@@ -76,6 +76,7 @@ def lag(store: kafkalite.Store, name: str) -> int:
     return next(group.lag for group in store.groups() if group.group_id == name)
 
 
+@pytest.mark.slow
 def test_each_record_is_handled_though_a_worker_is_killed(
     store: kafkalite.Store, start: Start, request: pytest.FixtureRequest
 ) -> None:

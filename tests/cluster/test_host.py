@@ -199,6 +199,7 @@ def hosts(tmp_path: Path, etcd: str, monkeypatch: pytest.MonkeyPatch) -> Iterato
 
 
 @needs_etcd
+@pytest.mark.slow
 def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "a") as store:
         store.topic("t").append(b"before")
@@ -238,6 +239,7 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
 
 
 @needs_etcd
+@pytest.mark.slow
 def test_a_follower_ends_the_connections_of_clients_that_change_acls_quotas_or_settings(hosts: Hosts) -> None:
     """Java's AdminClient asks any broker, and another one after that."""
     operation = AlterableConfig(name="retention.ms", config_operation=0, value="1000")
@@ -274,6 +276,7 @@ def test_a_follower_ends_the_connections_of_clients_that_change_acls_quotas_or_s
 
 
 @needs_etcd
+@pytest.mark.slow
 def test_two_lost_hosts_stop_writes_and_not_reads(
     hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -297,6 +300,7 @@ def test_two_lost_hosts_stop_writes_and_not_reads(
 
 
 @needs_etcd
+@pytest.mark.slow
 def test_another_host_leads_if_the_disk_of_the_leader_is_full(
     hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -318,6 +322,7 @@ def test_another_host_leads_if_the_disk_of_the_leader_is_full(
 
 
 @needs_etcd
+@pytest.mark.slow
 def test_a_damaged_copy_is_replaced(hosts: Hosts, tmp_path: Path) -> None:
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
@@ -338,6 +343,7 @@ def test_a_damaged_copy_is_replaced(hosts: Hosts, tmp_path: Path) -> None:
 
 
 @needs_etcd
+@pytest.mark.slow
 def test_a_copy_that_does_not_fit_is_replaced(hosts: Hosts) -> None:
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
@@ -352,6 +358,7 @@ def test_a_copy_that_does_not_fit_is_replaced(hosts: Hosts) -> None:
 
 
 @needs_etcd
+@pytest.mark.slow
 def test_a_store_of_another_cluster_is_refused(hosts: Hosts, tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "b") as store:
         store.topic("precious").append(b"x")

@@ -21,6 +21,7 @@ __all__ = ["etcd", "hosts"]
 
 @needs_etcd
 @pytest.mark.parametrize("has_old_state", [False, True])
+@pytest.mark.slow
 def test_the_host_leads_that_has_all_acknowledged_records(hosts: Hosts, tmp_path: Path, *, has_old_state: bool) -> None:
     hosts.start("abc")
     until(lambda: sorted(map(str, hosts.roles().values())) == ["follower", "follower", "leader"])

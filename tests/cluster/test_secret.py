@@ -53,6 +53,7 @@ def test_only_the_user_may_read_a_secret_and_clients_get_none_of_it(secret: Secr
 
 
 @needs_etcd
+@pytest.mark.slow
 def test_hosts_with_a_secret_answer_nobody_without_it(hosts: Hosts, tmp_path: Path) -> None:
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
@@ -102,6 +103,7 @@ def test_a_host_that_others_reach_needs_a_secret_and_a_user(tmp_path: Path, secr
 
 
 @needs_etcd
+@pytest.mark.slow
 def test_etcd_asks_for_a_password(etcd: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("ETCDCTL_USER", raising=False)
     with contextlib.closing(existing_etcd([etcd])) as client:

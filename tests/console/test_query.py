@@ -28,6 +28,7 @@ async def lines_of(store: kafkalite.Store, text: str, most: int = 10_000, *, wri
     return found
 
 
+@pytest.mark.slow
 def test_queries_give_columns_rows_and_their_end(open_store: OpenStore, tmp_path: Path) -> None:
     """Several queries at once, as each takes a process."""
     store = open_store(tmp_path / "shop.klite")
@@ -57,6 +58,7 @@ def test_queries_give_columns_rows_and_their_end(open_store: OpenStore, tmp_path
     assert "copy" in store.topics()
 
 
+@pytest.mark.slow
 def test_a_query_that_does_not_end_is_ended(
     open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -76,6 +78,7 @@ def test_a_store_that_is_gone_is_an_error(tmp_path: Path) -> None:
     assert "nothing.klite" in json.loads(line)["error"]
 
 
+@pytest.mark.slow
 def test_a_process_waits_for_the_next_query(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "shop.klite")
     store.topic("orders", value=kafkalite.JSON).append({"n": 1})

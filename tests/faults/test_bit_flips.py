@@ -140,6 +140,7 @@ def flips_without_index(truth: Truth, bits: Callable[[int], range], *, sealed: b
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
+@pytest.mark.slow
 def test_a_bit_of_the_journal_without_its_index(path: Path, killed: bool) -> None:
     """One of each byte, another each time; every one of them takes the long run."""
     truth = small_store.make(path, killed=killed)
@@ -163,6 +164,7 @@ def test_every_bit_of_the_journal_without_its_index(path: Path, killed: bool) ->
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
+@pytest.mark.slow
 def test_a_bit_that_no_checksum_covers_changes_no_record(path: Path, killed: bool) -> None:
     """Some bits are turned and the answer compared; with each bit of the unused end it is searched for frames."""
     truth = small_store.make(path, killed=killed)

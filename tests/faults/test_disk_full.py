@@ -145,6 +145,7 @@ def test_a_full_disk_at_every_level(tmp_path: Path, name: str, durability: str) 
 
 
 @pytest.mark.parametrize("name", LAYOUTS)
+@pytest.mark.slow
 def test_a_segment_cut_under_an_open_store_before_it_is_read(tmp_path: Path, name: str) -> None:
     """The size is compared before each read: an error that names the segment, never SIGBUS; whole again, it is read."""
     path = tmp_path / name

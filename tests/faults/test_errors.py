@@ -145,6 +145,7 @@ def open_files() -> list[str]:
 
 @each_layout
 @pytest.mark.parametrize("code", [errno.EMFILE, errno.EIO])
+@pytest.mark.slow
 def test_an_opening_that_fails_at_its_last_step_leaves_nothing_behind(
     layout: str, code: int, scratch: Path, tasks: Tasks
 ) -> None:

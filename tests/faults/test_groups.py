@@ -199,6 +199,7 @@ def test_crash_at_each_step(
     raise AssertionError("it did not run through")
 
 
+@pytest.mark.slow
 def test_crash_at_each_step_of_removing_a_dead_member(tmp_path: Path, child: Callable[..., Child]) -> None:
     for at in range(1, MOST_STEPS):
         path = tmp_path / f"{at}" / "store"

@@ -295,6 +295,7 @@ def test_nesting_without_end(data: bytes) -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("name", LAYOUTS)
+@pytest.mark.slow
 def test_hostile_files(tmp_path: Path, name: str) -> None:
     """Each file of a store in turn is other bytes, its header and magic kept in half of the cases."""
     path = tmp_path / name

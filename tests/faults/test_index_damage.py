@@ -100,6 +100,7 @@ def harmed(truth: Truth, vault: Path, seed: int, count: int) -> list[str]:
     return bad
 
 
+@pytest.mark.slow
 def test_a_damaged_index_of_a_closed_store(path: Path, tmp_path: Path) -> None:
     """The seal names the index byte for byte: one that is another is not opened."""
     truth = small_store.make(path)

@@ -75,6 +75,7 @@ def outcome(truth: Truth, *, may_lose_from: int) -> str:
 @pytest.mark.matrix
 @pytest.mark.parametrize("unit", [SECTOR, PAGE])
 @pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
+@pytest.mark.slow
 def test_a_block_of_the_journal(path: Path, unit: int, killed: bool) -> None:
     truth = small_store.make(path, killed=killed, segment_size=8 * unit if unit == SECTOR else 2 * unit)
     outcomes = {"error": 0, "whole": 0, "torn end": 0, "wrong": 0}
@@ -187,6 +188,7 @@ def read_around(store: kafkalite.Store, truth: Truth, file: Path, before: bytes)
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("unit", [SECTOR, PAGE])
+@pytest.mark.slow
 def test_a_block_of_the_superblock(path: Path, tmp_path: Path, unit: int) -> None:
     """A slot over the other, or neither: right, or an error; never a new store."""
     truth = small_store.make(path)

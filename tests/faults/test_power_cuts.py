@@ -180,6 +180,7 @@ def seed_of(*parts: object) -> int:
 @pytest.mark.matrix
 @pytest.mark.parametrize(("layout", "durability"), KINDS)
 @pytest.mark.parametrize("story", STORIES)
+@pytest.mark.slow
 def test_a_cut_after_any_change_keeps_what_was_promised(
     workshop: Path, story: str, layout: str, durability: str
 ) -> None:
@@ -202,6 +203,7 @@ def test_a_cut_while_a_store_is_made_in_directories_that_are_new_as_well(worksho
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.slow
 def test_a_creation_that_was_cut_is_begun_again(workshop: Path, layout: str) -> None:
     """Also where its one write of the superblock was torn, and where some names are there and others not."""
     recording = told("durability", layout, "commit", workshop)
@@ -455,6 +457,7 @@ def test_canary_a_disk_that_lies_about_every_flush_loses_records(workshop: Path,
     assert lost > 0
 
 
+@pytest.mark.slow
 def test_canary_a_disk_that_forgets_names_loses_the_store(workshop: Path) -> None:
     recording = told("commit", "s", "commit", workshop)
     lost, _, _ = judged(recording, workshop, lambda change: change.kind == "flush directory")

@@ -160,6 +160,7 @@ def compare(run: Run, promised: list[int], found: list[list[bytes | None]]) -> N
         assert values == run.values[number][: len(values)]
 
 
+@pytest.mark.slow
 def test_a_cut_at_every_write_of_the_demos_ingestion(workshop: Path) -> None:
     run = recorded(workshop / "machine", list(read_flights(limit=6_000).rows))
     known = set()

@@ -514,6 +514,7 @@ def _not_at_all(alter: Callable[..., Any]) -> Callable[..., Any]:
     ("name", "broken"),
     [("append", _ignores_expectations), ("tail", _one_more), ("read", _from_the_start), ("alter", _not_at_all)],
 )
+@pytest.mark.slow
 def test_canary_a_face_that_says_something_else(
     monkeypatch: pytest.MonkeyPatch, name: str, broken: Callable[..., Any]
 ) -> None:
@@ -537,6 +538,7 @@ class Restored(FaceMachine):
         super()._open_again()
 
 
+@pytest.mark.slow
 def test_canary_a_store_that_comes_back_with_less() -> None:
     machine = type("Machine", (Restored,), {"layout": "directory", "durability": "none"})
     given = settings(QUICK, max_examples=500)

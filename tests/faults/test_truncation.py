@@ -76,6 +76,7 @@ def outcome(truth: Truth, prefix: small_store.Answer | None) -> str:
 
 
 @pytest.mark.matrix
+@pytest.mark.slow
 def test_every_length_of_every_segment(truth: Truth) -> None:
     """Without its header the newest segment of a store that was not closed reads as a tail that disappeared."""
     is_open = state_of(truth.path).state is superblock.State.OPEN

@@ -67,6 +67,7 @@ def append_while_collecting(topic: Topic[Any, Any], monkeypatch: pytest.MonkeyPa
     assert clock.monotonic() - start < PATIENCE_S
 
 
+@pytest.mark.slow
 def test_a_consumer_group_collected_inside_a_commit_leaves_after_it(
     store: kafkalite.Store, topic: Topic[Any, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -83,6 +84,7 @@ def test_a_consumer_group_collected_inside_a_commit_leaves_after_it(
         assert other.position() == {FIRST: 2}  # 0 and 1 were confirmed, 2 was in hand
 
 
+@pytest.mark.slow
 def test_a_share_group_collected_inside_a_commit_releases_its_records_after_it(
     store: kafkalite.Store, topic: Topic[Any, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -95,6 +97,7 @@ def test_a_share_group_collected_inside_a_commit_releases_its_records_after_it(
     assert found == {0: 2, 1: 2} | dict.fromkeys(range(2, 8), 1)
 
 
+@pytest.mark.slow
 def test_a_store_collected_inside_a_commit_is_closed_after_it(
     topic: Topic[Any, Any], monkeypatch: pytest.MonkeyPatch, layout: Path | str
 ) -> None:
@@ -108,6 +111,7 @@ def test_a_store_collected_inside_a_commit_is_closed_after_it(
         until(lambda: not engine.place.path.exists(), "its directory is removed")
 
 
+@pytest.mark.slow
 def test_callbacks_of_an_abandoned_group_are_not_called(store: kafkalite.Store, topic: Topic[Any, Any]) -> None:
     called: list[object] = []
     groups = [store.consumer_group("g", topic, on_revoked=lambda _, partitions: called.append(partitions))]
@@ -137,6 +141,7 @@ def test_a_store_stays_open_while_something_of_it_is_in_use(tmp_path: Path) -> N
         del group, shares
 
 
+@pytest.mark.slow
 def test_a_store_that_was_dropped_right_before_the_exit_is_sealed(open_store: OpenStore, tmp_path: Path) -> None:
     code = """
 import kafkalite, sys

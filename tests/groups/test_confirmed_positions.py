@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
+import pytest
+
 END: Final = 2
 MOST_EPOCHS: Final = 3
 """Nobody joins after so many changes of the group. (It holds with 5 as well, which takes some seconds.)"""
@@ -199,6 +201,7 @@ def history(paths: dict[World, tuple[World | None, str]], world: World) -> list[
     return said[1:]
 
 
+@pytest.mark.slow
 def test_nothing_is_skipped_repeated_or_taken_back() -> None:
     assert first_wrong(has_rule=True) is None
 

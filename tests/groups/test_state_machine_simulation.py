@@ -14,6 +14,7 @@ SEEDS = range(1, 121)
 EVENTS = 250
 
 
+@pytest.mark.slow
 def test_storms_leave_no_partition_with_two_owners_or_none() -> None:
     for seed in SEEDS[:15]:
         World(seed).run(EVENTS)

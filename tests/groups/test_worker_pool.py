@@ -169,6 +169,7 @@ def test_a_pool_goes_on_when_the_store_is_busy_as_a_worker_dies(
     assert [letter.value for letter in store.topic("dead").read()] == [b"bad"]
 
 
+@pytest.mark.slow
 def test_record_that_kills_three_workers_ends_the_group_without_a_dead_letter_topic(store: kafkalite.Store) -> None:
     fill(store, [b"a", b"bad", b"c"])
     with pytest.raises(WorkerError, match=r"'jobs', partition 0, offset 1 killed its worker 3 times") as raised:
@@ -200,6 +201,7 @@ def test_skip_gives_up_what_fails_and_what_cannot_be_decoded(
     assert "offset 2 failed 1 times, at last with ValueError: this one is bad; skipped" in caplog.text
 
 
+@pytest.mark.slow
 def test_the_last_failure_shows_the_line_of_the_handler(
     store: kafkalite.Store, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -223,6 +225,7 @@ def test_letter_too_large_for_the_dead_letter_topic_ends_the_group(store: kafkal
     assert committed(store) == [0]
 
 
+@pytest.mark.slow
 def test_worker_killed_between_records_is_started_anew(store: kafkalite.Store) -> None:
     topic = fill(store, [b"a"])
     group = store.consumer_group("g", "jobs")
@@ -333,6 +336,7 @@ def test_stop_finishes_and_confirms_the_record_in_hand(store: kafkalite.Store, t
     assert (values("began"), values("handled"), committed(store)) == (["a"], ["a"], [1])
 
 
+@pytest.mark.slow
 def test_sigterm_finishes_the_record_in_hand_of_a_share_group(store: kafkalite.Store, tmp_path: Path) -> None:
     fill(store, [b"a", b"b"])
 
@@ -350,6 +354,7 @@ def test_sigterm_finishes_the_record_in_hand_of_a_share_group(store: kafkalite.S
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.slow
 def test_first_signal_finishes_the_record_in_hand(
     store: kafkalite.Store, tmp_path: Path, number: signal.Signals
 ) -> None:
@@ -370,6 +375,7 @@ def test_first_signal_finishes_the_record_in_hand(
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(("number", "error"), [(signal.SIGINT, KeyboardInterrupt), (signal.SIGTERM, SystemExit)])
+@pytest.mark.slow
 def test_second_signal_ends_at_once_and_the_record_is_handed_out_again(
     store: kafkalite.Store, number: signal.Signals, error: type[BaseException]
 ) -> None:
@@ -386,6 +392,7 @@ def test_second_signal_ends_at_once_and_the_record_is_handed_out_again(
     assert values("handled") == ["a"]
 
 
+@pytest.mark.slow
 def test_stop_between_two_tries_hands_the_record_out_again(store: kafkalite.Store) -> None:
     fill(store, [b"bad"])
     group = store.consumer_group("g", "jobs")
@@ -452,6 +459,7 @@ def test_module_that_only_this_process_has_is_told_by_the_worker(
         store.consumer_group("g", "jobs").run(made.handler)
 
 
+@pytest.mark.slow
 def test_worker_that_never_gets_so_far_as_to_join_ends_the_group(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
     with pytest.raises(WorkerError, match="ended with status 7 3 times before it had joined"):

@@ -391,6 +391,7 @@ def test_a_small_store_and_its_copy_with_every_feature(path: Path, tmp_path: Pat
     assert reader.read(copy) == expected
 
 
+@pytest.mark.slow
 def test_the_reader_refuses_what_kafkalite_refuses(path: Path) -> None:
     """Each 37th byte of the journal flipped: an error in both, or the same records in both."""
     truth = small_store.make(path, killed=True)
@@ -464,6 +465,7 @@ def restart(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
     return restarted
 
 
+@pytest.mark.slow
 def test_eras(path: Path, restart: Callable[[], None]) -> None:
     """Each restart of the machine is a new era, in a new segment."""
     for era in range(1, 4):

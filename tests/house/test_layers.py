@@ -40,6 +40,7 @@ def breaks(tmp_path: Path, **modules: str) -> list[str]:
     return [line for line in complaints(house(tmp_path, **modules), SMALL) if "does not need" not in line]
 
 
+@pytest.mark.slow
 def test_the_law_is_kept() -> None:
     assert complaints(PACKAGE) == []
 

@@ -123,6 +123,7 @@ def word_complaints(path: Path) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 def test_modules_and_functions_have_readable_sizes() -> None:
     assert [complaint for path in python_files() for complaint in size_complaints(path)] == []
 

@@ -419,6 +419,7 @@ def test_a_topic_of_a_group_of_kafka_clients_is_refused_while_they_run(store: St
 # Interruptions
 
 
+@pytest.mark.slow
 def test_killed_at_any_step_the_old_topic_works_and_the_next_call_finishes(
     open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -200,6 +200,7 @@ def go_through(twin: Twin, tmp_path: Path, seed: int, count: int) -> None:
 
 
 @pytest.mark.matrix
+@pytest.mark.slow
 def test_after_random_damage_every_undamaged_batch_is_in_its_place(twin: Twin, tmp_path: Path) -> None:
     go_through(twin, tmp_path, 1, 40)
 

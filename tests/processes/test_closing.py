@@ -5,6 +5,8 @@ import threading
 import time
 from pathlib import Path
 
+import pytest
+
 import kafkalite
 from kafkalite import disk
 from tests.kit.procs import AckFile
@@ -47,6 +49,7 @@ def close_during_preparation(path: Path, acks: Path, board: Board) -> None:
 
 
 # Once broken: it does, and acknowledged records are overwritten with zeros.
+@pytest.mark.slow
 def test_a_segment_still_being_prepared_at_closing_is_not_zeroed_under_others(
     fork: Fork, board: Board, place: Path, tmp_path: Path
 ) -> None:

@@ -73,6 +73,7 @@ def create_with(path: Path, durability: str) -> str:
         return "refused"
 
 
+@pytest.mark.slow
 def test_creators_that_disagree_on_a_setting_leave_a_store_with_one_of_them(
     fork: Fork, scratch: Path, place: Path
 ) -> None:

@@ -401,6 +401,7 @@ def show_takeovers(found: list[float]) -> None:
     )
 
 
+@pytest.mark.slow
 def test_what_a_killed_member_had_is_consumed_again(fork: Fork, board: Board, scratch: Path) -> None:
     show_takeovers(takeovers(fork, board, scratch, 10))
 
@@ -464,6 +465,7 @@ def test_a_stopped_member_is_fenced_and_comes_back(fork: Fork, board: Board, scr
         assert store.check().ok
 
 
+@pytest.mark.slow
 def test_a_process_that_had_no_members_for_long_is_not_taken_for_a_stopped_one(
     fork: Fork, board: Board, scratch: Path
 ) -> None:

@@ -93,6 +93,7 @@ def test_writer_stopped_in_its_append_is_named_readers_go_on_and_all_resume(
 
 
 # Once broken: a waiter whose time runs out gets OutcomeUnknownError, which does not say whose flush it waited for.
+@pytest.mark.slow
 def test_stopped_leader_of_a_flush_is_named_readers_go_on_and_all_resume(
     fork: Fork, board: Board, place: Path, tmp_path: Path
 ) -> None:
@@ -116,6 +117,7 @@ def test_stopped_leader_of_a_flush_is_named_readers_go_on_and_all_resume(
 
 
 # Once broken: closing waits for FLUSH up to the tail, even that of others.
+@pytest.mark.slow
 def test_reader_comes_and_goes_while_a_leader_of_a_flush_is_stopped(fork: Fork, place: Path, tmp_path: Path) -> None:
     """It wrote nothing, so there is nothing that it would have to wait for when it closes the store."""
     fork(history.write, place, 9, tmp_path / "acks-9", 10).result()

@@ -101,6 +101,7 @@ def check(path: Path) -> None:
         assert report.ok, report
 
 
+@pytest.mark.slow
 def test_workers_that_are_killed_and_replaced_lose_nothing_and_take_nothing_twice_at_once(
     fork: Fork, scratch: Path, seed: int
 ) -> None:
@@ -172,6 +173,7 @@ def work_until_poison(path: Path, log: Path) -> None:
                 os.kill(os.getpid(), signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_poison_that_kills_its_worker_goes_to_the_dead_letters_and_takes_nobody_with_it(
     fork: Fork, scratch: Path
 ) -> None:

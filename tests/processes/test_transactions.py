@@ -85,6 +85,7 @@ def prove(path: Path, partitions: int, count: int) -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("at_a_time", [1, 5])
+@pytest.mark.slow
 def test_killed_at_every_step_the_output_equals_the_serial_result(fork: Fork, scratch: Path, at_a_time: int) -> None:
     killed: Counter[str] = Counter()
     count = 3 if at_a_time == 1 else COUNT

@@ -383,6 +383,7 @@ with kafkalite.connect(sys.argv[1]) as store:
 """
 
 
+@pytest.mark.slow
 def test_a_follower_is_woken_by_another_process_and_sleeps_until_then(store: Store) -> None:
     topic = store.topic("t")
     with procs.python(FOLLOW, store.path if store.path.suffix else f"{store.path}/") as follower:
@@ -395,6 +396,7 @@ def test_a_follower_is_woken_by_another_process_and_sleeps_until_then(store: Sto
         follower.succeed()
 
 
+@pytest.mark.slow
 def test_a_waiting_thread_uses_next_to_no_processor(store: Store) -> None:
     topic = store.topic("t", partitions=10)
     used: list[float] = []

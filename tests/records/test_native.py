@@ -103,6 +103,7 @@ def encode_large_values() -> None:
     assert resident_mib() - before < 50
 
 
+@pytest.mark.slow
 def test_memory_for_a_large_value_is_given_back() -> None:
     """In a new process: the allocator of an old one may put the values into gaps of its heap, which it keeps."""
     with procs.function(f"{__name__}:encode_large_values") as child:

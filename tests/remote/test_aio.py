@@ -28,6 +28,7 @@ async def test_topics_appends_and_reading(server: kafkalite.Server) -> None:
 
 
 @in_loop
+@pytest.mark.slow
 async def test_a_cancelled_read_takes_no_record(server: kafkalite.Server) -> None:
     async with await connected(server) as store:
         topic = await store.topic("t", value=str)
@@ -50,6 +51,7 @@ async def test_a_cancelled_read_takes_no_record(server: kafkalite.Server) -> Non
 
 
 @in_loop
+@pytest.mark.slow
 async def test_producers_and_groups(server: kafkalite.Server) -> None:
     told: list[TopicPartition] = []
 

@@ -13,6 +13,7 @@ from kafkalite.remote.sender import Sender
 from tests.conftest import OpenStore
 
 
+@pytest.mark.slow
 def test_a_record_that_the_cluster_refuses_fails_alone(served: kafkalite.Store, cluster: kafkalite.Store) -> None:
     orders = cluster.topic("orders")
     served.topic("orders").alter(max_message_bytes=300)  # which the connection has not heard of
@@ -29,6 +30,7 @@ def test_a_record_that_the_cluster_refuses_fails_alone(served: kafkalite.Store, 
     assert [record.value for record in orders.read()] == [b"good"]
 
 
+@pytest.mark.slow
 def test_a_lost_cluster_ends_the_wait(server: kafkalite.Server, cluster: kafkalite.Store) -> None:
     orders = cluster.topic("orders")
     with cluster.producer(delivery_timeout_ms=1000) as producer:
@@ -57,6 +59,7 @@ def work_unaware(sender: Sender, call: Callable[[float], int], seconds: float) -
 
 
 @pytest.mark.parametrize("work", [Sender._work, work_unaware])
+@pytest.mark.slow
 def test_appends_go_on_after_the_cluster_lost_records(
     open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, work: object
 ) -> None:

@@ -67,6 +67,7 @@ def test_what_a_cluster_cannot_do_is_refused_with_advice(cluster: kafkalite.Stor
     assert orders.end_offsets() == {0: 0}
 
 
+@pytest.mark.slow
 def test_an_unreachable_host_is_named() -> None:
     with socket.socket() as silent:  # it does not listen, and nobody else can
         silent.bind(("127.0.0.1", 0))
@@ -109,6 +110,7 @@ def test_settings_of_a_store_are_refused() -> None:
         kafkalite.connect("kafka://host", config={"sasl.usernam": "me"})
 
 
+@pytest.mark.slow
 def test_logins_over_tls(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
@@ -208,6 +210,7 @@ def test_a_fork_gives_a_new_client_time_to_look_up_addresses(server: kafkalite.S
     assert done.stdout == "[0.5]\n", done.stderr
 
 
+@pytest.mark.slow
 def test_a_forked_child_connects_anew(server: kafkalite.Server, cluster: kafkalite.Store) -> None:
     program = [sys.executable, "-c", FORKING, f"kafka://{server.bootstrap}"]
     done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)

@@ -58,11 +58,13 @@ def test_typed_dict_round_trip(values):
 
 
 @given(st.lists(json_values, max_size=8))
+@pytest.mark.slow
 def test_json_round_trip(values):
     round_trip(JSON, values)
 
 
 @given(st.lists(msgpack_values, max_size=8))
+@pytest.mark.slow
 def test_msgpack_round_trip(values):
     round_trip(MSGPACK, values)
 

@@ -122,6 +122,7 @@ def test_large_requests_are_for_those_who_are_in(client: WireClient, guarded: ka
         client.socket.recv(1)
 
 
+@pytest.mark.slow
 def test_a_silent_stranger_is_dropped(client: WireClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_stream, "TRANSFER_SECONDS", 0.01)
     assert is_closed(client)

@@ -120,6 +120,7 @@ def test_a_hostile_client_ends_its_connection_only(
     assert produce(client, "orders", sent(b"one")).error_code == 0
 
 
+@pytest.mark.slow
 def test_half_a_request_is_not_waited_for_for_ever(
     client: WireClient, server: Server, store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:

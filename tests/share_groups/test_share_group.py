@@ -522,6 +522,7 @@ def test_read_only_store_has_no_share_groups(open_store: OpenStore, tmp_path: Pa
         reading.share_group("g", ["jobs"])
 
 
+@pytest.mark.slow
 def test_an_open_transaction_of_a_kafka_client_is_waited_for(store: Store) -> None:
     topic = store.topic("t", partitions=2)
     client = Wire(store._engine, native.encode, 5)

@@ -212,6 +212,7 @@ def test_what_is_wrong_is_said_at_once(store: kafkalite.Store) -> None:
         store.sql("SELECT n FROM orders EMIT CHANGES").arrow()
 
 
+@pytest.mark.slow
 def test_whole_numbers_may_be_followed_by_fractions(store: kafkalite.Store, shop: Any) -> None:
     """The records that are there at first show whole numbers only."""
     orders, customers = shop

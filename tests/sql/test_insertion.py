@@ -157,6 +157,7 @@ def test_now_is_when_a_statement_began_first(store: kafkalite.Store) -> None:
     assert [record.value for record in store.topic("later").read()] == [b'{"n":1}']
 
 
+@pytest.mark.slow
 def test_parameters_may_be_a_list_or_a_tuple(store: kafkalite.Store) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"n": 5})
     text = "INSERT INTO few SELECT * FROM orders WHERE n > {} EMIT CHANGES"

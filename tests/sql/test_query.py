@@ -218,6 +218,7 @@ def test_a_field_may_be_null_at_both_ends(store: kafkalite.Store) -> None:
     assert list(store.sql("SELECT x->>0 FROM other WHERE x IS NOT NULL")) == [("1",)]
 
 
+@pytest.mark.slow
 def test_a_fraction_behind_rows_that_were_returned(store: kafkalite.Store) -> None:
     """DuckDB reads ahead, but not without end."""
     prices = store.topic("prices", value=kafkalite.JSON)

@@ -288,6 +288,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.parametrize("durability", ["commit", "none"])
 @pytest.mark.parametrize("name", ["store.klite", "store"])
 @pytest.mark.parametrize("size", [100, 20_000])
+@pytest.mark.slow
 def test_full_disk(small_disk: Path, durability: str, name: str, size: int) -> None:
     """Full under the journal or under the index: an error that says so, nothing lost, and on it goes afterwards."""
     ballast = small_disk / "ballast"

@@ -74,6 +74,7 @@ def test_a_group_is_one_transaction_and_one_write(engine: Engine) -> None:
     assert all(operation.is_done and operation.error is None for operation in operations)
 
 
+@pytest.mark.slow
 def test_only_what_is_queued_can_be_in_the_hands_of_the_thread_that_appends(engine: Engine) -> None:
     committer = engine.committer
     never_queued, queued = StoreBusyError("busy"), StoreBusyError("busy")

@@ -210,6 +210,7 @@ with kafkalite.connect(sys.argv[1]) as store:
 """
 
 
+@pytest.mark.slow
 def test_an_index_outgrows_its_map_in_all_processes(
     path: Path, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -26,6 +26,7 @@ PROVED = Crashed(
 )
 
 
+@pytest.mark.slow
 def test_killed_writers_lose_nothing_acknowledged(store_path: Path, tmp_path: Path) -> None:
     with kafkalite.connect(store_path) as store:
         store.topic("proof", partitions=3)

@@ -3,6 +3,7 @@
 import io
 from pathlib import Path
 
+import pytest
 from rich.console import Console
 
 import kafkalite
@@ -14,6 +15,7 @@ from examples.flights.report import Report
 MS = 1_000_000
 
 
+@pytest.mark.slow
 def test_killed_members_partitions_are_done_by_the_others(
     store: kafkalite.Store, store_path: Path, tmp_path: Path
 ) -> None:

@@ -138,6 +138,7 @@ def test_data_without_lines_is_refused(temporary: Path, tmp_path: Path) -> None:
     assert "holds no flights" in done.stderr
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_with_130_and_leaves_neither_words_nor_files_nor_children(temporary: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-P", "-m", "examples.flights", *SMALL[:-1], "1000"],
