@@ -4,6 +4,7 @@ Each host reaches the others, and each member of etcd, through a link of its own
 """
 
 import asyncio
+import atexit
 import contextlib
 import os
 import signal
@@ -27,7 +28,6 @@ Link = tuple[str, str, str]
 Condition = Literal["open", "stalled", "cut"]
 FIRST_PORT, LAST_PORT, PORTS = 10_000, 32_000, 5
 """Below those that the system chooses itself."""
-_taken: list[socket.socket] = []
 
 
 def free_ports() -> int:
@@ -39,7 +39,7 @@ def free_ports() -> int:
             guard = stack.enter_context(socket.create_server(("127.0.0.1", port + PORTS - 1)))
             for other in range(port, port + PORTS - 1):
                 stack.enter_context(socket.create_server(("127.0.0.1", other)))
-            _taken.append(guard.dup())
+            atexit.register(guard.dup().close)
             return port
     raise AssertionError("no four ports in a row are free")
 
