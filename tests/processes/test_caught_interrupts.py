@@ -40,7 +40,8 @@ class Interrupt:
         self.error: BaseException | None = None
 
     def __enter__(self) -> Self:
-        sys.setprofile(self._moment)
+        self._held = self._moment  # if it raises in a finalizer, Python 3.11 lets go of it and may then call it
+        sys.setprofile(self._held)
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> bool:

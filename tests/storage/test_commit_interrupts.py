@@ -70,7 +70,8 @@ class Interrupt:
 
     def __enter__(self) -> Self:
         self._before = sys.getprofile()
-        sys.setprofile(self._moment)
+        self._held = self._moment  # if it raises in a finalizer, Python 3.11 lets go of it and may then call it
+        sys.setprofile(self._held)
         return self
 
     def __exit__(self, *_: object) -> None:
