@@ -279,7 +279,8 @@ class OpenFile:
         self.fd = fd
 
     def __del__(self) -> None:
-        close(self.fd)
+        if hasattr(self, "fd"):  # not if Ctrl-C interrupted `__init__`
+            close(self.fd)
 
 
 def identity(fd: int) -> tuple[int, int]:

@@ -132,3 +132,7 @@ def test_a_single_file_works_with_larger_pages(tmp_path: Path, monkeypatch: pyte
     with kafkalite.connect(path) as store:
         assert [one.value for one in store.topic("t").read()] == values
         assert store.check().ok
+
+
+def test_an_open_file_whose_creation_was_interrupted_goes_quietly() -> None:
+    object.__new__(disk.OpenFile).__del__()
