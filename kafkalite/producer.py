@@ -560,7 +560,7 @@ class Producer:
         self._queue.wait_for_callbacks(deadline)
 
     def _is_interrupted(self) -> bool:
-        """Whether the caller is a signal handler that interrupts a commit of this producer."""
+        """Whether the caller is a signal handler that interrupts this producer while it holds a lock."""
         return self._queue.is_interrupted()
 
     def __del__(self) -> None:

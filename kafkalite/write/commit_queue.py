@@ -23,7 +23,7 @@ from kafkalite.errors import (
     StoreBusyError,
 )
 from kafkalite.processes.background import BackgroundThread
-from kafkalite.processes.locks import Lock
+from kafkalite.processes.locks import Lock, is_own
 from kafkalite.records import compression
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append, Operation
@@ -96,8 +96,8 @@ class CommitQueue:
         return error
 
     def is_interrupted(self) -> bool:
-        """Whether the calling thread is committing already, because a signal handler interrupted it."""
-        return self._committing.is_interrupted()
+        """Whether the calling thread is queueing or committing already, because a signal handler interrupted it."""
+        return is_own(self.lock) or self._committing.is_interrupted()
 
     def _commit_queued(self) -> KafkaliteError | None:
         while batches := self._next():

@@ -43,6 +43,13 @@ def share(store: kafkalite.Store, seen: list[Any]) -> None:
         seen.extend(record.value for record in group.records())
 
 
+def produce(store: kafkalite.Store, seen: list[Any]) -> None:
+    with store.producer(linger_ms=3_600_000) as producer:
+        for record in store.topic("t").read():
+            producer.send("copy", record.value).result()
+    seen.extend(record.value for record in store.topic("copy").read())
+
+
 @contextlib.contextmanager
 def before_each_line(call: Callable[[Line], object]) -> Iterator[None]:
     def trace(frame: FrameType, event: str, _: object) -> Any:
@@ -103,6 +110,7 @@ def close_at_each(program: Program, path: Path, is_wanted: Callable[[Line], bool
         (iterate, "Lock.holding"),
         (copy, "ConsumerGroup._decoded"),
         (share, "ShareMember.take"),
+        (produce, "Producer._move_to_queue"),
     ],
 )
 def test_in_one_function(tmp_path: Path, program: Program, function: str) -> None:
@@ -110,6 +118,6 @@ def test_in_one_function(tmp_path: Path, program: Program, function: str) -> Non
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", [iterate, copy, share])
+@pytest.mark.parametrize("program", [iterate, copy, share, produce])
 def test_at_every_line(tmp_path: Path, program: Program) -> None:
     close_at_each(program, tmp_path / "s.klite", bool)
