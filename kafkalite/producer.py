@@ -550,14 +550,7 @@ class Producer:
 
     def _flush(self, deadline: Deadline) -> None:
         self._seal_all()
-        waiting = set(self._queue.waiting())
-        error = self._queue.commit_until(lambda: waiting.isdisjoint(self._queue.waiting()), deadline)
-        left = sum(batch.count for batch in waiting.intersection(self._queue.waiting()))
-        if left:
-            raise KafkaTimeoutError(
-                f"{left} records were not committed in the time allowed: allow more time, or fix the cause ({error})"
-            ) from error
-        self._queue.wait_for_callbacks(deadline)
+        self._queue.flush(deadline)
 
     def _is_interrupted(self) -> bool:
         """Whether the caller is a signal handler that interrupts this producer while it holds a lock."""
@@ -575,6 +568,9 @@ class Producer:
 
     def close(self) -> None:
         """Commit what is left; idempotent. Raises `DeliveryError` for failures that no delivery has reported."""
+        self._close(self._delivery_timeout)
+
+    def _close(self, timeout: float) -> None:
         if self._closed:
             return
         if not self._engine.is_open:
@@ -582,7 +578,7 @@ class Producer:
             return
         if self._transaction is not None:
             self._transaction.close()
-        deadline = Deadline(self._delivery_timeout)
+        deadline = Deadline(timeout)
         try:
             self._flush(deadline)
         finally:

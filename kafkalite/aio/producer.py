@@ -152,7 +152,7 @@ class Producer:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._waiters: dict[PendingBatch, list[_Waiter]] = {}
         self._for_room: set[asyncio.Future[None]] = set()
-        self._for_many: set[asyncio.Future[None]] = set()
+        self._for_many: dict[asyncio.Future[None], Delivery[Any]] = {}
 
     def __repr__(self) -> str:
         return f"<aio.Producer of {str(self._host.store.path)!r}{', closed' if self._is_closing else ''}>"
@@ -351,12 +351,12 @@ class Producer:
         loop = asyncio.get_running_loop()
         while not delivery.done():
             told: asyncio.Future[None] = loop.create_future()
-            self._for_many.add(told)
+            self._for_many[told] = delivery
             delivery._pending.when_done(partial(tell_loop, loop, _wake, told))
             try:
                 await told
             finally:
-                self._for_many.discard(told)
+                self._for_many.pop(told, None)
 
     # Transactions
 
@@ -382,14 +382,14 @@ class Producer:
             tell_loop(self._loop, self._after_run, error)
 
     def _after_run(self, error: BaseException | None) -> None:
-        """Have the tasks that wait for memory look again. Raise an unforeseen error in every task that waits."""
+        """Have the tasks that wait for memory look again. Raise an unexpected error in tasks without an outcome."""
         for told in self._for_room:
             _wake(told)
         if error is not None:
             for batch in list(self._waiters):
                 self._tell(batch, error)
-            for told in self._for_many:
-                if not told.done():
+            for told, delivery in self._for_many.items():
+                if not told.done() and not delivery.done():
                     told.set_exception(error)
 
     def _tell(self, batch: PendingBatch, error: BaseException | None) -> None:
@@ -397,7 +397,7 @@ class Producer:
         for token, known in self._waiters.pop(batch, ()):
             if known.done():
                 continue
-            failed = error or batch.error_of(token)
+            failed = batch.error_of(token) if batch.is_done else error
             if failed is None:
                 known.set_result(batch.outcome_of(token))
             else:
@@ -429,7 +429,7 @@ class Producer:
         except KafkaTimeoutError:
             self._sync._refuse_more()
             raise
-        self._sync.close()  # nothing is left, so it does not wait
+        self._sync._close(0)  # every batch is settled; do not block the loop until the last one leaves the queue
 
 
 def _wake(told: "asyncio.Future[None]") -> None:

@@ -22,6 +22,7 @@ from kafkalite.remote.cluster import Cluster, Producer
 from kafkalite.remote.failure import failure
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.topic import Topic
+from kafkalite.write.callbacks import Callbacks
 from kafkalite.write.delivery import NO_OFFSET, PendingBatch, tokens
 from kafkalite.write.encoder import RawColumns, TopicEncoder
 
@@ -63,7 +64,9 @@ class Sender:
         self._max_block = settings["max_block_ms"] / 1000
         self._serving = BackgroundThread("kafkalite-deliveries")
         self._is_serving = False
-        self._callbacks = BackgroundThread("kafkalite-callbacks")
+        self._callbacks = Callbacks()
+        self._in_flight: set[PendingBatch] = set()
+        """Records whose delivery report has not been handled completely."""
         self.lock = threading.RLock()  # of a producer that is being closed
         self._holds = transactional_id is not None
         self._held: list[tuple[PendingBatch, int, BaseException | None]] = []
@@ -84,9 +87,11 @@ class Sender:
                     batch.rows += (value, key, stamp or clock.now_ms(), headers, next(tokens))
                     batch.has_headers = bool(headers)
                     batch.seal()
+                    self._in_flight.add(batch)
                     try:
                         self._produce(batch, key, value, headers)
                     except KafkaliteError as error:
+                        self._in_flight.discard(batch)
                         self.missing = error
                         raise
                     sent.append(batch)
@@ -147,10 +152,11 @@ class Sender:
             self.is_broken = True
         if self._holds:
             self._held.append((batch, offset, found))
-            return
-        if found is not None:
-            self.failed.append(batch)
-        batch.settle(offset, found)
+        else:
+            if found is not None:
+                self.failed.append(batch)
+            batch.settle(offset, found)
+        self._in_flight.discard(batch)
 
     def is_interrupted(self) -> bool:
         """Whether a signal handler that calls this must not wait: never, as the client's locks are its own."""
@@ -172,7 +178,7 @@ class Sender:
 
     def call_back(self, call: Any) -> None:
         """Run a user's callback soon, in the thread for callbacks."""
-        self._callbacks.after(0, call)
+        self._callbacks.submit(call)
 
     def append(self, encoder: TopicEncoder[Any, Any], columns: RawColumns, partition: int | None) -> RecordMetadata:
         """Send one record, and return its place or raise its error."""
@@ -195,14 +201,18 @@ class Sender:
 
     def flush(self, deadline: Deadline) -> None:
         """Return when all records have their outcomes, and callbacks have run; raises `KafkaTimeoutError`."""
-        while left := self._work(self.client.flush, min(SERVE_SECONDS, deadline.left())):
-            if deadline.passed():
-                raise KafkaTimeoutError(
-                    f"{left} records were not committed by {self._cluster.name} in the time allowed: allow more time, "
-                    "or check why the cluster is slow"
-                )
-        if not self._callbacks.finish(deadline.timeout()):
-            raise KafkaTimeoutError("a delivery's callback is still running: allow more time")
+        in_flight: list[PendingBatch] = []
+        while self._work(self.client.flush, min(SERVE_SECONDS, deadline.left())):
+            if deadline.passed():  # the client also counts records whose delivery report is being handled
+                in_flight = list(self._in_flight)
+                break
+        pending = sum(not batch.is_settled for batch in in_flight)
+        if pending:
+            raise KafkaTimeoutError(
+                f"{pending} records were not committed by {self._cluster.name} in the time allowed: allow more time, "
+                "or check why the cluster is slow"
+            )
+        self._callbacks.wait(deadline, in_flight)
 
 
 class SenderPool:

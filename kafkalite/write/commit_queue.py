@@ -5,7 +5,8 @@ share a transaction and a flush (`Engine.commit_all`). A batch leaves the queue 
 interrupt loses none. After a retriable failure the batches stay until `delivery_timeout_ms` is over. Committing them
 again is safe: an `Operation` is appended once.
 
-Callbacks of deliveries run in a thread of their own, so that a slow one delays neither this producer nor another.
+A batch is settled first and removed afterward, so other threads can see a queued batch whose delivery is done. Only
+`PendingBatch.is_settled` tells whether a record is still pending; being in the queue does not.
 """
 
 import threading
@@ -22,12 +23,12 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     StoreBusyError,
 )
-from kafkalite.processes.background import BackgroundThread
 from kafkalite.processes.locks import Lock, is_own
 from kafkalite.records import compression
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
+from kafkalite.write.callbacks import Callbacks
 from kafkalite.write.delivery import PendingBatch
 from kafkalite.write.encoder import TopicEncoder
 
@@ -57,7 +58,7 @@ class CommitQueue:
         self._max_block: float = settings["max_block_ms"] / 1000
         self._batches: deque[PendingBatch] = deque()
         self._committing = Lock("producer's commit")
-        self._callbacks: BackgroundThread | None = None
+        self._callbacks = Callbacks()
 
     def add(self, batches: Iterable[PendingBatch]) -> None:
         """Add sealed batches to the end of the queue; under `lock`."""
@@ -72,7 +73,7 @@ class CommitQueue:
         return self._bytes_added - self._bytes_settled
 
     def waiting(self) -> list[PendingBatch]:
-        """The batches whose outcome is not known, in order."""
+        """The queued batches, in order. The first ones may be settled already."""
         return list(self._batches)
 
     def commit_all(self, deadline: Deadline) -> KafkaliteError | None:
@@ -94,6 +95,18 @@ class CommitQueue:
             if error is not None:
                 clock.sleep(min(RETRY_SECONDS, deadline.left()))
         return error
+
+    def flush(self, deadline: Deadline) -> None:
+        """Commit the batches queued so far, and wait for their callbacks; raises `KafkaTimeoutError`."""
+        batches = set(self.waiting())
+        error = self.commit_until(lambda: batches.isdisjoint(self.waiting()), deadline)
+        queued = batches.intersection(self.waiting())
+        pending = sum(batch.count for batch in queued if not batch.is_settled)
+        if pending:
+            raise KafkaTimeoutError(
+                f"{pending} records were not committed in the time allowed: allow more time, or fix the cause ({error})"
+            ) from error
+        self._callbacks.wait(deadline, queued)
 
     def is_interrupted(self) -> bool:
         """Whether the calling thread is queueing or committing already, because a signal handler interrupted it."""
@@ -166,6 +179,8 @@ class CommitQueue:
             else:
                 known.append((batch, operation.offsets[0] if error is None and self._awaits else -1, error))
         for batch, offset, error in known:
+            # Release the memory first: a caller who sees the outcome may send again immediately.
+            self._bytes_settled, batch.queued_size = self._bytes_settled + batch.queued_size, 0
             if error is not None and batch not in self.failed:  # an interrupted batch is settled twice
                 self._keep_failed(batch)
             if error is None and batch.operation and batch.operation.is_moved:
@@ -174,7 +189,6 @@ class CommitQueue:
                 batch.settle(offset, error)
         for batch, _, _ in known:  # last: `flush` returns when they are gone
             self._batches.remove(batch)
-            self._bytes_settled += batch.queued_size
         return kept
 
     def _keep_failed(self, batch: PendingBatch) -> None:
@@ -188,11 +202,4 @@ class CommitQueue:
 
     def call_back(self, call: Callable[[], object]) -> None:
         """Run a user's callback soon, in the thread for callbacks."""
-        if self._callbacks is None:
-            self._callbacks = BackgroundThread("kafkalite-callbacks")
-        self._callbacks.after(0, call)
-
-    def wait_for_callbacks(self, deadline: Deadline) -> None:
-        """Wait until the callbacks of all settled batches have run; raises `KafkaTimeoutError`."""
-        if self._callbacks is not None and not self._callbacks.finish(deadline.timeout()):
-            raise KafkaTimeoutError("a delivery's callback is still running: allow more time")
+        self._callbacks.submit(call)

@@ -128,8 +128,8 @@ class PendingBatch:
 
     __slots__ = (
         "_calls", "_deliver", "_places", "_seen", "append", "columns", "count", "error", "expires",
-        "has_headers", "is_done", "is_sealed", "log_id", "offset", "operation", "partition", "queue", "queued_size",
-        "rows", "size", "topic",
+        "has_callbacks", "has_headers", "is_done", "is_sealed", "is_settled", "log_id", "offset", "operation",
+        "partition", "queue", "queued_size", "rows", "size", "topic",
     )  # fmt: skip
 
     def __init__(
@@ -152,6 +152,9 @@ class PendingBatch:
         self.operation: Operation | None = None
         self.is_sealed = False
         self.is_done = False
+        self.is_settled = False
+        """Whether the outcome is known. Differs from `is_done` with `acks=0`, where a delivery does not wait for it."""
+        self.has_callbacks = False
         self.offset = NO_OFFSET
         self.error: BaseException | None = None
         self._seen: set[int] = set()
@@ -205,7 +208,7 @@ class PendingBatch:
         self.offset = offset
         self.error = error
         with _settling:
-            self.is_done = True
+            self.is_settled = self.is_done = True
             calls, self._calls = self._calls, None
         for call in calls or ():
             call()
@@ -225,6 +228,7 @@ class PendingBatch:
 
     def call_back(self, call: Callable[[], None]) -> None:
         """Run a user's callback when the batch is done, in its queue's thread."""
+        self.has_callbacks = True
         self.when_done(partial(self.queue.call_back, call))
 
     def mark_seen(self) -> None:
@@ -311,4 +315,6 @@ class PendingGroup:
             batch.when_done(one_done)
 
     def call_back(self, call: Callable[[], None]) -> None:
+        for batch in self._batches:
+            batch.has_callbacks = True
         self.when_done(partial(self._batches[0].queue.call_back, call) if self._batches else call)

@@ -11,6 +11,7 @@ import kafkalite
 from kafkalite import DeliveryError, KafkaTimeoutError, OutcomeUnknownError, RecordTooLargeError, SequenceError
 from kafkalite.remote.sender import Sender
 from tests.conftest import OpenStore
+from tests.kit.races import paused_after_settling
 
 
 @pytest.mark.slow
@@ -79,3 +80,19 @@ def test_appends_go_on_after_the_cluster_lost_records(
                 topic.append(b"3")
             topic.append(b"4")
             assert [one.value for one in topic.read()] == [b"0", b"4"]
+
+
+def test_flush_does_not_report_an_acknowledged_record_as_pending(cluster: kafkalite.Store) -> None:
+    """The client counts a record until its delivery report has returned."""
+    with cluster.producer(linger_ms=100_000) as producer:
+        delivery = producer.send(cluster.topic("t"), b"x")
+        with paused_after_settling(delivery):
+            assert delivery.result(0).offset == 0
+            producer.flush(0)
+
+
+def test_flush_does_not_report_a_callback_that_has_returned(cluster: kafkalite.Store) -> None:
+    with cluster.producer() as producer:
+        producer.send(cluster.topic("t"), b"x").add_done_callback(lambda _: None)
+        producer.flush()
+        producer.flush(0)

@@ -1,0 +1,45 @@
+"""Pause a thread at a hook, as a busy machine would by chance."""
+
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any, Final
+
+from kafkalite import Delivery
+from kafkalite.clock import Deadline
+
+PATIENCE_S: Final = 60.0
+
+
+class Pause:
+    """A hook that blocks its callers until `resume`."""
+
+    def __init__(self) -> None:
+        self._reached = threading.Event()
+        self._resumed = threading.Event()
+
+    def __call__(self) -> None:
+        self._reached.set()
+        assert self._resumed.wait(PATIENCE_S), "the thread was never resumed"
+
+    def resume(self) -> None:
+        self._resumed.set()
+
+    @contextmanager
+    def running(self, work: Callable[[], object]) -> Iterator[None]:
+        """Run `work` in a thread. The block starts when the hook is reached, and resumes the thread when it ends."""
+        thread = threading.Thread(target=work)
+        thread.start()
+        try:
+            assert self._reached.wait(PATIENCE_S), "the hook was never reached"
+            yield
+        finally:
+            self.resume()
+            thread.join()
+
+
+def paused_after_settling(delivery: Delivery[Any]) -> AbstractContextManager[None]:
+    """Commit a lingering record in another thread, which pauses as soon as the delivery is done."""
+    pause, pending = Pause(), delivery._pending
+    pending.when_done(pause)
+    return pause.running(lambda: pending.wait(Deadline(None)))
