@@ -28,6 +28,7 @@ from kafkalite import (
 from kafkalite.records.checksum import hash64
 from kafkalite.storage import superblock
 from tests.kit import procs
+from tests.kit.mounts import in_mount_namespace, mount_tmpfs
 from tests.kit.procs import Child
 
 OpenStore = Callable[..., Store]
@@ -341,25 +342,17 @@ def test_a_store_that_is_open_elsewhere_is_not_read_without_permission_to_lock_i
 # Mounted file systems
 
 
-IN_OWN_MOUNTS = """
-import gc, os, subprocess, sys
+READ_ONLY = """
+import gc, subprocess, sys
 import kafkalite
 
-def mount(*arguments):
-    subprocess.run(["mount", *arguments], check=True)
-
 where = sys.argv[1]
-mount("--make-rprivate", "/")
-"""
-
-READ_ONLY = """
-mount("-t", "tmpfs", "-o", "size=8m", "tmpfs", where)
 for name in ("s.klite", "s"):
     with kafkalite.connect(f"{where}/{name}") as store:
         store.topic("t").append(b"v")
 del store
 gc.collect()
-mount("-o", "remount,ro", where)
+subprocess.run(["mount", "-o", "remount,ro", where], check=True)
 for name in ("s.klite", "s"):
     with kafkalite.connect(f"{where}/{name}", read_only=True) as store:
         print("read", [record.value for record in store.topic("t").read()], store.check().ok)
@@ -378,7 +371,10 @@ except kafkalite.StorePermissionError as error:
 """
 
 FULL = """
-mount("-t", "tmpfs", "-o", "size=6m", "tmpfs", where)
+import os, subprocess, sys
+import kafkalite
+
+where = sys.argv[1]
 for name in ("s.klite", "s"):
     with kafkalite.connect(f"{where}/{name}") as store:
         topic = store.topic("t")
@@ -407,16 +403,16 @@ for name in ("s.klite", "s"):
 """
 
 
-def in_own_mounts(code: str, where: Path) -> list[str]:
-    """What a child prints that may mount what it likes, for itself alone."""
-    command = ["unshare", "--mount", sys.executable, "-u", "-c", IN_OWN_MOUNTS + code, str(where)]
-    with Child(command) as child:
+@in_mount_namespace
+def run_on_tmpfs(code: str, where: Path, size: str) -> list[str]:
+    """Run `code` with the path of a new file system as its argument, and return the lines that it prints."""
+    with procs.python(code, mount_tmpfs(where / "disk", size)) as child:
         return child.succeed()
 
 
 @pytest.mark.needs("root", "mount")
 def test_a_store_on_a_read_only_medium_is_read_and_not_written(tmp_path: Path) -> None:
-    said = in_own_mounts(READ_ONLY, tmp_path)
+    said = run_on_tmpfs(READ_ONLY, tmp_path, "8m")
     assert [line for line in said if line.startswith("read")] == ["read [b'v'] True"] * 2
     refused = [line for line in said if not line.startswith("read")]
     assert [line.split()[0] for line in refused] == ["append", "connect", "append", "connect", "create"]
@@ -427,7 +423,7 @@ def test_a_store_on_a_read_only_medium_is_read_and_not_written(tmp_path: Path) -
 
 @pytest.mark.needs("root", "mount")
 def test_a_full_disk_refuses_loses_nothing_and_goes_on_when_there_is_space(tmp_path: Path) -> None:
-    said = in_own_mounts(FULL, tmp_path)
+    said = run_on_tmpfs(FULL, tmp_path, "6m")
     assert [line.split()[0] for line in said] == ["full", "read", "send", "again"] * 2
     for line in said:
         if line.startswith("full"):

@@ -5,7 +5,6 @@ import errno
 import gc
 import mmap
 import os
-import sys
 import weakref
 from pathlib import Path
 
@@ -15,6 +14,7 @@ import kafkalite
 from kafkalite import disk
 from kafkalite.errors import StoreFullError
 from tests.kit import procs
+from tests.kit.mounts import in_mount_namespace, mount
 
 BEFORE_PAGES_THAT_NOBODY_MAY_READ = """
 import mmap, sys
@@ -74,22 +74,14 @@ def test_a_file_system_is_found_by_the_bytes_of_its_name(path: bytes, kind: str)
     assert disk.type_in_mounts(MOUNTS, Path(os.fsdecode(path))) == kind
 
 
-MOUNT_AND_ASK = """
-mount -t ramfs ramfs "$1" && exec "$0" -c '
-import sys
-from pathlib import Path
-from kafkalite import disk
-print(disk.file_system_type(Path(sys.argv[1])))' "$1"
-"""
-
-
 @pytest.mark.needs("root", "unshare", "mount")
 @pytest.mark.parametrize("name", ["café".encode(), b"caf\xe9", b"two words"])
+@in_mount_namespace
 def test_the_system_names_mounts_so(tmp_path: Path, name: bytes) -> None:
     path = tmp_path / os.fsdecode(name)
     path.mkdir()
-    with procs.Child(["unshare", "--mount", "sh", "-c", MOUNT_AND_ASK, sys.executable, str(path)]) as child:
-        assert child.succeed() == ["ramfs"]
+    mount("-t", "ramfs", "ramfs", path)
+    assert disk.file_system_type(path) == "ramfs"
 
 
 def test_no_descriptor_stays_open_after_an_error(tmp_path: Path) -> None:

@@ -5,7 +5,6 @@ that is open appends until it is refused, and a store that is closed is opened: 
 what was acknowledged is there, and once there is space the store goes on. No level may end the process.
 """
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -17,7 +16,8 @@ from tests.faults import small_store
 from tests.faults.ledger import LEDGER
 from tests.faults.small_store import LAYOUTS, forked
 from tests.kit import damage
-from tests.kit.procs import Child
+from tests.kit.mounts import in_mount_namespace, mount_tmpfs
+from tests.kit.procs import python
 from tests.storage.kit import extents_of
 
 FAULT_CLASS = "F4"
@@ -31,9 +31,6 @@ from tests.faults.small_store import forked
 
 where, name, durability = sys.argv[1:4]
 path, ballast = f"{where}/disk/{name}", f"{where}/disk/ballast"
-os.mkdir(f"{where}/disk")
-subprocess.run(["mount", "--make-rprivate", "/"], check=True)
-subprocess.run(["mount", "-t", "tmpfs", "-o", "size=6m", "tmpfs", f"{where}/disk"], check=True)
 
 def fill(left):
     free = disk.free_bytes(Path(f"{where}/disk"))
@@ -107,6 +104,13 @@ for left in range(0, 200_000, 8192):
 """
 
 
+@in_mount_namespace
+def run_at_every_level(tmp_path: Path, name: str, durability: str) -> list[str]:
+    mount_tmpfs(tmp_path / "disk", "6m")
+    with python(CHILD, tmp_path, name, durability, cwd=Path(__file__).parents[2]) as child:
+        return child.succeed(timeout=300)
+
+
 @pytest.mark.long
 @pytest.mark.needs("root", "mount", "unshare")
 @pytest.mark.parametrize(
@@ -123,9 +127,7 @@ def test_a_full_disk_at_every_level(tmp_path: Path, name: str, durability: str) 
 
     Of level `commit` too: what was appended needs no more space to be published.
     """
-    command = ["unshare", "--mount", sys.executable, "-u", "-c", CHILD, str(tmp_path), name, durability]
-    with Child(command, cwd=Path(__file__).parents[2]) as child:
-        said = child.succeed(timeout=300)
+    said = run_at_every_level(tmp_path, name, durability)
     assert len(said) == 3 * 8 + 2 * 25
     bad = []
     for line in said:

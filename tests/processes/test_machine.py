@@ -11,7 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import OutcomeUnknownError, StoreFullError
-from tests.conftest import OpenStore
+from tests.kit.mounts import in_mount_namespace, mount, mount_tmpfs, unmount
 from tests.kit.procs import AckFile, Child, python
 from tests.storage.kit import state_of
 
@@ -53,17 +53,11 @@ def test_a_store_open_in_one_pid_namespace_is_refused_in_another(fork: Fork, pla
     assert fork(history.prove, place, []).result().records == 2
 
 
-@pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 8 MiB, 2 MiB of which a ballast takes that can be thrown off."""
-    path = tmp_path / "small"
-    path.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", path], check=True)
-    try:
-        (path / "ballast").write_bytes(bytes(2 << 20))
-        yield path
-    finally:
-        subprocess.run(["umount", "--lazy", path], check=True)
+def mount_small_disk(tmp_path: Path) -> Path:
+    """A file system of 8 MiB. A ballast file takes 2 MiB, which `make_room` frees."""
+    path = mount_tmpfs(tmp_path / "small", "8m")
+    (path / "ballast").write_bytes(bytes(2 << 20))
+    return path
 
 
 def fill(disk: Path) -> None:
@@ -117,9 +111,11 @@ def write_until_full_and_on(path: Path, writer: int, acks: Path, board: Board) -
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("durability", ["commit", "none"])
 @pytest.mark.parametrize("name", ["store", "store.klite"])
+@in_mount_namespace
 def test_a_disk_that_fills_up_refuses_all_and_loses_nothing(
-    fork: Fork, board: Board, small_disk: Path, tmp_path: Path, name: str, durability: str
+    fork: Fork, board: Board, tmp_path: Path, name: str, durability: str
 ) -> None:
+    small_disk = mount_small_disk(tmp_path)
     path = small_disk / name
     fork(history.create, path, durability=durability, segment_bytes=1 << 20).result()
     follower = fork(history.follow, path, board, 0)
@@ -142,10 +138,10 @@ def test_a_disk_that_fills_up_refuses_all_and_loses_nothing(
 
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("name", ["store", "store.klite"])
-def test_a_store_on_a_full_disk_can_be_read(
-    fork: Fork, board: Board, small_disk: Path, tmp_path: Path, name: str
-) -> None:
+@in_mount_namespace
+def test_a_store_on_a_full_disk_can_be_read(fork: Fork, board: Board, tmp_path: Path, name: str) -> None:
     """Opened by somebody who comes when it is full, with what is left of the disk: nothing."""
+    small_disk = mount_small_disk(tmp_path)
     path = small_disk / name
     fork(history.create, path, segment_bytes=1 << 20).result()
     board[FREED] = 0
@@ -179,9 +175,11 @@ def write_into_a_segment_with_room(path: Path, writer: int, acks: Path, board: B
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("durability", ["commit", "none"])
 @pytest.mark.parametrize("name", ["store", "store.klite"])
+@in_mount_namespace
 def test_a_disk_full_under_the_index_refuses_all_and_kills_nobody(
-    fork: Fork, board: Board, small_disk: Path, tmp_path: Path, name: str, durability: str
+    fork: Fork, board: Board, tmp_path: Path, name: str, durability: str
 ) -> None:
+    small_disk = mount_small_disk(tmp_path)
     path = small_disk / name
     fork(history.create, path, durability=durability).result()
     writers = [
@@ -224,14 +222,15 @@ def block_device(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["losetup", "--detach", device.strip()], check=True)
 
 
-@pytest.fixture
-def mounted(block_device: Path, tmp_path: Path) -> Iterator[Path]:
-    """Where that device is mounted."""
-    path = tmp_path / "mounted"
+def mount_device(device: Path, path: Path) -> Path:
     path.mkdir()
-    subprocess.run(["mount", block_device, path], check=True)
-    yield path
-    subprocess.run(["umount", path], check=True)
+    mount(device, path)
+    return path
+
+
+def assert_sound(path: Path) -> None:
+    with kafkalite.connect(path, create=False) as store:
+        assert store.check().ok
 
 
 def append_and_be_killed(path: Path, *, loses_disk: bool) -> None:
@@ -247,32 +246,33 @@ def append_and_be_killed(path: Path, *, loses_disk: bool) -> None:
 
 @pytest.mark.needs("root", "mount", "losetup", "mkfs.ext4")
 @pytest.mark.parametrize("name", ["store", "store.klite"])
+@in_mount_namespace
 def test_a_disk_that_went_away_and_came_back_in_the_same_boot_has_all_that_was_acknowledged(
-    block_device: Path, mounted: Path, open_store: OpenStore, name: str
+    block_device: Path, tmp_path: Path, name: str
 ) -> None:
     """The flushed journal is whole; the index, which is not flushed, lost pages."""
+    mounted = mount_device(block_device, tmp_path / "mounted")
     for life in (1, 2):
         append_and_be_killed(mounted / name, loses_disk=True)
-        subprocess.run(["umount", mounted], check=True)
-        subprocess.run(["mount", block_device, mounted], check=True)
-        with open_store(mounted / name) as store:
+        unmount(mounted)
+        mount(block_device, mounted)
+        with kafkalite.connect(mounted / name) as store:
             assert [record.value for record in store.topic("t").read()] == [b"%d" % at for at in range(50)] * life
+    assert_sound(mounted / name)
 
 
 @pytest.mark.needs("root", "mount", "losetup", "mkfs.ext4")
+@in_mount_namespace
 def test_a_killed_process_leaves_an_index_that_is_trusted_through_another_mount_of_the_same_disk(
-    block_device: Path, mounted: Path, tmp_path: Path, open_store: OpenStore
+    block_device: Path, tmp_path: Path
 ) -> None:
     """As a container finds it that is started again: the file system stayed mounted all the time."""
+    mounted = mount_device(block_device, tmp_path / "mounted")
     append_and_be_killed(mounted / "store", loses_disk=False)
-    other = tmp_path / "other"
-    other.mkdir()
-    subprocess.run(["mount", block_device, other], check=True)
-    try:
-        subprocess.run(["umount", mounted], check=True)
-        subprocess.run(["mount", "--bind", other, mounted], check=True)
-        with open_store(mounted / "store") as store:
-            assert len(list(store.topic("t").read())) == 50
-        assert state_of(mounted / "store").era == 0
-    finally:
-        subprocess.run(["umount", other], check=True)
+    other = mount_device(block_device, tmp_path / "other")
+    unmount(mounted)
+    mount("--bind", other, mounted)
+    with kafkalite.connect(mounted / "store") as store:
+        assert len(list(store.topic("t").read())) == 50
+    assert state_of(mounted / "store").era == 0
+    assert_sound(mounted / "store")

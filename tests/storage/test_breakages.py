@@ -1,9 +1,7 @@
 """What broke simpler designs, one test each: the rule that mends it stands in `docs/internals.md`."""
 
 import random
-import subprocess
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -15,6 +13,7 @@ from kafkalite.processes import locks
 from kafkalite.storage import frame
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.place import resolve
+from tests.kit.mounts import in_mount_namespace, mount, mount_tmpfs
 from tests.kit.procs import python
 
 from .kit import (
@@ -273,24 +272,16 @@ def fill_up(topic: kafkalite.Topic[bytes, bytes | None], acknowledged: list[byte
         acknowledged.append(value)
 
 
-@pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A disk of 4 MiB."""
-    place = tmp_path / "disk"
-    place.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", str(place)], check=True)
-    yield place
-    subprocess.run(["umount", "-l", str(place)], check=True)
-
-
 @pytest.mark.matrix
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("durability", ["commit", "none"])
 @pytest.mark.parametrize("name", ["store.klite", "store"])
 @pytest.mark.parametrize("size", [100, 20_000])
 @pytest.mark.slow
-def test_full_disk(small_disk: Path, durability: str, name: str, size: int) -> None:
+@in_mount_namespace
+def test_full_disk(tmp_path: Path, durability: str, name: str, size: int) -> None:
     """Full under the journal or under the index: an error that says so, nothing lost, and on it goes afterwards."""
+    small_disk = mount_tmpfs(tmp_path / "disk", "4m")
     ballast = small_disk / "ballast"
     ballast.write_bytes(bytes(2 << 20))
     with kafkalite.connect(small_disk / name, durability=durability) as store:  # type: ignore[arg-type]
@@ -304,7 +295,7 @@ def test_full_disk(small_disk: Path, durability: str, name: str, size: int) -> N
                 topic.append_many([bytes(100_000)] * 20, partition=1)
         assert values(store) == acknowledged
         ballast.unlink()
-        subprocess.run(["mount", "-o", "remount,size=64m", str(small_disk)], check=True)
+        mount("-o", "remount,size=64m", small_disk)
         topic.append(b"goes on", partition=0)
         assert values(store) == [*acknowledged, b"goes on"]
         assert store.check().ok
@@ -318,8 +309,10 @@ def test_full_disk(small_disk: Path, durability: str, name: str, size: int) -> N
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("name", ["store.klite", "store"])
 @pytest.mark.parametrize("left", [0, 4096, 16_384, 65_536])
-def test_opening_on_a_full_disk(small_disk: Path, name: str, left: int) -> None:
+@in_mount_namespace
+def test_opening_on_a_full_disk(tmp_path: Path, name: str, left: int) -> None:
     """An error or a store, never a dead process, whatever space is left; and nothing is lost."""
+    small_disk = mount_tmpfs(tmp_path / "disk", "4m")
     with kafkalite.connect(small_disk / name) as store:
         store.topic("t").append(b"kept")
     ballast = small_disk / "ballast"

@@ -1,0 +1,91 @@
+"""Mounts for tests, always in a private mount namespace.
+
+A process that calls `unshare --mount` copies every mount it can see, and keeps that file system alive after the test
+has unmounted it. A private namespace is not visible to such a process. Its mounts disappear with it, even if the test
+is killed.
+
+    @in_mount_namespace
+    def test_something(tmp_path: Path) -> None:
+        disk = mount_tmpfs(tmp_path / "disk", "4m")
+
+The function runs in a forked child, because a process with threads cannot leave a namespace again. Fixtures are set up
+and torn down in the parent, so they see neither the mounts nor the objects that the function creates.
+"""
+
+import contextlib
+import ctypes
+import functools
+import os
+import signal
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, ParamSpec, TypeVar
+
+from tests.processes.forks import Forked
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+CLONE_NEWNS: Final = 0x20000
+TIMEOUT_S: Final = 600.0
+
+_is_private = False
+
+
+def in_mount_namespace(function: Callable[P, T]) -> Callable[P, T]:
+    """Make a test or a helper run in a child process with a private mount namespace. Its result must be picklable."""
+
+    @functools.wraps(function)
+    def run(*arguments: P.args, **options: P.kwargs) -> T:
+        @functools.wraps(function)
+        def work() -> T:
+            os.setpgid(0, 0)
+            _enter_namespace()
+            try:
+                return function(*arguments, **options)
+            finally:
+                _kill_children()
+
+        with contextlib.closing(Forked(work)) as child:
+            try:
+                result: T = child.result(TIMEOUT_S)
+            finally:
+                if child.is_running():  # timed out or interrupted
+                    with contextlib.suppress(ProcessLookupError):
+                        os.killpg(child.pid, signal.SIGKILL)
+        return result
+
+    return run
+
+
+def _enter_namespace() -> None:
+    global _is_private  # noqa: PLW0603  (a property of the process)
+    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS) != 0:  # `os.unshare` requires Python 3.12
+        raise OSError(ctypes.get_errno(), "cannot create a mount namespace")
+    _is_private = True
+    mount("--make-rprivate", "/")
+
+
+def _kill_children() -> None:
+    """Terminate what a failed test left running. Forked processes would keep the pipe for the result open."""
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    os.killpg(0, signal.SIGTERM)
+
+
+def mount(*arguments: str | Path) -> None:
+    """Run mount(8)."""
+    assert _is_private, "decorate the test with @in_mount_namespace"
+    subprocess.run(["mount", *arguments], check=True)
+
+
+def unmount(path: Path) -> None:
+    """Run umount(8)."""
+    subprocess.run(["umount", path], check=True)
+
+
+def mount_tmpfs(path: Path, size: str) -> Path:
+    """Create the directory `path`, and mount an empty file system of `size` (such as "4m") on it."""
+    path.mkdir()
+    mount("-t", "tmpfs", "-o", f"size={size}", "tmpfs", path)
+    return path
