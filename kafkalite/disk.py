@@ -126,6 +126,24 @@ def translated(doing: str) -> Iterator[None]:
             del ours  # or else its traceback refers to itself, and keeps descriptors of these frames open
 
 
+def release_files(error: BaseException) -> None:
+    """Clear the local variables of the finished frames in the tracebacks of an error and its causes.
+
+    They may refer to an `OpenFile`, which would stay open, and keep its disk space, for as long as the error exists.
+    The tracebacks still print as before.
+    """
+    seen: list[BaseException] = []
+    cause: BaseException | None = error
+    while cause is not None and cause not in seen:
+        seen.append(cause)
+        entry = cause.__traceback__
+        while entry is not None:
+            with contextlib.suppress(RuntimeError):  # the frame is still running
+                entry.tb_frame.clear()
+            entry = entry.tb_next
+        cause = cause.__cause__
+
+
 # Files
 
 

@@ -142,17 +142,21 @@ class Engine:
         committer, flush = self.committer, self.locks.flush
         if (flush.is_held and flush.is_interrupted()) or self.index.is_interrupted():
             raise interrupted_call()
-        if not operations[-1].is_done:
-            try:
-                committer.submit(operations, timeout)
-            except (NeedsSegment, StoreFailedError) as error:
-                self._submit_again(operations, error, Deadline(timeout))
-        if committer.publishes_at_once or not waits:
-            self._owes_flush = True
-            if not self._flush_is_due and committer.settings["durability"] != "none":
-                self._flush_later()
-        else:
-            self.flusher.wait(operations[-1].end, Deadline(timeout))
+        try:
+            if not operations[-1].is_done:
+                try:
+                    committer.submit(operations, timeout)
+                except (NeedsSegment, StoreFailedError) as error:
+                    self._submit_again(operations, error, Deadline(timeout))
+            if committer.publishes_at_once or not waits:
+                self._owes_flush = True
+                if not self._flush_is_due and committer.settings["durability"] != "none":
+                    self._flush_later()
+            else:
+                self.flusher.wait(operations[-1].end, Deadline(timeout))
+        except KafkaliteError as failure:
+            disk.release_files(failure)  # deliveries store the error, and can outlive the store
+            raise
         if committer.wants_segment:
             self.prepare_later()
         armed = self._armed
@@ -179,9 +183,10 @@ class Engine:
             if isinstance(error, NeedsSegment):
                 try:
                     self._prepare(error.needed, deadline)
-                except StoreFullError:
+                except StoreFullError as full:
                     if operations[0].decide is None:
                         raise
+                    disk.release_files(full)  # it becomes the context of the next error
                     self._prepare(error.needed, deadline, smallest=True)  # this operation may free space
             elif has_mended or not self._mend(deadline):
                 raise error
