@@ -371,42 +371,39 @@ except kafkalite.StorePermissionError as error:
 """
 
 FULL = """
-import os, subprocess, sys
+import os, sys
 import kafkalite
 
-where = sys.argv[1]
-for name in ("s.klite", "s"):
-    with kafkalite.connect(f"{where}/{name}") as store:
-        topic = store.topic("t")
-        topic.append(b"first")
-        with open(f"{where}/ballast", "wb", buffering=0) as ballast:
-            try:
-                while ballast.write(bytes(4096)):
-                    pass
-            except OSError:
-                pass
-        count = 1
+where, name = sys.argv[1:]
+with kafkalite.connect(f"{where}/{name}") as store:
+    topic = store.topic("t")
+    topic.append(b"first")
+    with open(f"{where}/ballast", "wb", buffering=0) as ballast:
         try:
-            while True:
-                topic.append(bytes(100_000))
-                count += 1
-        except kafkalite.StoreFullError as error:
-            print("full", error.errno, error)
-        print("read", len(list(topic.read())) == count, store.check().ok)
-        with store.producer(delivery_timeout_ms=50) as producer:
-            error = producer.send(topic, bytes(100_000)).exception(30)
-            print("send", type(error).__name__)
-        os.unlink(f"{where}/ballast")
-        print("again", topic.append(b"last").offset == count, store.check().ok)
-    for path in os.listdir(where):
-        subprocess.run(["rm", "-r", f"{where}/{path}"], check=True)
+            while ballast.write(bytes(4096)):
+                pass
+        except OSError:
+            pass
+    count = 1
+    try:
+        while True:
+            topic.append(bytes(100_000))
+            count += 1
+    except kafkalite.StoreFullError as error:
+        print("full", error.errno, error)
+    print("read", len(list(topic.read())) == count, store.check().ok)
+    with store.producer(delivery_timeout_ms=50) as producer:
+        error = producer.send(topic, bytes(100_000)).exception(30)
+        print("send", type(error).__name__)
+    os.unlink(f"{where}/ballast")
+    print("again", topic.append(b"last").offset == count, store.check().ok)
 """
 
 
 @in_mount_namespace
-def run_on_tmpfs(code: str, where: Path, size: str) -> list[str]:
-    """Run `code` with the path of a new file system as its argument, and return the lines that it prints."""
-    with procs.python(code, mount_tmpfs(where / "disk", size)) as child:
+def run_on_tmpfs(code: str, where: Path, size: str, *arguments: str) -> list[str]:
+    """Run `code` with the path of a new file system as its first argument, and return the lines that it prints."""
+    with procs.python(code, mount_tmpfs(where / "disk", size), *arguments) as child:
         return child.succeed()
 
 
@@ -422,9 +419,10 @@ def test_a_store_on_a_read_only_medium_is_read_and_not_written(tmp_path: Path) -
 
 
 @pytest.mark.needs("root", "mount")
-def test_a_full_disk_refuses_loses_nothing_and_goes_on_when_there_is_space(tmp_path: Path) -> None:
-    said = run_on_tmpfs(FULL, tmp_path, "6m")
-    assert [line.split()[0] for line in said] == ["full", "read", "send", "again"] * 2
+@pytest.mark.parametrize("name", ["s.klite", "s"])
+def test_a_full_disk_refuses_loses_nothing_and_goes_on_when_there_is_space(tmp_path: Path, name: str) -> None:
+    said = run_on_tmpfs(FULL, tmp_path, "6m", name)
+    assert [line.split()[0] for line in said] == ["full", "read", "send", "again"]
     for line in said:
         if line.startswith("full"):
             assert "free space" in line
