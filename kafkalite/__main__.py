@@ -5,6 +5,8 @@ The library does not need click and rich; the extra `cli` installs them.
 
 import sys
 
+from kafkalite.errors import missing_extra
+
 CLI_PACKAGES = {"click", "rich_click", "rich"}
 
 
@@ -16,7 +18,8 @@ def main() -> None:
         package = (error.name or "").partition(".")[0]
         if package not in CLI_PACKAGES:
             raise
-        sys.stderr.write(f"kafkalite: the command line needs {package}; install it with pip install 'kafkalite[cli]'\n")
+        message = missing_extra("the command line", "cli", error)
+        sys.stderr.write(f"kafkalite: {message}\n")
         sys.exit(2)
     except KeyboardInterrupt:
         sys.exit(130)

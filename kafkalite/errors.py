@@ -400,6 +400,14 @@ ERRORS: tuple[type[KafkaliteError], ...] = tuple(
 __all__ += [row.__name__ for row in ERRORS]
 
 
+def missing_extra(feature: str, extra: str, error: ImportError) -> str:
+    """Return the error message for a feature whose optional dependency failed to import.
+
+    kafkalite is not on PyPI, so the command installs from a checkout, as in `docs/installation.md`.
+    """
+    return f"{feature} requires the '{extra}' extra ({error}): run pip install '.[{extra}]' in your kafkalite checkout"
+
+
 @contextlib.contextmanager
 def noted_on(error: BaseException | None, what: str) -> Iterator[None]:
     """Run the end of a block that may already have raised `error`. If the end fails, add a note to `error`, or raise

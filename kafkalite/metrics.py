@@ -15,12 +15,16 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily
-from prometheus_client.registry import Collector
-
+from kafkalite.errors import missing_extra
 from kafkalite.groups.admin import GroupInfo, list_groups
 from kafkalite.maintenance.stats import PartitionStats, PartitionWatch, Stats, gather
 from kafkalite.storage.handle import StoreHandle
+
+try:
+    from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily
+    from prometheus_client.registry import Collector
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(missing_extra("kafkalite.metrics", "metrics", error), name=error.name) from error
 
 
 class _Family(NamedTuple):

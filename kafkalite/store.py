@@ -23,6 +23,7 @@ from kafkalite.errors import (
     TopicSettingsError,
     UnknownTopicError,
     UnsupportedError,
+    missing_extra,
     noted_on,
 )
 from kafkalite.model import Acl, Durability, Position, Raw, Record, TopicPartition, Until
@@ -304,7 +305,7 @@ class Store(StoreHandle):
         try:
             from kafkalite.sql.query import run  # noqa: PLC0415  (it needs the extra)
         except ModuleNotFoundError as error:
-            raise UnsupportedError(f"SQL needs {error.name}: pip install 'kafkalite[sql]'") from error
+            raise UnsupportedError(missing_extra("SQL", "sql", error)) from error
         return run(self, query, parameters, topics)
 
     # Users

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 from kafkalite import config
 from kafkalite.config import ConfigMapping, TopicSettings
-from kafkalite.errors import ConfigError, OffsetOutOfRangeError, UnsupportedError
+from kafkalite.errors import ConfigError, OffsetOutOfRangeError, UnsupportedError, missing_extra
 from kafkalite.model import Headers, Position, Record, RecordMetadata, Until
 from kafkalite.read import log_reader, table
 from kafkalite.read.chunk import ChunkIterator
@@ -271,7 +271,7 @@ class Topic(Generic[K, V]):
 
             from kafkalite.read import arrow  # noqa: PLC0415  (likewise)
         except ModuleNotFoundError as error:
-            raise UnsupportedError(f"Arrow needs {error.name}: pip install 'kafkalite[sql]'") from error
+            raise UnsupportedError(missing_extra("to_arrow()", "sql", error)) from error
         self._store._use()
         wanted = self._source(None, None, start, until)
         columns = arrow.layout(self._engine, self._source(None, None, "earliest", "end"), self._store)

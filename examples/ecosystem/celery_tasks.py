@@ -1,6 +1,6 @@
 """Celery writes bills, with a served store as its broker.
 
-pip install 'kafkalite[wire]' celery 'kombu[confluentkafka]' pytest
+pip install '.[wire]' celery 'kombu[confluentkafka]' pytest
 pytest examples/ecosystem/celery_tasks.py
 """
 

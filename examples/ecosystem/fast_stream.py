@@ -1,6 +1,6 @@
 """FastStream prices orders, and a test runs the service on a served store.
 
-pip install 'kafkalite[wire]' 'faststream[confluent]' pytest
+pip install '.[wire]' 'faststream[confluent]' pytest
 pytest examples/ecosystem/fast_stream.py
 """
 

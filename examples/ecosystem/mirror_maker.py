@@ -3,7 +3,8 @@
     mvn -q -f examples/ecosystem dependency:copy-dependencies -DoutputDirectory=jars
     python examples/ecosystem/mirror_maker.py localhost:9092
 
-Each side gets the other's topic under a name that begins with where it comes from. Needs `kafkalite[kafka]`.
+Each side gets the other's topic under a name that begins with where it comes from. Requires the `kafka` and `wire`
+extras.
 """
 
 import os

@@ -1,6 +1,6 @@
 """Quix Streams adds up each customer's orders, exactly once, and a test runs the pipeline on a served store.
 
-    pip install 'kafkalite[wire]' quixstreams pytest
+    pip install '.[wire]' quixstreams pytest
     pytest examples/ecosystem/quix_streams.py
 
 Quix Streams needs an older confluent-kafka than other tools may want: give it a virtual environment of its own.

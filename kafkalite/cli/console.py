@@ -9,6 +9,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.options import open_store, store_or_cluster_argument
 from kafkalite.cli.verb import Verb
+from kafkalite.errors import missing_extra
 
 
 @click.command(
@@ -36,7 +37,7 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
     try:
         from kafkalite.console.server import serve  # noqa: PLC0415  (it needs the extra)
     except ModuleNotFoundError as error:
-        raise CommandFailedError(f"{error.name} is missing: pip install 'kafkalite[console]'") from error
+        raise CommandFailedError(missing_extra("the console", "console", error)) from error
 
     def tell(address: str) -> None:
         output.note(f"{store} is shown at {address}\nCtrl-C ends it")

@@ -9,6 +9,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.options import open_store, store_argument
 from kafkalite.cli.verb import Verb
+from kafkalite.errors import missing_extra
 
 PORT: Final = 9308
 """The port of kafka_exporter, so that existing scrape configurations work."""
@@ -30,9 +31,7 @@ def metrics(store: str, *, host: str, port: int) -> None:
 
         from kafkalite.metrics import StoreCollector  # noqa: PLC0415  (as above)
     except ModuleNotFoundError as error:
-        raise CommandFailedError(
-            "metrics need prometheus-client: install it with pip install 'kafkalite[metrics]'"
-        ) from error
+        raise CommandFailedError(missing_extra("the Prometheus exporter", "metrics", error)) from error
     with open_store(store) as opened:
         registry = CollectorRegistry()
         registry.register(StoreCollector(opened))

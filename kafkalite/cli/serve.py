@@ -104,9 +104,7 @@ def _registry(store: kafkalite.Store, host: str, port: int, access: Access, sett
     try:
         from kafkalite.registry import Registry  # noqa: PLC0415  (it needs the extra)
     except ModuleNotFoundError as error:
-        raise CommandFailedError(
-            f"a schema registry needs {error.name}: install it with pip install 'kafkalite[registry]'"
-        ) from error
+        raise CommandFailedError(str(error)) from error  # the message names the extra
     super_users = settings.get("super.users", settings.get("super_users", ""))
     return Registry(store, host, port, **access, super_users=super_users)
 

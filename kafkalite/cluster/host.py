@@ -47,6 +47,7 @@ from kafkalite.errors import (
 )
 from kafkalite.log import log
 from kafkalite.maintenance.cleaner import cleaner_of
+from kafkalite.records.checksum import crc32c
 from kafkalite.server.brokers import Brokers, Cluster
 from kafkalite.server.server import Server
 from kafkalite.storage.opening import new_copy
@@ -75,6 +76,7 @@ class Host:
         insecure: bool = False,
         config: ConfigMapping | None = None,
     ) -> None:
+        crc32c(b"", b"")  # report a missing `wire` extra now, not after the cluster has formed
         self.members = parse_peers(peers, secret)
         if name not in self.members:
             raise ConfigError(f"--name={name!r} is not in --peers={peers!r}: give all hosts the same --peers")

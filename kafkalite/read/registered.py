@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kafkalite.errors import DeserializationError, UnknownTopicError, UnsupportedError
+from kafkalite.errors import DeserializationError, UnknownTopicError, UnsupportedError, missing_extra
 from kafkalite.read import log_reader
 from kafkalite.read.chunk import ChunkIterator
 from kafkalite.read.iterators import Range, Source
@@ -68,7 +68,7 @@ class Schemas:
         try:
             import fastavro  # noqa: PLC0415  (it needs the extra)
         except ModuleNotFoundError as error:
-            raise UnsupportedError("values in Avro need fastavro: pip install 'kafkalite[registry]'") from error
+            raise UnsupportedError(missing_extra("decoding Avro", "registry", error)) from error
         names: dict[str, Any] = {}
         for reference in self._referenced(found):
             fastavro.parse_schema(json.loads(reference["schema"]), names)

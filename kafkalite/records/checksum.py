@@ -9,7 +9,7 @@ from typing import Final
 
 import xxhash
 
-from kafkalite.errors import UnsupportedError
+from kafkalite.errors import UnsupportedError, missing_extra
 
 hash64 = xxhash.xxh3_64_intdigest
 MASK32: Final = 0xFFFF_FFFF
@@ -25,7 +25,5 @@ def crc32c(fields: bytes, payload: bytes | memoryview) -> int:
     try:
         import crc32c as library  # noqa: PLC0415  (an extra, needed for Kafka's own batches only)
     except ImportError as error:
-        raise UnsupportedError(
-            "a Kafka v2 batch needs CRC-32C, which is not installed: pip install 'kafkalite[wire]'"
-        ) from error
+        raise UnsupportedError(missing_extra("support for Kafka clients", "wire", error)) from error
     return library.crc32c(payload, library.crc32c(fields))

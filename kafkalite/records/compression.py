@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from kafkalite.config import GIB, KIB, MIB
-from kafkalite.errors import CorruptRecordError, RecordTooLargeError, UnsupportedError
+from kafkalite.errors import CorruptRecordError, RecordTooLargeError, UnsupportedError, missing_extra
 
 NONE: Final = 0
 GZIP: Final = 1
@@ -112,7 +112,7 @@ def _lz4(payload: bytes | memoryview, limit: int) -> bytes:
     try:
         from lz4.frame import LZ4FrameDecompressor  # noqa: PLC0415  (an extra, needed for batches of Kafka clients only)
     except ImportError as error:
-        raise _missing("lz4") from error
+        raise UnsupportedError(missing_extra("reading an LZ4 record batch", "wire", error)) from error
     return _joined(limit, _pieces(LZ4FrameDecompressor, payload))
 
 
@@ -133,7 +133,7 @@ def _snappy(payload: bytes | memoryview, limit: int) -> bytes:
     try:
         from cramjam import snappy  # noqa: PLC0415  (as above)
     except ImportError as error:
-        raise _missing("cramjam") from error
+        raise UnsupportedError(missing_extra("reading a Snappy record batch", "wire", error)) from error
     blocks = _xerial_blocks(payload) if payload[: len(XERIAL_MAGIC)] == XERIAL_MAGIC else iter((payload,))
 
     def pieces() -> Iterator[bytes]:
@@ -161,12 +161,6 @@ _DECOMPRESS: Final[dict[int, Callable[[bytes | memoryview, int], bytes]]] = {
     LZ4: _lz4,
     ZSTD: _zstd,
 }
-
-
-def _missing(library: str) -> UnsupportedError:
-    return UnsupportedError(
-        f"a batch of a Kafka client is compressed, and {library} is not installed: pip install 'kafkalite[wire]'"
-    )
 
 
 def _joined(limit: int, pieces: Iterator[bytes]) -> bytes:

@@ -12,6 +12,11 @@ the same ids. The records are those of Confluent's registry: its topic can be mi
 This package needs the extra `registry`.
 """
 
-from kafkalite.registry.server import Registry
+from kafkalite.errors import missing_extra
+
+try:
+    from kafkalite.registry.server import Registry
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(missing_extra("the schema registry", "registry", error), name=error.name) from error
 
 __all__ = ["Registry"]

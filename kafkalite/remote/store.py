@@ -7,7 +7,7 @@ from typing import Any, Final
 from kafkalite import config as settings_table
 from kafkalite import store as local
 from kafkalite.config import ConfigMapping
-from kafkalite.errors import UnsupportedError
+from kafkalite.errors import UnsupportedError, missing_extra
 from kafkalite.groups import consumer_group as local_group
 from kafkalite.groups.admin import GroupInfo
 from kafkalite.model import TopicPartition, Until
@@ -28,9 +28,7 @@ try:
     from kafkalite.remote.topic import Topic
     from kafkalite.remote.transaction import Transaction
 except ModuleNotFoundError as error:
-    raise UnsupportedError(
-        "a Kafka cluster needs confluent-kafka, which is not installed: pip install 'kafkalite[kafka]'"
-    ) from error
+    raise UnsupportedError(missing_extra("connecting to kafka://", "kafka", error)) from error
 
 USERS: Final = "administer them with the cluster's own tools, such as kafka-configs.sh"
 ACLS: Final = "administer them with the cluster's own tools, such as kafka-acls.sh"

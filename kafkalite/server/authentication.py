@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from kafkalite import clock, disk
 from kafkalite.aio.threads import CHORES
-from kafkalite.errors import AuthenticationError, UnsupportedError
+from kafkalite.errors import AuthenticationError, UnsupportedError, missing_extra
 from kafkalite.server.authorizer import Client
 from kafkalite.server.broker import Broker
 from kafkalite.server.request_stream import RequestStream
@@ -90,10 +90,8 @@ class Authentication:
     def _answer_scram(self, message: bytes) -> bytes:
         try:
             from scramp import ScramException, ScramMechanism  # noqa: PLC0415  (of an extra, and slow to import)
-        except ImportError:
-            raise UnsupportedError(
-                "SCRAM needs scramp, which is not installed: pip install 'kafkalite[wire]'"
-            ) from None
+        except ImportError as error:
+            raise UnsupportedError(missing_extra("SCRAM authentication", "wire", error)) from error
         try:
             if self._scram is None:
                 self._scram = ScramMechanism(self._mechanism).make_server(

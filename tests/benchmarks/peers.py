@@ -41,7 +41,7 @@ class Peer:
     @classmethod
     def missing(cls) -> str | None:
         """What has to be installed before this peer can be measured."""
-        return None if util.find_spec(cls.module) else f"no module {cls.module}: pip install 'kafkalite[bench]'"
+        return None if util.find_spec(cls.module) else f"no module {cls.module}: install the 'dev' extra"
 
     @classmethod
     def version(cls) -> str:

@@ -31,4 +31,4 @@ def test_without_its_extra_it_says_how_to_install_it(orders: Path, run: Run, mon
     monkeypatch.setitem(sys.modules, "uvicorn", None)
     result = run("console", orders)
     assert result.exit_code == 1
-    assert "pip install 'kafkalite[console]'" in result.stderr
+    assert "pip install '.[console]'" in result.stderr

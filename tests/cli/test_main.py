@@ -39,7 +39,9 @@ def test_without_the_extra_it_says_how_to_install_it_and_exits_2(package: str) -
     done = without(package)
     assert done.returncode == 2
     assert done.stdout == ""
-    assert done.stderr == f"kafkalite: the command line needs {package}; install it with pip install 'kafkalite[cli]'\n"
+    assert done.stderr.startswith("kafkalite: the command line requires the 'cli' extra (")
+    assert package in done.stderr
+    assert done.stderr.endswith("): run pip install '.[cli]' in your kafkalite checkout\n")
 
 
 def test_another_missing_module_is_a_defect_and_keeps_its_traceback() -> None:

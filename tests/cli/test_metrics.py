@@ -32,4 +32,4 @@ def test_a_port_that_is_taken_is_an_error(orders: Path, run: Run) -> None:
 def test_without_its_extra_it_says_how_to_install_it(orders: Path, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     result = run("metrics", orders)
-    assert (result.exit_code, "pip install 'kafkalite[metrics]'" in result.stderr) == (1, True)
+    assert (result.exit_code, "pip install '.[metrics]'" in result.stderr) == (1, True)

@@ -164,6 +164,8 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
 
 EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("store", "remote"): "`connect` opens a cluster too, and imports this when it does",
+    ("cli", "errors"): "`missing_extra` has the installation instructions",
+    ("registry", "errors"): "as `cli`",
     ("cli.cluster", "cluster"): "runs a host of a cluster, asks hosts, and makes their secret",
     ("cli.acl", "storage.acls"): "knows what can be done with a resource, and whether the store is restricted",
     ("cli.metrics", "metrics"): "serves them",

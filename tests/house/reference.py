@@ -308,7 +308,7 @@ def commands_page() -> str:
         f"""# Commands
 
 {MADE}
-The command line comes with the extra `cli`: `pip install 'kafkalite[cli]'`. `kafkalite` is `python -m kafkalite`. Every
+The command line requires the [`cli` extra](../installation.md#extras). `kafkalite` is `python -m kafkalite`. Every
 command has `--help`. Exit status: 0 done, 1 failed, 2 wrong usage, 130 interrupted by Ctrl-C, 141 when the reader of
 a pipe has gone. Errors are one line on standard error; colour and progress bars only appear on a terminal.
 

@@ -28,5 +28,5 @@ def test_crc32c_has_the_published_check_value() -> None:
 
 def test_without_the_wire_extra_a_v2_batch_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "crc32c", None)
-    with pytest.raises(UnsupportedError, match=r"pip install 'kafkalite\[wire\]'"):
+    with pytest.raises(UnsupportedError, match=r"pip install '\.\[wire\]'"):
         kafka_v2.encode([b"value"], base_timestamp=0)

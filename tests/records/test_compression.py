@@ -152,7 +152,7 @@ def test_codecs_that_kafka_does_not_have_are_named() -> None:
 def test_a_missing_library_is_named(codec: int, library: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in (library, "lz4.frame"):
         monkeypatch.setitem(sys.modules, name, None)
-    with pytest.raises(UnsupportedError, match=rf"{library} is not installed: pip install 'kafkalite\[wire\]'"):
+    with pytest.raises(UnsupportedError, match=rf"{library}.*pip install '\.\[wire\]'"):
         decompress(codec, b"value")
 
 

@@ -158,5 +158,5 @@ def test_a_forked_child_holds_no_connection_open(store: kafkalite.Store) -> None
 
 def test_without_the_extra_nothing_is_served(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "crc32c", None)
-    with pytest.raises(UnsupportedError, match=r"pip install 'kafkalite\[wire\]'"):
+    with pytest.raises(UnsupportedError, match=r"pip install '\.\[wire\]'"):
         kafkalite.serve(open_store(":memory:"), port=0)
