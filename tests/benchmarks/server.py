@@ -5,6 +5,8 @@ confluent-kafka, on the same machine, with records of 100 bytes in one partition
 It leaves flushing to the system; a store does so too with `--durability none`. Only the topic with many partitions is
 flushed by both, before each acknowledgement, unless the store is not.
 Needs `java` and `mvn`; `KAFKALITE_KAFKA_JARS` names a directory that keeps the jars.
+
+`--startup` measures only how long the broker of the pytest fixture takes to start, and needs no Java.
 """
 
 import argparse
@@ -30,6 +32,7 @@ SINGLES = 1000
 MANY = "many"
 PARTITIONS = 1000
 TRANSACTIONS = 300
+STARTS = 50
 
 
 def produce(bootstrap: str, topic: str, count: int, value: bytes = VALUE) -> float:
@@ -101,6 +104,23 @@ def transact(bootstrap: str, topic: str) -> float:
     return TRANSACTIONS / (time.perf_counter() - begin)
 
 
+def start_test_broker() -> float:
+    """Milliseconds to create a store and serve it, as the `kafkalite_server` fixture does."""
+    begin = time.perf_counter()
+    with kafkalite.connect(":memory:") as store, kafkalite.serve(store, port=0) as server:
+        elapsed_ms = (time.perf_counter() - begin) * 1000
+        assert AdminClient({"bootstrap.servers": server.bootstrap}).list_topics(timeout=PATIENCE_S).brokers
+    return elapsed_ms
+
+
+def print_startup() -> None:
+    load = os.getloadavg()[0]
+    first, *later = (start_test_broker() for _ in range(1 + STARTS))
+    print(f"first start, including imports: {first:.0f} ms")
+    print(f"later starts, median of {STARTS}: {statistics.median(later):.1f} ms")
+    print(f"Load {load:.1f} at the start.")
+
+
 def round_of(broker: Broker, count: int) -> dict[str, float]:
     """One round's figures, by their names."""
     topic = f"benchmark-{uuid.uuid4().hex}"
@@ -126,7 +146,11 @@ def main() -> None:
     parser.add_argument("--records", type=int, default=300_000, metavar="N", help="of a round; default: %(default)s")
     durability = ("commit", "interval", "none")
     parser.add_argument("--durability", choices=durability, default="commit", help="default: %(default)s")
+    parser.add_argument("--startup", action="store_true", help="measure only the startup time of the test broker")
     options = parser.parse_args()
+    if options.startup:
+        print_startup()
+        return
     load = os.getloadavg()[0]
     with tempfile.TemporaryDirectory() as directory:
         home, port = Path(directory), free_port()
