@@ -113,7 +113,7 @@ def as_ours(error: OSError, doing: str) -> Exception:
 
 @contextlib.contextmanager
 def translated(doing: str) -> Iterator[None]:
-    """`as_ours` for whatever a block raises."""
+    """`as_ours` for whatever a block raises. Do not use it as a decorator: that imports `inspect` on Python 3.15."""
     try:
         yield
     except OSError as error:
@@ -190,19 +190,19 @@ def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, w
         written = _pwritev(fd, rest[:IOV_MAX], position)
 
 
-@translated("cannot read a file of the store")
 def read(fd: int, size: int, position: int) -> bytes:
     """At most `size` bytes from `position` on; fewer only at the file's end."""
-    parts = []
-    while size > 0:
-        look("read")
-        part = os.pread(fd, min(size, 1 << 30), position)
-        if not part:
-            break
-        parts.append(part)
-        size -= len(part)
-        position += len(part)
-    return b"".join(parts)
+    with translated("cannot read a file of the store"):
+        parts = []
+        while size > 0:
+            look("read")
+            part = os.pread(fd, min(size, 1 << 30), position)
+            if not part:
+                break
+            parts.append(part)
+            size -= len(part)
+            position += len(part)
+        return b"".join(parts)
 
 
 def flush(fd: int) -> None:
@@ -214,18 +214,18 @@ def flush(fd: int) -> None:
         os.fdatasync(fd)
 
 
-@translated("cannot flush a directory of the store")
 def flush_directory(path: Path, directory: int | None = None) -> None:
     """Make creations, renames and removals in a directory durable."""
-    step("flush directory")
-    if directory is not None:
-        os.fsync(directory)
-        return
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
+    with translated("cannot flush a directory of the store"):
+        step("flush directory")
+        if directory is not None:
+            os.fsync(directory)
+            return
+        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            os.fsync(fd)
+        finally:
+            os.close(fd)
 
 
 def fill_with_zeros(fd: int, start: int, end: int) -> None:
@@ -249,30 +249,30 @@ _PUNCH_HOLE: Final = 0x02 | 0x01
 _CANNOT_PUNCH: Final = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 
-@translated("cannot free space of the store")
 def punch_hole(fd: int, start: int, end: int) -> bool:
     """Give the space of [start, end) back. It reads as zeros, and the file keeps its size.
 
     Return False on a file system that cannot do this.
     """
-    step("punch hole")
-    import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
+    with translated("cannot free space of the store"):
+        step("punch hole")
+        import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
 
-    call = getattr(ctypes.CDLL(None, use_errno=True), "fallocate64", None)
-    if call is None:  # pragma: no cover
-        return False
-    if call(fd, _PUNCH_HOLE, ctypes.c_int64(start), ctypes.c_int64(end - start)) == 0:
-        return True
-    number = ctypes.get_errno()
-    if number in _CANNOT_PUNCH:
-        return False
-    raise OSError(number, os.strerror(number))
+        call = getattr(ctypes.CDLL(None, use_errno=True), "fallocate64", None)
+        if call is None:  # pragma: no cover
+            return False
+        if call(fd, _PUNCH_HOLE, ctypes.c_int64(start), ctypes.c_int64(end - start)) == 0:
+            return True
+        number = ctypes.get_errno()
+        if number in _CANNOT_PUNCH:
+            return False
+        raise OSError(number, os.strerror(number))
 
 
-@translated("cannot truncate a file of the store")
 def truncate(fd: int, size: int) -> None:
-    step("truncate")
-    os.ftruncate(fd, size)
+    with translated("cannot truncate a file of the store"):
+        step("truncate")
+        os.ftruncate(fd, size)
 
 
 def file_size(fd: int) -> int:
@@ -400,14 +400,14 @@ def open_directory(path: Path) -> int:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
 
-@translated("cannot list a directory of the store")
 def names_in(directory: int) -> list[str]:
     """The names in an open directory."""
-    fd = os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=directory)
-    try:  # on a descriptor of its own: threads that list the same one at once would share its position
-        return os.listdir(fd)  # noqa: PTH208  (a Path has no descriptor)
-    finally:
-        os.close(fd)
+    with translated("cannot list a directory of the store"):
+        fd = os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=directory)
+        try:  # on a descriptor of its own: threads that list the same one at once would share its position
+            return os.listdir(fd)  # noqa: PTH208  (a Path has no descriptor)
+        finally:
+            os.close(fd)
 
 
 def may_write(path: Path) -> bool:
@@ -433,12 +433,12 @@ def used_bytes(path: Path) -> int:
 Map = mmap.mmap
 
 
-@translated("cannot map a file of the store")
 def map_read_only(fd: int, start: int, size: int) -> memoryview:
     """A read-only view of [start, start + size). Its map begins at a page, and some machines' pages exceed 4 KiB."""
-    look("map")
-    before = start % PAGE
-    return memoryview(mmap.mmap(fd, before + size, access=mmap.ACCESS_READ, offset=start - before))[before:]
+    with translated("cannot map a file of the store"):
+        look("map")
+        before = start % PAGE
+        return memoryview(mmap.mmap(fd, before + size, access=mmap.ACCESS_READ, offset=start - before))[before:]
 
 
 def map_of(view: memoryview) -> Map:
@@ -457,11 +457,11 @@ def find(data: bytes | memoryview, what: bytes, start: int) -> int:
     return max(-1, whole.find(what, before + start, len(whole) - 1) - before)
 
 
-@translated("cannot map the shared page")
 def map_shared(fd: int, size: int) -> Map:
     """A map that all processes write and read."""
-    look("map")
-    return mmap.mmap(fd, size)
+    with translated("cannot map the shared page"):
+        look("map")
+        return mmap.mmap(fd, size)
 
 
 # Locks: open file description byte ranges (fcntl(2), F_OFD_SETLK)

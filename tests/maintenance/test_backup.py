@@ -317,7 +317,7 @@ def test_where_the_kernel_cannot_copy_memory_does(
             raise OSError(failure, os.strerror(failure))
         return 0
 
-    monkeypatch.setattr(os, "copy_file_range", refuse)
+    monkeypatch.setattr(os, "copy_file_range", refuse, raising=False)  # absent from some builds of Python
     with filled(path, rolls=3) as store:
         store.backup(tmp_path / "copy.klite")
         expected = kit.values(store)

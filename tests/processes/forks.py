@@ -18,6 +18,7 @@ import os
 import pickle
 import select
 import signal
+import tempfile
 import time
 import traceback
 from collections.abc import Callable, Sequence
@@ -60,7 +61,8 @@ class Forked:
         self._answer: tuple[bool, Any] | None = None
         self._name = getattr(work, "__name__", str(work))
         self._pipe, end = os.pipe()
-        self._trace = os.memfd_create("trace")
+        self._trace, name = tempfile.mkstemp(prefix="kafkalite-trace-")
+        Path(name).unlink()
         unmasked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # until `_run` can catch Ctrl-C
         try:
             self.pid = os.fork()
@@ -70,7 +72,6 @@ class Forked:
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, unmasked)
         os.close(end)
-        self._pidfd = os.pidfd_open(self.pid)
 
     def is_running(self) -> bool:
         """Whether it has not ended; a stopped one runs."""
@@ -128,7 +129,6 @@ class Forked:
         self.signal(signal.SIGKILL)
         self.wait()
         os.close(self._pipe)
-        os.close(self._pidfd)
         os.close(self._trace)
 
     def where(self) -> str:
@@ -138,13 +138,17 @@ class Forked:
         return "; it is at\n" + os.pread(self._trace, 1 << 16, 0).decode()
 
     def _wait(self, timeout: float) -> bool:
-        poll = select.poll()
-        poll.register(self._pidfd, select.POLLIN)
-        if not poll.poll(timeout * 1000):
-            return False
-        _, status = os.waitpid(self.pid, 0)
-        self.status = os.waitstatus_to_exitcode(status)
-        return True
+        """Poll for its exit: not every build of Python has `os.pidfd_open`."""
+        end, pause = time.monotonic() + timeout, 0.0002
+        while True:
+            pid, status = os.waitpid(self.pid, os.WNOHANG)
+            if pid:
+                self.status = os.waitstatus_to_exitcode(status)
+                return True
+            if time.monotonic() >= end:
+                return False
+            time.sleep(pause)
+            pause = min(2 * pause, 0.005)
 
     def _listen(self, timeout: float) -> None:
         if self._answer is not None:

@@ -156,7 +156,7 @@ def test_cyclic_value_is_refused():
     cycle: list[Any] = []
     cycle.append(cycle)
     for serde in (JSON, MSGPACK):
-        with pytest.raises(SerializationError, match="recursion"):
+        with pytest.raises(SerializationError, match="RecursionError"):
             serde.serialize(cycle)
 
 
