@@ -75,7 +75,7 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
 _READ_ONLY_ERRNOS: Final = (errno.EACCES, errno.EPERM, errno.EROFS)
 _FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _DESCRIPTOR_ERRNOS: Final = (errno.EMFILE, errno.ENFILE)
-_PATH_ERRORS: Final = (FileNotFoundError, FileExistsError, NotADirectoryError, IsADirectoryError)
+_KEPT_ERRORS: Final = (KafkaliteError, FileNotFoundError, FileExistsError, NotADirectoryError, IsADirectoryError)
 
 
 def step(name: str) -> None:
@@ -95,7 +95,7 @@ def as_ours(error: OSError, doing: str) -> Exception:
 
     Errors about a path (there is nothing, or something) stay as they are: the caller knows what they mean.
     """
-    if isinstance(error, (KafkaliteError, *_PATH_ERRORS)):
+    if isinstance(error, _KEPT_ERRORS):
         return error
     problem = f"{doing}: {error.strerror or error}"
     if error.errno in _FULL_ERRNOS:
@@ -111,19 +111,23 @@ def as_ours(error: OSError, doing: str) -> Exception:
     return StoreFailedError(f"{problem}: mend the disk, then try again")
 
 
-@contextlib.contextmanager
-def translated(doing: str) -> Iterator[None]:
-    """`as_ours` for whatever a block raises. Do not use it as a decorator: that imports `inspect` on Python 3.15."""
-    try:
-        yield
-    except OSError as error:
-        ours = as_ours(error, doing)
-        if ours is error:
-            raise
-        try:
-            raise ours from error
-        finally:
-            del ours  # or else its traceback refers to itself, and keeps descriptors of these frames open
+class translated:  # noqa: N801  (used like a function)
+    """Raise `as_ours` of any `OSError` in a block.
+
+    Not a generator: on Python 3.12 and 3.13 its frame would form a cycle with the error, and keep descriptors open.
+    """
+
+    __slots__ = ("_doing",)
+
+    def __init__(self, doing: str) -> None:
+        self._doing = doing
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, OSError) and not isinstance(error, _KEPT_ERRORS):
+            raise as_ours(error, self._doing) from error
 
 
 def release_files(error: BaseException) -> None:

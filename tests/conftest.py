@@ -1,23 +1,22 @@
-"""What all tests share: stores that are checked when a test is over, what a test needs of the machine, seeds.
+"""Fixtures and options that all tiers share. CONTRIBUTING.md describes the tiers.
 
-    layout       a place for a store, once each as file, directory and memory
-    open_store   opens stores that are proved sound, then closed, at the end of the test
-    path         a place for a store, once each as file and directory
-    engine       an engine on a new store at `path`, proved sound at the end of the test
+    layout       a location for a store, once each as a file, a directory and in memory
+    open_store   opens stores, and checks and closes them at the end of the test
+    path         a location for a store, once each as a file and a directory
+    engine       an engine on a new store at `path`, checked at the end of the test
     open_to_all  a directory that other users may read, unlike `tmp_path`
-    seed         a number for the test's random choices; KAFKALITE_SEED replays it, a failure prints it
+    seed         a number for the test's random choices; a failure prints how to replay it
 
-`@pytest.mark.needs("root", "mount")` skips a test where the machine cannot do that, and counts it; with CI=true it
-is an error, so that no test is left out unnoticed. Tests marked `long` run when `-m` speaks of them, only then. A test
-that runs in each layout runs in one of them in the quick run; its other layouts are long. `@pytest.mark.matrix` is for
-tests with many cases that each take a second or more: one case is in the quick run, the others are long.
+Without `--full`, a run is a fixed sample: one layout for each case, the first case of a test marked `matrix`, nothing
+marked `full`, and the same seeds every time. `--full` runs all cases, with new seeds, on the real disk.
+
+`@pytest.mark.needs("root", "mount")` skips a test on a machine that lacks these. With CI=true that is an error.
 """
 
 import gc
 import os
 import pwd
 import random
-import re
 import shutil
 import signal
 import subprocess
@@ -37,11 +36,11 @@ import kafkalite
 from kafkalite import disk
 from kafkalite.maintenance.check import check
 from kafkalite.storage.engine import Engine, open_engine
-from tests.faults.ledger import Reporter
+from tests.kit.ledger import Reporter
 
 SEED_VARIABLE = "KAFKALITE_SEED"
 
-LONG_TIMEOUT_S = 3600
+FULL_TIMEOUT_S = 1200
 MEMORY = Path("/dev/shm")
 LAYOUT_PARAMETERS = {"layout", "path", "place", "suffix"}
 """Names of fixtures and parameters that stand for the layout of a store."""
@@ -53,12 +52,17 @@ TRIALS = {
 }
 """Tools that a machine may have and forbid, as containers do: the command that shows whether they work."""
 
-UNHURRIED = [hypothesis.HealthCheck.too_slow]
-"""Slow on a busy machine is not wrong."""
 hypothesis.settings.register_profile(
-    "long", max_examples=150, deadline=None, print_blob=True, suppress_health_check=UNHURRIED
+    "full",
+    max_examples=150,
+    deadline=None,
+    derandomize=False,
+    print_blob=True,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],  # a busy machine is not a failure
 )
-hypothesis.settings.register_profile("quick", hypothesis.settings.get_profile("long"), max_examples=25)
+hypothesis.settings.register_profile(
+    "sample", hypothesis.settings.get_profile("full"), max_examples=25, derandomize=True, database=None
+)
 
 
 @cache
@@ -78,24 +82,24 @@ def _works(command: tuple[str, ...]) -> bool:
     return subprocess.run(command, capture_output=True, check=False, timeout=60).returncode == 0
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--full", action="store_true", help="run all cases with new seeds, instead of a fixed sample")
+
+
 def pytest_configure(config: pytest.Config) -> None:
-    """Draw the run's seed once; test workers, started later, inherit it. Let Ctrl-C reach the tests' processes."""
+    """Choose the run's seed, which xdist workers inherit. Let Ctrl-C reach the tests' processes."""
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:  # as in a background job; child processes would inherit it
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    os.environ.setdefault(SEED_VARIABLE, str(random.randrange(2**32)))
-    hypothesis.settings.load_profile("long" if names_long(config) else "quick")
-    if not names_long(config) and has_much_memory():
+    is_full = config.getoption("full")
+    os.environ.setdefault(SEED_VARIABLE, str(random.randrange(2**32) if is_full else 0))
+    hypothesis.settings.load_profile("full" if is_full else "sample")
+    if not is_full and has_much_memory():
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))  # where `tmp_path` is
     config.pluginmanager.register(Reporter(), "fault ledger")
 
 
-def names_long(config: pytest.Config) -> bool:
-    """Whether `-m` says what to do with long tests: this is not the quick run."""
-    return re.search(r"\blong\b", config.option.markexpr) is not None
-
-
 def has_much_memory() -> bool:
-    """Whether the quick run can have its stores in memory, where a flush costs nothing."""
+    """Whether a sample can keep its stores in memory, where a flush costs nothing."""
     return MEMORY.is_dir() and os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > 4 << 30
 
 
@@ -105,7 +109,7 @@ def pytest_report_header() -> str:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Keep the garbage collector away from ten thousand tests and their modules: each of its rounds would walk them."""
+    """Keep the garbage collector away from thousands of tests and their modules: each of its rounds would walk them."""
     gc.disable()
     try:
         return (yield)
@@ -114,25 +118,20 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-@pytest.hookimpl(tryfirst=True)  # before `-m` is asked
+@pytest.hookimpl(tryfirst=True)  # before `-m` is applied
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out slow and long tests, unless `-m` says what to do with them, and give long ones more time."""
-    for item in repetitions(items):
-        item.add_marker(pytest.mark.long)
-    for item in items:
-        if item.get_closest_marker("long") and not item.get_closest_marker("timeout"):
-            item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
-    if names_long(config):
+    """Reduce the run to the sample; with `--full`, allow each test more time instead."""
+    if config.getoption("full"):
+        for item in items:
+            item.add_marker(pytest.mark.timeout(FULL_TIMEOUT_S))
         return
-    unwanted = ("long",) if "slow" in config.option.markexpr else ("long", "slow")
-    left_out = [item for item in items if any(map(item.get_closest_marker, unwanted))]
-    if left_out:
-        config.hook.pytest_deselected(items=left_out)
-        items[:] = [item for item in items if not any(map(item.get_closest_marker, unwanted))]
+    left_out = {*repetitions(items), *(item for item in items if item.get_closest_marker("full"))}
+    config.hook.pytest_deselected(items=[item for item in items if item in left_out])
+    items[:] = [item for item in items if item not in left_out]
 
 
 def repetitions(items: list[pytest.Item]) -> Iterator[pytest.Item]:
-    """What the quick run leaves out: of a `matrix` all but the first case, of any other case all but one layout.
+    """The cases that a sample omits: of a `matrix` all but the first case, of any other case all but one layout.
 
     The layouts take turns, so that a test of several cases meets each of them.
     """

@@ -15,7 +15,7 @@ import kafkalite
 from kafkalite import disk
 from kafkalite.processes import background
 from kafkalite.storage.place import resolve
-from tests.storage.kit import abandon
+from tests.default.storage.kit import abandon
 
 RECORD: int = 1000
 COMMIT: int = 4 << 20

@@ -5,5 +5,5 @@ everything.
 import os
 from typing import Final
 
-LONG_SECONDS: Final = float(os.environ.get("KAFKALITE_LONG_SECONDS", "300"))
-"""How long a test that searches for failures at random goes on, where it is marked `long`."""
+LONG_SECONDS: Final = float(os.environ.get("KAFKALITE_LONG_SECONDS", "30"))
+"""How long a soak test searches for failures at random."""

@@ -22,7 +22,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, ParamSpec, TypeVar
 
-from tests.processes.forks import Forked
+from tests.kit.forks import Forked
 
 P = ParamSpec("P")
 T = TypeVar("T")

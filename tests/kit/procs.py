@@ -3,7 +3,7 @@
 What several processes share is the store, so tests of it need processes that share nothing else: spawned, never
 forked, the interpreter's own. `Child` runs a program in one:
 
-    with function("tests.storage.writers:append_for_ever", path, 3) as writer:
+    with function("package.module:append_forever", path, 3) as writer:
         writer.wait_for("ready")
         writer.kill()
 

@@ -1,0 +1,53 @@
+"""SQL in a loop: rows and tables, queries that wait, cancelled tasks, a store that is closed."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite import aio
+from tests.default.aio.kit import in_loop
+
+pytest.importorskip("duckdb")
+
+
+@in_loop
+async def test_a_result_is_rows_or_a_table(path: Path) -> None:
+    async with aio.connect(path) as store:
+        orders = await store.topic("orders", value=kafkalite.MSGPACK)
+        await orders.append_many([{"n": number} for number in range(1500)])
+        found = await store.sql("SELECT n FROM orders WHERE n >= ? ORDER BY n", [100], topics=[orders])
+        assert (found.columns, found.is_endless) == (("n",), False)
+        assert (await found.arrow()).num_rows == 1400
+        assert [row["n"] async for row in found] == list(range(100, 1500))
+        with pytest.raises(kafkalite.QueryError, match="ordrs"):
+            await store.sql("SELECT n FROM ordrs")
+
+
+@in_loop
+async def test_a_task_that_waits_can_be_cancelled(path: Path) -> None:
+    async with aio.connect(path) as store:
+        orders = await store.topic("orders", value=kafkalite.JSON)
+        await orders.append({"n": 1})
+        found = await store.sql("SELECT n FROM orders EMIT CHANGES")
+        assert await anext(found) == (1,)
+        waiting = asyncio.create_task(anext(found))
+        await asyncio.sleep(0.01)
+        waiting.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await waiting
+        await orders.append_many([{"n": 2}, {"n": 3}])
+        assert [await anext(found), await anext(found)] == [(2,), (3,)]
+
+
+@in_loop
+async def test_closing_the_store_ends_a_query_that_waits(path: Path) -> None:
+    async with aio.connect(path) as store:
+        await (await store.topic("orders", value=kafkalite.JSON)).append({"n": 1})
+        found = await store.sql("SELECT n FROM orders EMIT CHANGES")
+        assert await anext(found) == (1,)
+        waiting = asyncio.create_task(anext(found))
+        await asyncio.sleep(0.01)
+    with pytest.raises(kafkalite.ClosedError):
+        await waiting

@@ -1,0 +1,53 @@
+"""`kafkalite mirror`: what it prints, and how it ends."""
+
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+import kafkalite
+from kafkalite.cli import cli
+
+
+@pytest.fixture
+def shop(tmp_path: Path) -> Path:
+    with kafkalite.connect(tmp_path / "shop.klite") as store:
+        store.topic("orders").append_many([b"1", b"2", b"3"])
+        store.topic("users").append(b"alice")
+        assert store.check().ok
+    return tmp_path / "shop.klite"
+
+
+def values(path: Path, topic: str) -> list[bytes | None]:
+    with kafkalite.connect(path, create=False) as store:
+        assert store.check().ok
+        return [record.value for record in store.topic(topic, create=False).read()]
+
+
+def test_once_copies_the_chosen_topics_and_ends(shop: Path, tmp_path: Path) -> None:
+    copy = tmp_path / "copy.klite"
+    result = CliRunner().invoke(cli, ["mirror", str(shop), str(copy), "--once", "-x", "users"])
+    assert (result.exit_code, result.stdout, result.stderr) == (0, "", f"3 records copied to {copy}\n")
+    assert values(copy, "orders") == [b"1", b"2", b"3"]
+    with kafkalite.connect(copy) as store:
+        assert "users" not in store.topics()
+
+
+def test_errors_are_one_line(shop: Path) -> None:
+    result = CliRunner().invoke(cli, ["mirror", str(shop), str(shop)])
+    assert result.exit_code == 1
+    assert result.stderr.startswith("kafkalite: the source and the target are the same store")
+
+
+@pytest.mark.parametrize(
+    ("line", "status", "message"),
+    [("sasl.username=alice", 1, "unknown store setting 'sasl.username'"), ("alice", 2, "line 3 is not NAME=VALUE")],
+)
+def test_settings_of_a_connection_come_from_a_file(
+    shop: Path, tmp_path: Path, line: str, status: int, message: str
+) -> None:
+    (tmp_path / "client.properties").write_text(f"# a login\n\n{line}\n")
+    options = ["--to-config", f"{tmp_path}/client.properties"]
+    result = CliRunner().invoke(cli, ["mirror", str(shop), f"{tmp_path}/copy", *options])
+    assert result.exit_code == status
+    assert message in " ".join(result.stderr.split())

@@ -1,0 +1,68 @@
+"""`kafkalite work`: as its users start it, a process of its own with workers of its own."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.default.cli.conftest import Run
+
+HANDLERS = """
+import dataclasses, logging, os, pathlib, time
+
+@dataclasses.dataclass
+class Order:
+    item: str
+
+def bill(record):
+    logging.info("bill %s for %s", record.key, record.value.item)
+
+def handle(record):
+    logging.info("handling %s", record.value)
+
+def wait(record):
+    logging.info("began %s", record.value)
+    while not pathlib.Path("release").exists():
+        time.sleep(0.01)
+
+class Desk:
+    @staticmethod
+    def fail(record):
+        raise ValueError("no")
+"""
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    (tmp_path / "handlers.py").write_text(HANDLERS)
+    return tmp_path
+
+
+def test_setting_that_no_share_group_has_is_told(run: Run, directory: Path, orders: Path) -> None:
+    settings = ("--share", "-c", "auto.offset.reset=latest", "--path", directory)
+    done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "orders", *settings)
+    assert (done.exit_code, "cannot be used with --share" in " ".join(done.stderr.split())) == (2, True)
+
+
+@pytest.mark.parametrize(
+    ("handler", "status", "why"),
+    [
+        ("handlers", 2, "is not MODULE:FUNCTION"),
+        ("nowhere:handle", 1, "there is no module 'nowhere'"),
+        ("handlers:handel", 1, "did you mean 'handle'?"),
+        ("handlers:HANDLE", 1, "name a function at its top"),
+        ("handlers:os", 1, "give a function that takes a record"),
+    ],
+)
+def test_handler_that_is_not_there_is_told(
+    run: Run, directory: Path, orders: Path, monkeypatch: pytest.MonkeyPatch, handler: str, status: int, why: str
+) -> None:
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.delitem(sys.modules, "handlers", raising=False)
+    done = run("work", "-s", orders, handler, "-g", "g", "-t", "orders", "--path", directory)
+    assert (done.exit_code, why in " ".join(done.stderr.split())) == (status, True), done.stderr
+
+
+def test_unknown_topic_is_told_with_a_hint(run: Run, directory: Path, orders: Path) -> None:
+    done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "order", "--path", directory)
+    assert (done.exit_code, "did you mean 'orders'?" in done.stderr) == (1, True)

@@ -1,0 +1,119 @@
+"""Transactions: records and a group's offsets together, or nothing."""
+
+import pytest
+
+import kafkalite
+from kafkalite import ConfigError, ProducerFencedError, TransactionStateError, aio
+from tests.default.aio.kit import in_loop
+from tests.default.contract.kit import over
+
+Names = kafkalite.Topic[bytes, str]
+
+
+def values(topic: Names) -> str:
+    return "".join(record.value for record in topic.read())
+
+
+def test_records_appear_together_at_the_end(store: kafkalite.Store) -> None:
+    one, two = store.topic("one", value=str), store.topic("two", value=str)
+    with store.producer() as producer:
+        with producer.transaction() as transaction:
+            first = transaction.send(one, "a", key=b"k")
+            many = transaction.send_many(two, ["b", "c"])
+            assert not first.done()
+            assert (values(one), values(two)) == ("", "")
+            with pytest.raises(TransactionStateError, match="ask for outcomes after"):
+                first.result()
+            with pytest.raises(TransactionStateError, match="open"):
+                producer.send(one, "x")
+        assert (first.result().offset, many.result()) == (0, {0: range(2)})
+        assert (values(one), values(two)) == ("a", "bc")
+        producer.send(one, "d").result()
+    assert values(one) == "ad"
+
+
+def test_an_exception_aborts(store: kafkalite.Store) -> None:
+    topic = store.topic("t", value=str)
+    with pytest.raises(ZeroDivisionError), store.transaction() as transaction:  # noqa: PT012
+        sent = transaction.send(topic, "a")
+        _ = 1 / 0
+    with store.transaction() as transaction:
+        transaction.send(topic, "b")
+        transaction.abort()
+        with pytest.raises(TransactionStateError, match="was aborted"):
+            transaction.send(topic, "c")
+    assert values(topic) == ""
+    assert isinstance(sent.exception(), TransactionStateError)
+    topic.append("d")
+    assert values(topic) == "d"
+
+
+def test_a_groups_offsets_are_committed_with_the_records(store: kafkalite.Store) -> None:
+    source, target = store.topic("source", value=str), store.topic("target", value=str)
+    with store.producer() as producer:
+        producer.send_many(source, "abc")
+    with store.consumer_group("g", source, enable_auto_commit=False) as group, store.producer() as producer:
+        with pytest.raises(ZeroDivisionError), producer.transaction(group):
+            assert [record.value for record in group.records(until="end")][1 // 0 :]
+        with producer.transaction(group) as transaction:
+            for record in group.records(until="end", max_records=2):
+                transaction.send(target, record.value.upper())
+        assert values(target) == "AB"
+        with pytest.raises(ZeroDivisionError), producer.transaction(group) as transaction:  # noqa: PT012
+            for record in group.records(until="end"):
+                transaction.send(target, record.value.upper())
+                _ = 1 / 0
+        with producer.transaction(group) as transaction:
+            for record in group.records(until="end"):
+                transaction.send(target, record.value.upper())
+    assert values(target) == "ABC"
+    with store.consumer_group("g", source) as group:
+        assert list(group.records(until="end")) == []
+
+
+@over(memory="nobody else can open a private store")
+def test_a_new_producer_of_a_name_fences_the_old_one(store: kafkalite.Store, target: str) -> None:
+    topic = store.topic("t", value=str)
+    with store.producer(transactional_id="name") as old, kafkalite.connect(target) as other:
+        with pytest.raises(TransactionStateError, match="in transactions only"):
+            old.send(topic, "x")
+        with old.transaction() as transaction:
+            transaction.send(topic, "a")
+        with other.producer(transactional_id="name") as new:
+            with pytest.raises(ProducerFencedError), old.transaction() as transaction:
+                transaction.send(topic, "b")
+            with new.transaction() as transaction:
+                transaction.send("t", b"c")
+    assert values(topic) == "ac"
+
+
+def test_a_group_that_commits_itself_is_refused(store: kafkalite.Store) -> None:
+    topic = store.topic("t", value=str)
+    with (
+        store.consumer_group("g", topic) as group,
+        pytest.raises(ConfigError, match="enable_auto_commit=False"),
+        store.transaction(group),
+    ):
+        pass
+
+
+@in_loop
+async def test_tasks_commit_records_and_offsets_together(target: str) -> None:
+    async with aio.connect(target) as store:
+        source, copies = await store.topic("source", value=str), await store.topic("copies", value=str)
+        async with (
+            store.producer() as producer,
+            store.consumer_group("g", source, enable_auto_commit=False) as group,
+        ):
+            await producer.send_many(source, "ab")
+            async with producer.transaction(group) as transaction:
+                async for record in group.records():
+                    sent = await transaction.send(copies, record.value)
+            assert sent.result().offset == 1
+            with pytest.raises(ZeroDivisionError):  # noqa: PT012
+                async with store.transaction() as transaction:
+                    await transaction.send_many(copies, "xyz")
+                    _ = 1 / 0
+        assert [record.value async for record in copies.read()] == ["a", "b"]
+        async with store.consumer_group("g", source) as group:
+            assert [record.value async for record in group.records()] == []

@@ -1,0 +1,45 @@
+"""Records that a cluster does not take."""
+
+import pytest
+
+import kafkalite
+from kafkalite import DeliveryError, RecordTooLargeError
+from tests.kit.races import paused_after_settling
+
+
+def test_a_record_that_the_cluster_refuses_fails_alone(served: kafkalite.Store, cluster: kafkalite.Store) -> None:
+    orders = cluster.topic("orders")
+    served.topic("orders").alter(max_message_bytes=300)  # which the connection has not heard of
+    with pytest.raises(DeliveryError, match="1 records were not committed") as caught, cluster.producer() as producer:  # noqa: PT012
+        seen = producer.send(orders, b"x" * 400, key=b"seen")
+        assert isinstance(seen.exception(), RecordTooLargeError)
+        producer.send(orders, b"good").result()
+        producer.send(orders, b"y" * 400, key=b"k", headers={"h": b"1"})
+    ((record, error),) = caught.value.failures
+    assert (record.key, record.value, record.headers) == (b"k", b"y" * 400, (("h", b"1"),))
+    assert isinstance(error, RecordTooLargeError)
+    with pytest.raises(RecordTooLargeError, match="partition 0"):
+        orders.append(b"z" * 400)
+    assert [record.value for record in orders.read()] == [b"good"]
+
+
+def test_without_acknowledgement_no_offset_is_known(cluster: kafkalite.Store) -> None:
+    orders = cluster.topic("orders")
+    with cluster.producer(acks=0) as producer:
+        assert producer.send(orders, b"1").result().offset == -1
+
+
+def test_flush_does_not_report_an_acknowledged_record_as_pending(cluster: kafkalite.Store) -> None:
+    """The client counts a record until its delivery report has returned."""
+    with cluster.producer(linger_ms=100_000) as producer:
+        delivery = producer.send(cluster.topic("t"), b"x")
+        with paused_after_settling(delivery):
+            assert delivery.result(0).offset == 0
+            producer.flush(0)
+
+
+def test_flush_does_not_report_a_callback_that_has_returned(cluster: kafkalite.Store) -> None:
+    with cluster.producer() as producer:
+        producer.send(cluster.topic("t"), b"x").add_done_callback(lambda _: None)
+        producer.flush()
+        producer.flush(0)

@@ -1,0 +1,155 @@
+"""A connection to a cluster: addresses, logins, what it refuses, and other processes."""
+
+import inspect
+import pickle
+from collections.abc import Callable
+from concurrent.futures import Future
+from pathlib import Path
+from unittest.mock import DEFAULT, patch
+
+import pytest
+import trustme
+from confluent_kafka import KafkaError, KafkaException
+
+import kafkalite
+from kafkalite import (
+    AuthenticationError,
+    ClosedError,
+    ConfigError,
+    KafkaTimeoutError,
+    StorePermissionError,
+    UnsupportedError,
+)
+from kafkalite.remote import consumer_group, producer, store, topic, transaction
+
+QUICK = {"socket.connection.setup.timeout.ms": 1000}
+HANDLED = {
+    store.Store: {"topic", "topics", "read", "consumer_group", "close", "path", "settings"},
+    topic.Topic: {
+        *("read", "batches", "tail", "beginning_offsets", "end_offsets", "partition_count", "settings"),
+    },
+    producer.Producer: {"flush", "close"},
+    transaction.Transaction: {"commit", "abort", "close"},
+    consumer_group.ConsumerGroup: {
+        *("records", "batches", "poll", "commit", "committed", "position", "assignment", "seek", "pause", "resume"),
+        *("lag", "members", "join", "close", "member_id", "run"),
+    },
+}
+"""What the classes of a cluster inherit: it works there through their engine, or raises `UnsupportedError`."""
+
+
+@pytest.mark.parametrize("cls", HANDLED)
+def test_every_public_name_is_overridden_refused_or_known_to_work(cls: type) -> None:
+    inherited = {name for name, _ in inspect.getmembers(cls) if not name.startswith("_")} - vars(cls).keys()
+    assert inherited == HANDLED[cls]
+
+
+def test_what_a_cluster_cannot_do_is_refused_with_advice(cluster: kafkalite.Store) -> None:
+    orders = cluster.topic("orders")
+    for refused, advice in (
+        (cluster.check, "brokers look after"),
+        (lambda: cluster.backup("x"), "mirror its topics"),
+        (lambda: cluster.share_group("g", "orders"), r"consumer_group\(\)"),
+        (lambda: cluster.settings, "works on a store"),
+        (lambda: cluster.path, "works on a store"),
+        (lambda: orders.get(b"k"), "keep the last record"),
+        (lambda: orders.append(b"", expected_end_offset=0), "expected_end_offset"),
+        (lambda: orders.append_many([b""], expected_key_offset=0), "expected_key_offset"),
+        (lambda: cluster.topic("table", key_index=True), "key_index"),
+        (lambda: kafkalite.copy_topics(cluster, "x.klite"), "works on a store"),
+    ):
+        with pytest.raises(UnsupportedError, match=advice):
+            refused()
+    assert cluster.topics() == ["orders"]
+    assert orders.end_offsets() == {0: 0}
+
+
+@pytest.mark.parametrize("target", ["kafka://", "kafka://me:secret@host:9092", "kafka://host/topic", "kafka://a,,b"])
+def test_an_address_is_hosts_only(target: str) -> None:
+    with pytest.raises(ConfigError, match="is not the address of a cluster") as raised:
+        kafkalite.connect(target)
+    assert "secret" not in str(raised.value)
+
+
+def test_an_address_that_lost_a_slash_makes_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(ConfigError, match="write 'kafka://host:9092'"):
+        kafkalite.connect(Path("kafka://host:9092"))
+
+
+def test_offsets_are_asked_for_again_while_the_library_knows_no_leader(cluster: kafkalite.Store) -> None:
+    topic, admin = cluster.topic("t"), cluster._engine.admin
+    failed: Future[None] = Future()
+    failed.set_exception(KafkaException(KafkaError(KafkaError._NOENT)))
+    with patch.object(admin, "list_offsets", wraps=admin.list_offsets, side_effect=[{0: failed}, DEFAULT, DEFAULT]):
+        assert topic.end_offsets() == {0: 0}
+
+
+def test_settings_of_a_store_are_refused() -> None:
+    with pytest.raises(UnsupportedError, match="durability"):
+        kafkalite.connect("kafka://host", durability="commit")
+    with pytest.raises(ConfigError, match=r"did you mean 'sasl_username'"):
+        kafkalite.connect("kafka://host", config={"sasl.usernam": "me"})
+
+
+def test_logins_over_tls(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> None:
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    certificate = authority.issue_cert("127.0.0.1")
+    certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
+    served, pem = open_store(":memory:"), str(tmp_path / "server.pem")
+    served.add_user("alice", "secret")
+    login = {
+        "security.protocol": "SASL_SSL",
+        "sasl.username": "alice",
+        "sasl.password": "secret",
+        "ssl.ca.location": str(tmp_path / "ca.pem"),
+    }
+    with kafkalite.serve(served, port=0, tls_cert=pem, tls_key=pem) as running:
+        address = f"kafka://{running.bootstrap}"
+        with kafkalite.connect(address, config=login) as cluster:
+            assert cluster.topic("orders").append(b"1").offset == 0
+        with pytest.raises(AuthenticationError, match=f"{address} refuses the connection"):
+            kafkalite.connect(address, config=login | {"sasl.password": "wrong"})
+        with pytest.raises(AuthenticationError, match="certificate"):
+            kafkalite.connect(address, config={"security.protocol": "SSL"})
+        with pytest.raises(KafkaTimeoutError, match=r"whether the cluster asks for TLS"):
+            kafkalite.connect(address, config=QUICK)
+
+
+def test_reading_only(server: kafkalite.Server, cluster: kafkalite.Store) -> None:
+    cluster.topic("orders").append(b"1")
+    with kafkalite.connect(f"kafka://{server.bootstrap}", read_only=True) as reader:
+        assert [record.value for record in reader.topic("orders").read()] == [b"1"]
+        with pytest.raises(StorePermissionError, match="read_only=True"):
+            reader.topic("orders").append(b"2")
+
+
+def test_a_topic_that_was_created_anew_is_another_one(served: kafkalite.Store, cluster: kafkalite.Store) -> None:
+    """A mirror would go on at its offset, and leave out the records before that."""
+    topic = cluster.topic("t")
+    topic.append(b"old")
+    served.delete_topic("t")
+    served.topic("t").append(b"new")
+    with pytest.raises(kafkalite.UnknownTopicError, match="created anew"):
+        topic.end_offsets()
+    assert [one.value for one in cluster.topic("t").read()] == [b"new"]
+
+
+def test_a_closed_connection_says_so(cluster: kafkalite.Store) -> None:
+    orders = cluster.topic("orders")
+    orders.append(b"1")
+    records = orders.read(until=None)
+    next(records)
+    cluster.close()
+    for used in (cluster.topics, orders.end_offsets, lambda: next(records), lambda: orders.append(b"2")):
+        with pytest.raises(ClosedError, match="is closed"):
+            used()
+
+
+def test_topics_are_pickled_with_their_connection(cluster: kafkalite.Store) -> None:
+    orders = cluster.topic("orders", value=str)
+    orders.append("1")
+    again = pickle.loads(pickle.dumps(orders))
+    assert [record.value for record in again.read()] == ["1"]
+    again._store.close()

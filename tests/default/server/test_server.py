@@ -1,0 +1,119 @@
+"""The server's life: where it listens, who may serve a store, and its end."""
+
+import contextlib
+import socket
+import sys
+import threading
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite import UnsupportedError
+from kafkalite.groups.classic_events import Answer
+from kafkalite.schemas.apis.fetch import FETCH
+from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest
+from kafkalite.schemas.apis.produce import PRODUCE
+from kafkalite.server.classic_groups import ClassicGroups
+from tests.conftest import OpenStore
+from tests.default.server.kit import BY_NAME, fetch_request, produce_request, sent
+from tests.kit.wire_client import WireClient
+
+
+def is_open(server: kafkalite.Server) -> bool:
+    try:
+        socket.create_connection((server.host, server.port), 5).close()
+    except ConnectionRefusedError:
+        return False
+    return True
+
+
+def test_a_path_is_opened_and_closed_again(tmp_path: Path) -> None:
+    path = tmp_path / "shop.klite"
+    with kafkalite.serve(path, port=0) as server, WireClient(server.host, server.port) as client:
+        client.call(METADATA, MetadataRequest(topics=None))
+        assert (server.connection_count, server.request_count) == (1, 1)
+    assert not is_open(server)
+    server.close()
+    with kafkalite.connect(path, create=False) as store:
+        assert store.check().ok
+
+
+def test_small_responses_leave_at_once(tmp_path: Path) -> None:
+    """Without this, the second response waits 40 ms for the client's system to acknowledge the first one."""
+    with kafkalite.serve(tmp_path / "shop.klite", port=0) as server, WireClient(server.host, server.port) as client:
+        client.call(METADATA, MetadataRequest(topics=None))
+        (stream,) = server._listener._streams.values()
+        accepted = stream.transport.get_extra_info("socket")
+        assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
+def test_closing_the_store_closes_its_server(tmp_path: Path) -> None:
+    with kafkalite.connect(tmp_path / "shop.klite") as store:
+        server = kafkalite.serve(store, port=0)
+        assert is_open(server)
+    assert not is_open(server)
+
+
+def test_it_listens_on_this_machine_unless_told_otherwise(tmp_path: Path) -> None:
+    with pytest.raises(kafkalite.ConfigError, match="insecure"):
+        kafkalite.serve(tmp_path / "shop.klite", "0.0.0.0", 0)
+    with kafkalite.serve(
+        tmp_path / "shop.klite", "0.0.0.0", 0, insecure=True, advertised_listeners="PLAINTEXT://example.com:9093"
+    ) as server:
+        assert server.bootstrap == f"127.0.0.1:{server.port}"
+        with WireClient("127.0.0.1", server.port) as client:
+            (broker,) = client.call(METADATA, MetadataRequest(topics=None)).brokers
+            assert (broker.host, broker.port) == ("example.com", 9093)
+    with pytest.raises(kafkalite.ConfigError, match="host:port"):
+        kafkalite.serve(tmp_path / "shop.klite", port=0, advertised_listeners="example.com")
+
+
+def test_an_address_in_use_is_an_error(tmp_path: Path) -> None:
+    with kafkalite.serve(tmp_path / "a.klite", port=0) as server, pytest.raises(OSError, match="in use"):
+        kafkalite.serve(tmp_path / "b.klite", port=server.port)
+    with kafkalite.connect(tmp_path / "b.klite"):
+        pass
+
+
+def test_its_end_answers_what_was_asked_and_drops_what_waits(store: kafkalite.Store) -> None:
+    topic = store.topic("orders")
+    with kafkalite.serve(store, port=0) as server:
+        waiting, writing = (WireClient(server.host, server.port) for _ in range(2))
+        store.topic("quiet")
+        waiting.send(FETCH, fetch_request("quiet", 0, max_wait_ms=60_000), BY_NAME)
+        for _ in range(20):
+            writing.send(PRODUCE, produce_request("orders", sent(b"one")), BY_NAME)
+        writing.receive(PRODUCE, BY_NAME)  # the others have come by now, or will not be answered
+    with waiting, pytest.raises(ConnectionResetError):
+        waiting.receive_frame()
+    answered = 1
+    with writing, contextlib.suppress(ConnectionResetError):
+        while writing.receive(PRODUCE, BY_NAME).responses[0].partition_responses[0].error_code == 0:
+            answered += 1
+    assert 1 <= answered <= topic.end_offsets()[0]
+
+
+def test_it_is_the_stores_server_until_its_groups_are_written(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writing, may_end, was_server = threading.Event(), threading.Event(), []
+
+    def write(_: ClassicGroups) -> list[Answer]:
+        writing.set()
+        assert may_end.wait(20)
+        was_server.append(store._engine.locks.server.is_held)
+        return []
+
+    monkeypatch.setattr(ClassicGroups, "tick", write)
+    with kafkalite.serve(store, port=0):
+        assert writing.wait(20)
+        threading.Timer(0.1, may_end.set).start()
+    assert was_server
+    assert all(was_server)
+
+
+def test_without_the_extra_nothing_is_served(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "crc32c", None)
+    with pytest.raises(UnsupportedError, match=r"pip install '\.\[wire\]'"):
+        kafkalite.serve(open_store(":memory:"), port=0)

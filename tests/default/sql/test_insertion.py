@@ -1,0 +1,221 @@
+"""INSERT INTO … EMIT CHANGES: each result exactly once, whatever ends the statement."""
+
+import datetime as dt
+import json
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+import kafkalite
+
+pytest.importorskip("duckdb")
+
+from kafkalite.records import control
+from kafkalite.storage.commit import Append, Operation
+
+Open = Callable[..., kafkalite.Store]
+TOTALS = """
+    INSERT INTO totals SELECT item, count(*) AS n, sum(amount) AS total, max(_offset) AS last
+    FROM orders GROUP BY item EMIT CHANGES
+"""
+LARGE = "INSERT INTO large SELECT * FROM orders WHERE amount > 50 EMIT CHANGES"
+
+
+@pytest.fixture
+def store(open_store: Open) -> kafkalite.Store:
+    return open_store(":memory:")
+
+
+def catch_up(store: kafkalite.Store, text: str, *parameters: object, **options: Any) -> dict[str, Any]:
+    """Run a statement until it has read everything."""
+    for progress in store.sql(text, parameters, **options):
+        if progress["lag"] == 0:
+            return dict(progress)
+    raise AssertionError
+
+
+def latest(store: kafkalite.Store, name: str) -> dict[Any, Any]:
+    return {record.key: json.loads(record.value or b"null") for record in store.topic(name).read()}
+
+
+def test_all_columns_copy_records_as_they_are(store: kafkalite.Store) -> None:
+    orders = store.topic("orders", partitions=2, value=kafkalite.JSON)
+    orders.append({"amount": 60, "x": [1]}, key=b"a", headers={"h": b"\xff"}, timestamp_ms=5)
+    orders.append({"amount": 5}, key=b"b")
+    assert catch_up(store, LARGE) == {"read": 2, "written": 1, "lag": 0}
+    orders.append({"amount": 70}, key=b"c")
+    assert catch_up(store, LARGE) == {"read": 1, "written": 1, "lag": 0}
+    assert catch_up(store, f"{LARGE} -- again") == {"read": 0, "written": 0, "lag": 0}
+    large = store.topic("large")
+    assert large.partition_count == 2
+    first, second = sorted(large.read(), key=lambda record: record.key or b"")
+    assert first[3:] == (5, b"a", b'{"amount":60,"x":[1]}', (("h", b"\xff"),))
+    assert second.key == b"c"
+
+
+def test_lag_is_0_behind_a_transaction_of_a_kafka_client(store: kafkalite.Store) -> None:
+    """Such a transaction ends with a marker, which is no record and has an offset."""
+    orders = store.topic("orders", value=kafkalite.JSON)
+    orders.append({"amount": 60})
+    marker = control.encode(control.COMMIT, producer_id=5, producer_epoch=0, coordinator_epoch=0, timestamp_ms=1)
+    store._engine.commit(Operation([Append(orders._state.log_id(0), marker)]))
+    assert catch_up(store, LARGE) == {"read": 1, "written": 1, "lag": 0}
+    assert catch_up(store, LARGE) == {"read": 0, "written": 0, "lag": 0}
+    assert [group.lag for group in store.groups()] == [0]
+
+
+def test_other_columns_become_json(store: kafkalite.Store) -> None:
+    @dataclass
+    class Seen:
+        at: dt.datetime
+        x: list[int]
+        ratio: float | None
+
+    orders = store.topic("orders", value=kafkalite.JSON)
+    orders.append({"x": [1, 2], "n": 0.0}, key=b"a", timestamp_ms=1500)
+    text = """INSERT INTO seen SELECT _timestamp AS at, x, n / 0 AS ratio, upper(_key) AS _key, _timestamp,
+        map{'from': 'orders'} AS _headers FROM orders EMIT CHANGES"""
+    catch_up(store, text)
+    (record,) = store.topic("seen", value=Seen).read()
+    assert record.value == Seen(dt.datetime(1970, 1, 1, 0, 0, 1, 500_000, dt.UTC), [1, 2], None)
+    assert (record.key, record.timestamp_ms, record.headers) == (b"A", 1500, (("from", b"orders"),))
+    catch_up(store, "INSERT INTO raw SELECT _value, _key FROM orders EMIT CHANGES")
+    assert [record.value for record in store.topic("raw").read()] == [b'{"x":[1,2],"n":0.0}']
+
+
+def test_groups_go_on_where_they_stopped(store: kafkalite.Store) -> None:
+    orders = store.topic("orders", value=kafkalite.JSON)
+    orders.append_many([{"item": "tea", "amount": 1}, {"item": "pot", "amount": 2}, {"item": "tea", "amount": 3}])
+    catch_up(store, TOTALS)
+    orders.append_many([{"item": "tea", "amount": 5}])
+    catch_up(store, TOTALS)
+    assert latest(store, "totals") == {
+        b"tea": {"item": "tea", "n": 3, "total": 9, "last": 3},
+        b"pot": {"item": "pot", "n": 1, "total": 2, "last": 1},
+    }
+    (group,) = store.groups()
+    assert (group.group_id in store.topics(), group.lag) == (True, 0)
+
+
+def test_records_are_joined_when_they_are_handled(store: kafkalite.Store) -> None:
+    """Also those that arrive while no process runs the statement."""
+    customers = store.topic("customers", value=kafkalite.JSON, cleanup_policy="compact")
+    orders = store.topic("orders", value=kafkalite.JSON)
+    text = """
+        INSERT INTO sent SELECT o.*, city FROM orders o LEFT JOIN customers ON o._key = customers._key EMIT CHANGES
+    """
+    customers.append({"city": "Oslo"}, key=b"alice")
+    orders.append({"amount": 1}, key=b"alice", timestamp_ms=5)
+    assert catch_up(store, text) == {"read": 1, "written": 1, "lag": 0}
+    orders.append_many([{"amount": 2}, {"amount": 3}], keys=[b"alice", b"bob"])
+    customers.append({"city": "Rome"}, key=b"alice")
+    assert catch_up(store, text) == {"read": 2, "written": 2, "lag": 0}
+    sent = list(store.topic("sent", value=kafkalite.JSON).read())
+    assert [(record.key, record.value) for record in sent] == [
+        (b"alice", {"amount": 1, "city": "Oslo"}),
+        (b"alice", {"amount": 2, "city": "Rome"}),
+        (b"bob", {"amount": 3, "city": None}),
+    ]
+    assert sent[0].timestamp_ms == 5
+
+
+def test_a_deleted_group_begins_anew(store: kafkalite.Store) -> None:
+    from kafkalite.groups.admin import delete_group
+
+    orders = store.topic("orders", value=kafkalite.JSON)
+    orders.append({"item": "tea", "amount": 1})
+    catch_up(store, TOTALS)
+    delete_group(store, store.groups()[0].group_id)
+    catch_up(store, TOTALS)
+    assert latest(store, "totals")[b"tea"]["n"] == 1
+    store.delete_topic(store.groups()[0].group_id)  # which has the counts
+    orders.append({"item": "tea", "amount": 1})
+    catch_up(store, TOTALS)
+    assert latest(store, "totals")[b"tea"]["n"] == 2
+
+
+def test_now_is_when_a_statement_began_first(store: kafkalite.Store) -> None:
+    """Or records that arrive while no process runs it would be left out."""
+    orders = store.topic("orders", value=kafkalite.JSON)
+    orders.append({"n": 0}, timestamp_ms=0)
+    text = "INSERT INTO later SELECT * FROM orders WHERE _timestamp > now() EMIT CHANGES"
+    catch_up(store, text)
+    time.sleep(0.002)  # the next record has a later timestamp
+    orders.append({"n": 1})
+    time.sleep(0.002)
+    catch_up(store, text)
+    assert [record.value for record in store.topic("later").read()] == [b'{"n":1}']
+
+
+def test_a_group_without_a_name_has_a_key(store: kafkalite.Store) -> None:
+    """A compacted target refuses records without one, and the statement could never go on."""
+    store.topic("orders", value=kafkalite.JSON).append_many([{"item": None, "amount": 1}, {"item": "tea", "amount": 2}])
+    store.topic("totals", cleanup_policy="compact")
+    catch_up(store, TOTALS)
+    assert {key: row["total"] for key, row in latest(store, "totals").items()} == {b"[null]": 1, b"tea": 2}
+
+
+def test_the_target_is_found_in_any_case(store: kafkalite.Store) -> None:
+    store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
+    store.topic("large")
+    catch_up(store, LARGE.replace("large", "LARGE"))
+    assert store.topics() == ["large", "orders"]
+    with pytest.raises(kafkalite.ConfigError, match="own results"):
+        store.sql("INSERT INTO Orders SELECT * FROM orders EMIT CHANGES")
+
+
+def test_a_group_keeps_its_key_when_others_have_fractions(store: kafkalite.Store) -> None:
+    orders = store.topic("orders", value=kafkalite.JSON)
+    text = "INSERT INTO stars SELECT stars, count(*) AS n FROM orders GROUP BY stars EMIT CHANGES"
+    for value in (4, 4.5, 4):
+        orders.append({"stars": value})
+        catch_up(store, text)
+    assert {key: row["n"] for key, row in latest(store, "stars").items()} == {b"4": 2, b"4.5": 1}
+
+
+def test_groups_keep_their_fractions(store: kafkalite.Store) -> None:
+    """Also when the records of the next run have none."""
+    orders = store.topic("orders", value=kafkalite.JSON)
+    orders.append({"item": "tea", "amount": 1.5})
+    text = """
+        INSERT INTO totals SELECT item, amount > 1 AS large, sum(amount) AS total
+        FROM orders GROUP BY ALL EMIT CHANGES
+    """
+    catch_up(store, text)
+    orders.append_many([{"item": "tea", "amount": 2}] * 600)
+    orders.delete_records({0: 1})
+    for _ in range(2):
+        catch_up(store, text)
+    orders.append({"item": "tea", "amount": 3})
+    catch_up(store, text)
+    assert latest(store, "totals")[b'["tea",true]']["total"] == 1204.5
+
+
+def test_a_second_run_takes_over(store: kafkalite.Store) -> None:
+    orders = store.topic("orders", value=kafkalite.JSON)
+    orders.append({"amount": 60})
+    first, second = store.sql(LARGE), store.sql(LARGE)
+    assert [next(first)["read"], next(first)["read"], next(second)["lag"]] == [0, 1, 0]
+    orders.append({"amount": 61})
+    with pytest.raises(kafkalite.ProducerFencedError):
+        next(first)
+    assert next(second)["written"] == 1
+    assert len(list(store.topic("large").read())) == 2
+
+
+def test_what_is_refused(store: kafkalite.Store) -> None:
+    store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
+    with pytest.raises(kafkalite.ConfigError, match="own results"):
+        store.sql("INSERT INTO orders SELECT * FROM orders EMIT CHANGES")
+    with pytest.raises(kafkalite.UnsupportedError, match="LIMIT"):
+        store.sql(f"{LARGE} LIMIT 3")
+    for column in ("'x' AS _headers", "5 AS _timestamp"):
+        with pytest.raises(kafkalite.QueryError, match="that part of the record"):
+            store.sql(f"INSERT INTO x SELECT {column} FROM orders EMIT CHANGES")
+    with pytest.raises(kafkalite.QueryError, match="two columns have the name 'n'"):
+        store.sql("INSERT INTO x SELECT amount AS n, _offset AS N FROM orders EMIT CHANGES")
+    with pytest.raises(kafkalite.UnsupportedError, match="EMIT CHANGES"):
+        store.sql("INSERT INTO large SELECT * FROM orders")

@@ -1,0 +1,68 @@
+"""Metrics: what a scrape says of a store, and that the dashboard and the page know the same names."""
+
+import json
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+import kafkalite
+from kafkalite.groups.admin import alter_offsets
+from kafkalite.metrics import FAMILIES, StoreCollector
+
+ROOT = Path(__file__).parents[2]
+DASHBOARD = ROOT / "examples" / "grafana" / "kafkalite.json"
+NAME = re.compile(r"\bkafka(?:lite)?_(?!exporter)\w+")
+
+
+@pytest.fixture
+def registry(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> CollectorRegistry:
+    """Metrics of a store with 2 + 1 orders, 2 of them read by `billing`."""
+    store = open_store(tmp_path / "shop.klite")
+    orders = store.topic("orders", partitions=2)
+    orders.append_many([b"a", b"b"], partition=0)
+    orders.append(b"c", partition=1)
+    alter_offsets(store, "billing", {kafkalite.TopicPartition("orders", 0): 2})
+    found = CollectorRegistry()
+    found.register(StoreCollector(store))
+    return found
+
+
+def test_a_scrape_says_what_is_in_the_store(registry: CollectorRegistry) -> None:
+    def value(name: str, **labels: str) -> float | None:
+        return registry.get_sample_value(name, labels)
+
+    first, second = {"topic": "orders", "partition": "0"}, {"topic": "orders", "partition": "1"}
+    assert value("kafka_topic_partitions", topic="orders") == 2
+    assert value("kafka_topic_partition_current_offset", **first) == 2
+    assert value("kafka_topic_partition_oldest_offset", **first) == 0
+    assert value("kafka_server_brokertopicmetrics_messagesin_total", topic="orders") == 3
+    assert value("kafka_consumergroup_members", consumergroup="billing") == 0
+    assert value("kafka_consumergroup_current_offset", consumergroup="billing", **first) == 2
+    assert value("kafka_consumergroup_lag", consumergroup="billing", **first) == 0
+    assert value("kafka_consumergroup_lag", consumergroup="billing", **second) == -1
+    assert value("kafka_consumergroup_lag_sum", consumergroup="billing", topic="orders") == 0
+    sizes = [value("kafka_log_log_size", **place) or 0 for place in (first, second)]
+    assert min(sizes) > 0
+    assert value("kafka_server_brokertopicmetrics_bytesin_total", topic="orders") == sum(sizes)
+
+
+def test_a_scrape_of_a_closed_store_fails(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> None:
+    store = open_store(tmp_path / "shop.klite")
+    collector = StoreCollector(store)
+    store.close()
+    with pytest.raises(kafkalite.ClosedError):
+        collector.collect()
+
+
+def test_the_dashboard_and_the_page_name_what_is_exported(registry: CollectorRegistry) -> None:
+    exported = {sample.name for family in registry.collect() for sample in family.samples}
+    dashboard = json.loads(DASHBOARD.read_text())
+    shown = {target["expr"] for panel in dashboard["panels"] for target in panel["targets"]}
+    assert set(NAME.findall(" ".join(shown))) <= exported
+    assert set(NAME.findall(DASHBOARD.read_text())) <= exported
+    page = (ROOT / "docs" / "how-to" / "watching.md").read_text()
+    assert set(NAME.findall(page)) - exported == {"kafka_log_logflushstats_logflushrateandtimems"}
+    assert set(NAME.findall(page)) >= FAMILIES.keys()

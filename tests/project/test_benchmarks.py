@@ -1,0 +1,116 @@
+"""The benchmarks run, and their arithmetic is right; no figure is asserted."""
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from tests.benchmarks import replicas, report
+from tests.benchmarks.__main__ import main
+from tests.benchmarks.experiments import EXPERIMENTS, QUICK, Experiment, Row, latencies
+from tests.benchmarks.peers import Kafkalite, Redis, Sqlite
+
+PAGE = Path(__file__).parents[2] / "docs" / "benchmarks.md"
+RATE, COST = Row("rate", "1/s", is_cost=False), Row("cost", "µs")
+
+
+@pytest.fixture
+def checked_stores(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every store that the benchmarks open is whole when they close it."""
+    close = kafkalite.Store.close
+
+    def check_and_close(store: kafkalite.Store) -> None:
+        assert store.check().ok
+        close(store)
+
+    monkeypatch.setattr(kafkalite.Store, "close", check_and_close)
+
+
+@pytest.fixture
+def outcome() -> report.Outcome:
+    """kafkalite at 2, SQLite at 4."""
+    outcome = report.Outcome(QUICK)
+    outcome.add(Kafkalite, (RATE, COST), (2, 2))
+    outcome.add(Sqlite, (RATE, COST), (4, 4))
+    return outcome
+
+
+@pytest.mark.matrix
+@pytest.mark.usefixtures("checked_stores")
+@pytest.mark.parametrize("experiment", EXPERIMENTS, ids=lambda experiment: experiment.name)
+def test_every_experiment_measures_all_its_peers(
+    experiment: Experiment, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    assert main(["--quick", "--json", "--only", experiment.name, "--directory", str(tmp_path)]) == 0
+    rows = json.loads(capsys.readouterr().out)["rows"]
+    assert list(rows) == [row.name for row in experiment.rows]
+    for row in rows.values():
+        assert set(row["samples"]) == {peer.name for peer in experiment.peers if not peer.missing()}
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_ratio_above_one_is_in_favour_of_kafkalite_for_rates_and_for_costs(outcome: report.Outcome) -> None:
+    assert outcome.ratios(RATE, Sqlite) == [0.5]
+    assert outcome.ratios(COST, Sqlite) == [2.0]
+
+
+def test_a_missing_peer_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    outcome = report.Outcome(QUICK)
+    assert Redis.name not in outcome.table()[0]
+    assert any(note.startswith(f"Not measured: {Redis.name} (no ") for note in outcome.notes())
+
+
+def test_only_the_last_latency_ends_after_the_window() -> None:
+    taken = latencies(lambda: None, 0.001)
+    assert sum(taken[:-1]) < 0.001 <= sum(taken)
+
+
+def test_without_rich_the_table_is_markdown(
+    outcome: report.Outcome, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "rich.console", None)
+    report.show(outcome)
+    assert "| rate |  2.00 1/s |   0.50 |" in capsys.readouterr().out
+
+
+def test_a_page_is_renewed_between_its_marks(outcome: report.Outcome, tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(f"before\n{report.BEGIN}\nold\n{report.END}\nafter\n")
+    report.renew(page, outcome)
+    text = page.read_text()
+    assert text.startswith("before\n")
+    assert text.endswith("after\n")
+    assert "old" not in text
+    assert report.HOW_TO_READ in text
+
+
+def test_a_page_without_marks_is_left_alone(outcome: report.Outcome, tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text("mine\n")
+    with pytest.raises(ValueError, match="no place for the table"):
+        report.renew(page, outcome)
+    assert page.read_text() == "mine\n"
+
+
+def test_the_page_shows_every_row() -> None:
+    page = PAGE.read_text("utf-8")
+    assert [row.name for one in EXPERIMENTS for row in one.rows if f"| {row.name} " not in page] == []
+
+
+def test_on_a_page_three_hosts_are_compared_by_ratios_above_one_in_their_favour() -> None:
+    own, alone, *brokers = replicas.SYSTEMS
+    figures = {own: {replicas.MEDIAN: 2.0, replicas.RECORDS: 2.0, replicas.OUTAGE: 2.0}}
+    figures |= {one: {replicas.MEDIAN: 4.0, replicas.RECORDS: 4.0, replicas.OUTAGE: 8.0} for one in brokers}
+    figures[alone] = {replicas.MEDIAN: 1.0, replicas.RECORDS: 1.0}
+    outcome = replicas.Outcome(kills=1, is_relative=True, rounds=[figures])
+    lines = {name: cells for name, *cells in outcome.table()}
+    assert lines[replicas.MEDIAN.name] == ["0.50", "2.00", "2.00"]
+    assert lines[replicas.RECORDS.name] == ["2.00", "0.50", "0.50"]
+    assert lines[replicas.OUTAGE.name] == [report.NOTHING, "4.00", "4.00"]
+
+
+def test_the_page_has_a_place_for_three_hosts() -> None:
+    assert report.END in PAGE.read_text("utf-8").partition(replicas.MARK)[2]

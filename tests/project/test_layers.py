@@ -1,0 +1,159 @@
+"""The package keeps the import law; and the checker finds each kind of violation in small packages."""
+
+from dataclasses import replace
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from tests.project.layers import ALLOWED, EXCEPTIONS, LAYERS, Law, complaints
+
+PACKAGE = Path(__file__).parents[2] / "kafkalite"
+
+UPWARDS = "in no lower layer"
+SMALL = Law(
+    layers=("errors", "disk clock", "records", "storage cache", "store", "kafkalite", "cli demo"),
+    pure="records",
+    outside="cli demo",
+    allowed={
+        "lmdb": {"storage": "the index"},
+        "os": {"disk": "files"},
+        "open": {"disk": "files"},
+        "time": {"clock": "time"},
+    },
+)
+
+
+def house(tmp_path: Path, **modules: str) -> Path:
+    """A package of these modules; `__` in a name stands for a folder."""
+    for name, source in modules.items():
+        path = tmp_path / (name.replace("__", "/") + ".py")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        (path.parent / "__init__.py").touch()
+        path.write_text(source)
+    (tmp_path / "__init__.py").touch()
+    return tmp_path
+
+
+def breaks(tmp_path: Path, **modules: str) -> list[str]:
+    """Complaints about a small house, those about unused permissions left out."""
+    return [line for line in complaints(house(tmp_path, **modules), SMALL) if "does not need" not in line]
+
+
+def test_the_law_is_kept() -> None:
+    assert complaints(PACKAGE) == []
+
+
+def test_every_room_is_in_one_layer() -> None:
+    rooms = " ".join(LAYERS).split()
+    assert len(rooms) == len(set(rooms))
+
+
+def test_every_permission_gives_its_reason() -> None:
+    assert all([*EXCEPTIONS.values(), *(why for users in ALLOWED.values() for why in users.values())])
+
+
+@pytest.mark.parametrize(
+    ("module", "source", "complaint"),
+    [
+        pytest.param("records__a", "from kafkalite.storage import b", UPWARDS, id="upwards"),
+        pytest.param("records__a", "def f():\n    import kafkalite.storage.b", UPWARDS, id="in_a_function"),
+        pytest.param("records__a", "from ..storage.b import x", UPWARDS, id="relative"),
+        pytest.param("errors", "from kafkalite import store", UPWARDS, id="submodule_of_the_root"),
+        pytest.param("storage__c", "from kafkalite import connect", UPWARDS, id="root_from_below"),
+        pytest.param("storage__c", "import kafkalite", UPWARDS, id="plain_root_from_below"),
+        pytest.param("cache__c", "from kafkalite.storage import b", UPWARDS, id="same_layer"),
+        pytest.param("demo__c", "from kafkalite.cli import x", "only the public face", id="other_application"),
+        pytest.param("cli__c", "from kafkalite.storage.b import x", "only the public face", id="behind_the_face"),
+        pytest.param("cli__c", "from kafkalite.errors import x", "only the public face", id="ground_from_outside"),
+        pytest.param("store", "from kafkalite.storage.b import _x", "private to storage", id="private_name"),
+        pytest.param("records__a", "from kafkalite import clock", "is pure", id="pure"),
+        pytest.param("records__a", "import lmdb", "may not use lmdb", id="library_of_another_room"),
+        pytest.param("errors", "import lmdb.tool", "may not use lmdb", id="library_on_the_ground"),
+        pytest.param("storage__c", "import os\nos.pwrite(1, b'', 0)", "os.pwrite", id="os"),
+        pytest.param("storage__c", "from os import pwrite", "os.pwrite", id="from_os"),
+        pytest.param("storage__c", "open('x')", "open", id="open"),
+        pytest.param("storage__c", "def f(path): path.write_bytes(b'')", ".write_bytes", id="path_method"),
+        pytest.param("storage__c", "def f(place): place.path.unlink()", ".unlink", id="path_method_of_field"),
+        pytest.param("storage__c", "import time", "may not use time", id="time"),
+        pytest.param("storage__c", "import numpy", "for nobody", id="library_of_no_room"),
+        pytest.param("storage__c", "from time import sleep", "time.sleep", id="from_time"),
+        pytest.param("storage__c", "def f(datetime): datetime.now()", "datetime.now", id="time_by_datetime"),
+        pytest.param("attic", "x = 1", "has no layer", id="room_without_a_layer"),
+    ],
+)
+def test_canary(tmp_path: Path, module: str, source: str, complaint: str) -> None:
+    others = {"clock": "", "storage__b": "x = _x = 1", "store": "", "cli__d": "x = 1"}
+    found = breaks(tmp_path, **(others | {module: source}))
+    assert len(found) == 1
+    assert found[0].startswith(module.replace("__", "."))
+    assert complaint in found[0]
+
+
+@pytest.mark.parametrize(
+    ("module", "source"),
+    [
+        pytest.param("storage__c", "from kafkalite.records.a import x", id="downwards"),
+        pytest.param("storage__c", "from . import b\nfrom .b import _x", id="own_room"),
+        pytest.param("storage__c", "import lmdb", id="library"),
+        pytest.param("storage__c", "import os\nx = os.fspath('a') + os.sep", id="os_on_values"),
+        pytest.param("storage__c", "from kafkalite import disk\ndisk.unlink('x')", id="files_through_disk"),
+        pytest.param("disk", "import os\nos.open('x', 0)\nopen('x')", id="disk"),
+        pytest.param("clock", "import time\nfrom datetime import datetime\ndatetime.now()", id="clock"),
+        pytest.param("store", "from kafkalite import disk", id="modules_of_the_root"),
+        pytest.param("cli__c", "import kafkalite\nfrom kafkalite import connect", id="application"),
+        pytest.param("storage__c", "import struct\nfrom . import b", id="standard_library"),
+    ],
+)
+def test_what_is_allowed_passes(tmp_path: Path, module: str, source: str) -> None:
+    others = {"disk": "", "storage__b": "_x = 1", "records__a": "x = 1"}
+    assert breaks(tmp_path, **(others | {module: source})) == []
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        pytest.param("from kafkalite.storage import a", id="module"),
+        pytest.param("from kafkalite.storage.a import x", id="name"),
+        pytest.param("def f():\n    from . import a", id="in_a_function"),
+    ],
+)
+def test_modules_of_a_room_in_a_circle_are_found(tmp_path: Path, source: str) -> None:
+    modules = {"storage__a": "from . import b", "storage__b": "from . import c", "storage__c": source}
+    (complaint,) = breaks(tmp_path, **modules)
+    _, _, circle = complaint.rpartition(": ")
+    arrows = set(pairwise(circle.split(" -> ")))
+    assert arrows == {("storage.a", "storage.b"), ("storage.b", "storage.c"), ("storage.c", "storage.a")}
+
+
+def test_a_circle_through_an_import_for_types_is_allowed(tmp_path: Path) -> None:
+    modules = {"storage__a": "from . import b", "storage__b": "if TYPE_CHECKING:\n    from .a import X"}
+    assert breaks(tmp_path, **modules) == []
+
+
+def test_every_circle_is_found(tmp_path: Path) -> None:
+    circle = {"a": "from . import b", "b": "from . import a"}
+    modules = {f"{room}__{name}": source for room in ("storage", "cache") for name, source in circle.items()}
+    assert len(breaks(tmp_path, **modules)) == 2
+
+
+def test_an_exception_opens_a_circle_and_is_needed_only_there(tmp_path: Path) -> None:
+    law = replace(SMALL, allowed={}, exceptions={("storage.b", "storage.a"): "argued"})
+    tree = house(tmp_path, storage__a="from . import b", storage__b="from . import a")
+    assert complaints(tree, law) == []
+    (tree / "storage" / "a.py").write_text("")
+    (complaint,) = complaints(tree, law)
+    assert complaint.startswith("storage.b does not need")
+
+
+def test_an_exception_that_nothing_needs_is_a_complaint(tmp_path: Path) -> None:
+    law = replace(SMALL, allowed={}, exceptions={("cli", "storage"): "argued, once"})
+    tree = house(tmp_path, cli__c="", storage__b="")
+    assert complaints(tree, law) == ["cli does not need its permission for storage: take it out of the table"]
+
+
+def test_an_exception_holds_for_what_it_names_only(tmp_path: Path) -> None:
+    law = replace(SMALL, allowed={}, exceptions={("cli.c", "storage"): "argued"})
+    importing = "from kafkalite.storage import b"
+    (complaint,) = complaints(house(tmp_path, cli__c=importing, cli__d=importing, storage__b=""), law)
+    assert complaint.startswith("cli.d:1: ")

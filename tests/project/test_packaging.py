@@ -1,0 +1,141 @@
+"""The installation instructions are correct, and the sdist and the wheel are complete and usable.
+
+The tests of the distributions need the `build` package and access to a package index.
+"""
+
+import ast
+import os
+import re
+import subprocess
+import sys
+import tarfile
+import tomllib
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from tests.project.test_docs import blocks
+from tests.project.test_tidy import PACKAGE, ROOT, text_files
+
+EXTRAS = set(tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["optional-dependencies"])
+INSTALL_BY_NAME = re.compile(r"""\b(?:pip[3x]? install|uv add) (?:[^`&|;#\n]* )?['"]?kafkalite(?![\w/-]| checkout)""")
+INSTALL_BY_PATH = re.compile(r"pip install [^\n]*?(?:'\.|/kafkalite|\.whl)\[([\w,]+)\]")
+SDIST_CONTENTS = {
+    *("kafkalite", "docs", "examples", "tests", ".ci"),
+    *("CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "README.md"),
+    *(".gitignore", "PKG-INFO", "pyproject.toml", "zensical.toml"),
+}
+GENERATED = re.compile(r"/(\.venv|build|dist|jars|__pycache__|\.\w+_cache|\.hypothesis)/|\.pyc$|\.klite(-|$)")
+
+
+def find_in_project(pattern: re.Pattern[str]) -> list[tuple[Path, str]]:
+    """Return the matches in all text files but this one."""
+    paths = [path for path in text_files(ROOT) if path != Path(__file__)]
+    return [(path, match) for path in paths for match in pattern.findall(path.read_text(encoding="utf-8"))]
+
+
+def run(*command: str | Path, cwd: Path) -> str:
+    """Run a command that cannot import from the checkout, and return its output."""
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    result = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+def test_no_text_installs_kafkalite_by_name() -> None:
+    assert find_in_project(INSTALL_BY_NAME) == []
+
+
+@pytest.mark.parametrize(
+    ("command", "is_by_name"),
+    [
+        ("pip install kafkalite", True),
+        ("pip install -U pytest 'kafkalite[sql]'", True),
+        ("uv add kafkalite==0.1.0", True),
+        ("pip install '.[cli]' && kafkalite --help", False),
+        ("pip install '../kafkalite[sql]'", False),
+    ],
+)
+def test_installing_by_name_is_detected(command: str, is_by_name: bool) -> None:
+    assert bool(INSTALL_BY_NAME.search(command)) is is_by_name
+
+
+def test_the_installation_page_lists_every_extra() -> None:
+    page = (ROOT / "docs" / "installation.md").read_text(encoding="utf-8")
+    assert set(re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE)) == EXTRAS
+
+
+def test_extras_in_installation_commands_exist() -> None:
+    commands = find_in_project(INSTALL_BY_PATH)
+    assert commands
+    assert [(path, extras) for path, extras in commands if not set(extras.split(",")) <= EXTRAS] == []
+
+
+def test_extras_in_error_messages_exist() -> None:
+    named = {
+        ast.literal_eval(node.args[1])
+        for path in PACKAGE.rglob("*.py")
+        if "missing_extra(" in (source := path.read_text(encoding="utf-8"))
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Call) and ast.unparse(node.func) == "missing_extra"
+    }
+    assert named
+    assert named <= EXTRAS
+
+
+@pytest.fixture(scope="module")
+def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory with the sdist and the wheel. By default, `build` makes the wheel from the sdist."""
+    directory = tmp_path_factory.mktemp("dist")
+    run(sys.executable, "-m", "build", "--outdir", directory, ROOT, cwd=directory)
+    return directory
+
+
+@pytest.fixture(scope="module")
+def clean_python(dist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The interpreter of a new virtual environment that has the wheel and no extras."""
+    directory = tmp_path_factory.mktemp("venv")
+    run(sys.executable, "-m", "venv", directory, cwd=directory)
+    python = directory / "bin" / "python"
+    run(python, "-m", "pip", "install", "-q", *dist.glob("*.whl"), cwd=directory)
+    return python
+
+
+def test_the_sdist_has_no_stray_files(dist: Path) -> None:
+    (sdist,) = dist.glob("*.tar.gz")
+    with tarfile.open(sdist) as archive:
+        names = archive.getnames()
+    assert {name.split("/")[1] for name in names} == SDIST_CONTENTS
+    assert [name for name in names if GENERATED.search(name)] == []
+
+
+def test_the_wheel_has_the_package_with_its_data_and_no_tests(dist: Path) -> None:
+    (wheel,) = dist.glob("*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        names = {name for name in archive.namelist() if ".dist-info/" not in name}
+    expected = [*PACKAGE.rglob("*.py"), *(PACKAGE / "console" / "static").iterdir(), PACKAGE / "py.typed"]
+    assert names == {path.relative_to(ROOT).as_posix() for path in expected}
+
+
+def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -> None:
+    example, output, *_ = blocks((ROOT / "README.md").read_text(encoding="utf-8"))
+    assert (example.language, output.is_output) == ("python", True)
+    assert run(clean_python, "-c", example.text, cwd=tmp_path) == output.text
+
+
+@pytest.mark.parametrize(
+    ("statement", "extra"),
+    [
+        ("kafkalite.connect(':memory:').sql('SELECT 1')", "sql"),
+        ("kafkalite.connect(':memory:').topic('orders').to_arrow()", "sql"),
+        ("kafkalite.serve(':memory:', port=0)", "wire"),
+        ("from kafkalite.cluster.host import Host; Host('data/', 'a', 'a=one:9092,b=two:9092,c=three:9092')", "wire"),
+        ("kafkalite.connect('kafka://localhost:9092')", "kafka"),
+        ("import kafkalite.metrics", "metrics"),
+        ("import kafkalite.registry", "registry"),
+    ],
+)
+def test_a_missing_extra_is_named(statement: str, extra: str, clean_python: Path, tmp_path: Path) -> None:
+    script = f"import kafkalite\ntry:\n    {statement}\nexcept Exception as error:\n    print(error)"
+    assert f"pip install '.[{extra}]'" in run(clean_python, "-c", script, cwd=tmp_path)

@@ -1,0 +1,85 @@
+"""Soak tests that extend `tests/system/faults/test_power_cuts.py`."""
+
+import random
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from kafkalite.storage import segment
+from tests.kit import LONG_SECONDS
+from tests.system.faults.outage import Judge, Scribe, cuts, record
+from tests.system.faults.test_power_cuts import DURABILITIES, LAYOUTS, SMALL_SEGMENT, STORIES, cut_again, told, workshop
+
+__all__ = ["workshop"]  # fixtures
+
+FAULT_CLASS = "F2"
+ALL_KINDS = [(layout, durability) for layout in LAYOUTS for durability in DURABILITIES]
+
+
+@pytest.mark.parametrize(("layout", "durability"), ALL_KINDS)
+@pytest.mark.parametrize("story", STORIES)
+@pytest.mark.parametrize("size", [SMALL_SEGMENT, 512 * 1024])
+def test_every_story_in_every_kind_of_store_cut_by_many_fates(
+    workshop: Path, monkeypatch: pytest.MonkeyPatch, story: str, layout: str, durability: str, size: int, seed: int
+) -> None:
+    """KAFKALITE_LONG_SECONDS says how many: all from 300 seconds on, a random part of them in less."""
+    monkeypatch.setattr(segment, "FIRST_SIZE", size)
+    recording = told(story, layout, durability, workshop)
+    judge = Judge(f"{story} {layout} {durability} {size}", workshop / "place")
+    draw = random.Random(seed)
+    judge.judge_all(
+        recording, (cut for cut in cuts(recording, seed, torn_fates=12) if 300 * draw.random() < LONG_SECONDS)
+    )
+    assert judge.complaints == []
+
+
+def test_random_stories_cut_at_random(workshop: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    """KAFKALITE_LONG_SECONDS says for how long."""
+    until, round_number = time.monotonic() + LONG_SECONDS, 0
+    while time.monotonic() < until:
+        round_number += 1
+        draw = random.Random(seed + round_number)
+        monkeypatch.setattr(segment, "FIRST_SIZE", draw.choice((4096, SMALL_SEGMENT, 1 << 16, 1 << 19)))
+        steps = [draw.randrange(2**32) for _ in range(draw.randrange(5, 25))]
+        root = workshop / f"machine {round_number}"
+        layout, durability = draw.choice(LAYOUTS), draw.choice(DURABILITIES)
+        recording = record(
+            root / layout, root, lambda scribe, steps=steps: at_random(scribe, steps), durability=durability
+        )
+        judge = Judge(f"round {round_number} {layout} {durability}", workshop / "place")
+        found = list(cuts(recording, seed + round_number, torn_fates=4))
+        judge.judge_all(recording, found)
+        cut_again(judge, recording, draw.choice(found), seed + round_number, depth=3)
+        assert judge.complaints == [], f"round {round_number}"
+
+
+def at_random(scribe: Scribe, steps: list[int]) -> None:
+    """A story that a list of numbers tells."""
+    scribe.create_topic("t", 3)
+    for step in steps:
+        if scribe.topics:
+            one_step(scribe, step, random.Random(step))
+        else:
+            scribe.create_topic(f"t{step}", 2)
+
+
+def one_step(scribe: Scribe, step: int, draw: random.Random) -> None:
+    """One commit, or a flush, or a life's end."""
+    name = draw.choice(sorted(scribe.topics))
+    many = [draw.randbytes(draw.choice((5, 100, 900, 5000))) for _ in range(draw.randrange(1, 9))]
+    rare: list[Callable[[], object]] = [
+        lambda: scribe.create_topic(f"t{step}", draw.randrange(1, 4)),
+        lambda: scribe.alter_topic(name, draw.randrange(10**9)),
+        lambda: scribe.delete_topic(name),
+        lambda: scribe.alter_store(durability=draw.choice(DURABILITIES)),
+        lambda: (scribe.close(), scribe.open()),
+        scribe.flush,
+    ]
+    common: list[Callable[[], object]] = [
+        lambda: scribe.append_many(name, many),
+        lambda: scribe.append(name, 0, draw.randbytes(draw.randrange(3000))),
+        lambda: scribe.append(name, 0, None, key=b"k"),
+    ]
+    draw.choice(rare if draw.random() < 0.3 else common)()

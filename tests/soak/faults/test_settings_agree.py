@@ -1,0 +1,19 @@
+"""Soak tests that extend `tests/system/faults/test_settings_agree.py`."""
+
+from pathlib import Path
+from typing import Final
+
+from tests.kit import LONG_SECONDS
+from tests.system.faults.test_settings_agree import LENGTH, WORLDS, World, first_difference, play, script
+
+FAULT_CLASS: Final = "settings"
+
+
+def test_the_same_with_other_scripts(scratch: Path, seed: int) -> None:
+    """Longer ones, a new one for each setting."""
+    for number, (name, world) in enumerate(WORLDS.items()):
+        steps = script(seed + number, LENGTH + round(4 * LONG_SECONDS))
+        wanted = play(steps, World(), scratch / f"defaults-{number}")
+        found = play(steps, world, scratch / f"found-{number}")
+        print(f"{name}: script of seed {seed + number}, {sum(map(len, found.contents.values()))} records")
+        assert list(first_difference(wanted, found, steps)) == []

@@ -1,0 +1,27 @@
+"""Soak tests that extend `tests/system/faults/test_state_machine.py`."""
+
+import time
+from typing import Final
+
+import hypothesis
+import pytest
+from hypothesis import settings
+from hypothesis.stateful import run_state_machine_as_test
+
+from tests.kit import LONG_SECONDS
+from tests.system.faults.test_state_machine import PLACES, QUIET, machine_of
+
+FAULT_CLASS: Final = "F1"
+pytestmark = pytest.mark.usefixtures("scratch")
+
+
+def test_the_same_for_long(seed: int) -> None:
+    """Round after round, each with a seed of its own."""
+    end = time.monotonic() + LONG_SECONDS
+    rounds = 0
+    while rounds < len(PLACES) or time.monotonic() < end:
+        layout, durability = PLACES[rounds % len(PLACES)]
+        print(f"round {rounds}: {layout}, {durability}, hypothesis seed {seed + rounds}")
+        machine = hypothesis.seed(seed + rounds)(machine_of(layout, durability))
+        run_state_machine_as_test(machine, settings=settings(QUIET, max_examples=40, stateful_step_count=60))
+        rounds += 1

@@ -1,0 +1,18 @@
+"""Soak tests that extend `tests/system/faults/test_ten_processes.py`."""
+
+from pathlib import Path
+from typing import Final
+
+from tests.kit import LONG_SECONDS
+from tests.system.faults.test_ten_processes import create, hold
+
+FAULT_CLASS: Final = "F6"
+
+
+def test_ten_processes_for_a_long_time(tmp_path: Path, seed: int) -> None:
+    """On the disk, not in memory; the seed chooses the layout as well."""
+    path = tmp_path / ("store.klite" if seed % 2 else "store")
+    create(path)
+    figures, verdict = hold(path, tmp_path, seed, LONG_SECONDS, pause_s=0.02)
+    assert min(figures.kills, figures.stops) >= LONG_SECONDS
+    assert verdict.acknowledged >= 20 * LONG_SECONDS

@@ -1,0 +1,106 @@
+"""Soak tests that extend `tests/default/mirror/test_clusters.py`."""
+
+import hashlib
+import os
+import random
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
+
+import kafkalite
+from kafkalite.mirror import Mirror
+from tests.default.mirror.test_mirror import Rows, rows
+from tests.kit import procs
+from tests.kit.apache_kafka import apache_kafka
+from tests.system.mirror.test_kills import MIRROR, READ, WRITE
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of an Apache Kafka. `KAFKALITE_BROKER` names one that runs already."""
+    if running := os.environ.get("KAFKALITE_BROKER"):
+        yield running
+        return
+    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1) as found:
+        yield found.bootstrap
+
+
+def digests(found: Rows) -> dict[tuple[str, int], tuple[int, str]]:
+    """Count and hash of each partition's records: pytest takes hours to show how millions of records differ."""
+    return {place: (len(some), hashlib.sha256(repr(some).encode()).hexdigest()) for place, some in found.items()}
+
+
+def unread(store: kafkalite.Store) -> Rows:
+    """The records that the group of `READ` has not read yet."""
+    (group,) = [group for group in store.groups() if group.group_id == "billing"]
+    topic = store.topic("orders")
+    return {
+        ("orders", one.partition): [
+            (record.timestamp_ms, record.key, record.value)
+            for record in topic.read(one.partition, start=one.committed or 0)
+        ]
+        for one in group.partitions
+        if one.topic == "orders"
+    }
+
+
+@pytest.mark.parametrize(
+    ("setting", "copied"),
+    [
+        ({"max.message.bytes": "2147483647"}, {"max_message_bytes": 1 << 29}),
+        ({"cleanup.policy": "", "retention.ms": "1000"}, {"cleanup_policy": "delete", "retention_ms": -1}),
+    ],
+)
+def test_settings_that_no_store_has_get_near_ones(
+    broker: str, tmp_path: Path, setting: dict[str, str], copied: dict[str, object]
+) -> None:
+    """Apache Kafka's limits are wider, and an empty policy keeps everything."""
+    topic = NewTopic(f"limits-{len(setting)}", num_partitions=1, replication_factor=1, config=setting)
+    admin = AdminClient({"bootstrap.servers": broker})
+    (created,) = admin.create_topics([topic]).values()
+    created.result()
+    with kafkalite.connect(f"kafka://{broker}") as store:
+        store.topic(topic.topic).append(b"x")
+    assert Mirror(f"kafka://{broker}", tmp_path / "copy.klite", topics=[topic.topic]).run(until="end") == (1, 0)
+    with kafkalite.connect(tmp_path / "copy.klite") as copy:
+        assert copy.topic(topic.topic).settings.items() >= copied.items()
+    (deleted,) = admin.delete_topics([topic.topic]).values()  # the next test copies all that the broker has
+    deleted.result()
+
+
+def test_there_and_back_with_kills(broker: str, tmp_path: Path, seed: int) -> None:
+    """A file into Apache Kafka, and from there into a new file, while a program writes, and both mirrors are killed."""
+    draw = random.Random(seed)
+    source, cluster, back = tmp_path / "shop.klite", f"kafka://{broker}", tmp_path / "back"
+    with kafkalite.connect(source) as store:
+        store.topic("orders", partitions=3)
+        store.topic("users", partitions=2)
+    with procs.python(WRITE, source, seed) as writer, procs.python(READ, source) as reader:
+        writer.wait_for("ready")
+        for _ in range(10):
+            with procs.python(MIRROR, source, cluster) as there, procs.python(MIRROR, cluster, back) as and_back:
+                for mirror in (there, and_back):
+                    mirror.wait_for("")
+                time.sleep(draw.random())
+                there.kill()
+                and_back.kill()
+        writer.kill()
+        reader.kill()
+    with kafkalite.connect(source) as store, kafkalite.connect(cluster) as copy:
+        store.groups()  # commits what the dead reader had confirmed
+        for _ in range(2):
+            assert Mirror(source, cluster).run(until="end").lag == 0
+            assert digests(rows(copy)) == digests(rows(store))
+            assert digests(unread(copy)) == digests(unread(store))
+            store.topic("orders").append(b"last", partition=0)
+        Mirror(cluster, back).run(until="end")
+        with kafkalite.connect(back) as again:
+            assert digests(rows(again)) == digests(rows(copy))
+            assert digests(unread(again)) == digests(unread(copy))
+            assert again.check().ok
+        assert store.check().ok
+        for name in copy.topics():
+            copy.delete_topic(name)

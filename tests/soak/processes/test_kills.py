@@ -1,0 +1,16 @@
+"""Soak tests that extend `tests/system/processes/test_kills.py`."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.kit.forks import Board
+from tests.system.processes.conftest import Fork
+from tests.system.processes.test_kills import KILLS, hunt
+
+
+@pytest.mark.parametrize("durability", ["commit", "interval", "none"])
+def test_writers_killed_for_a_long_time(
+    fork: Fork, board: Board, place: Path, tmp_path: Path, durability: str, seed: int
+) -> None:
+    hunt(fork, board, place, tmp_path, durability=durability, seed=seed, kills=75 * KILLS)

@@ -1,0 +1,13 @@
+"""System tests that extend `tests/default/cli/test_app.py`."""
+
+import subprocess
+import sys
+
+
+def test_verb_is_imported_when_it_is_used() -> None:
+    program = (
+        "import sys; from kafkalite.cli import cli; cli(['completion', 'bash'], standalone_mode=False);"
+        "print(sorted(name for name in sys.modules if name.startswith('kafkalite.cli.')), file=sys.stderr)"
+    )
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=60)
+    assert done.stderr == "['kafkalite.cli.app', 'kafkalite.cli.completion', 'kafkalite.cli.verb']\n"

@@ -1,0 +1,136 @@
+"""The hosts' own etcd, as three processes."""
+
+import contextlib
+import shutil
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from kafkalite.cluster.etcd import Etcd, Unanswered
+from kafkalite.cluster.etcd_process import EtcdProcess, own_etcd
+from kafkalite.cluster.host import NEW_HOST, Host, ask_host
+from kafkalite.cluster.member import Member, parse_peers
+from tests.default.cluster.test_host import needs_etcd, until
+from tests.kit.cluster import free_ports
+
+
+@pytest.fixture
+def members() -> dict[str, Member]:
+    return parse_peers(",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc"))
+
+
+@pytest.fixture
+def running(tmp_path: Path, members: dict[str, Member]) -> Iterator[dict[str, EtcdProcess]]:
+    running = {name: EtcdProcess(tmp_path / name, name, members, lambda _: True) for name in members}
+    yield running
+    for process in running.values():
+        process.close()
+
+
+def is_member(member: Member) -> bool:
+    """Whether a host's own etcd answers, and has the others."""
+    etcd = own_etcd([member])
+    try:
+        etcd.put("x", 1)
+    except Unanswered:
+        return False
+    finally:
+        etcd.close()
+    return True
+
+
+@needs_etcd
+@pytest.mark.full
+def test_an_etcd_that_a_killed_process_left_behind_is_replaced_when_it_ends(
+    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess]
+) -> None:
+    until(lambda: all(map(is_member, members.values())))
+    killed = running["c"]
+    killed._ending.set()
+    running["c"] = EtcdProcess(tmp_path / "c", "c", members, lambda _: False)
+    assert killed._process is not None
+    killed._process.kill()
+    killed.close()
+    until(lambda: is_member(members["c"]))
+
+
+@needs_etcd
+@pytest.mark.full
+def test_an_etcd_that_a_killed_process_left_behind_ends_with_the_next_one(
+    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess]
+) -> None:
+    until(lambda: all(map(is_member, members.values())))
+    killed = running["c"]
+    killed._ending.set()
+    EtcdProcess(tmp_path / "c", "c", members, lambda _: False).close()
+    until(lambda: not killed._thread.is_alive(), 20)
+
+
+def has_written(etcd: Etcd, value: str) -> bool:
+    with contextlib.suppress(Unanswered):
+        etcd.put("record", value)
+        return True
+    return False
+
+
+@needs_etcd
+@pytest.mark.full
+@pytest.mark.parametrize("has_directory", [False, True])
+def test_an_etcd_that_lost_its_data_joins_again(
+    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess], *, has_directory: bool
+) -> None:
+    """Its directory may be where a disk belongs, and be there without one."""
+    until(lambda: all(map(is_member, members.values())))
+    running["c"].close()
+    shutil.rmtree(tmp_path / "c")
+    if has_directory:
+        (tmp_path / "c").mkdir()
+    running["c"] = EtcdProcess(tmp_path / "c", "c", members, lambda _: False)
+    until(lambda: is_member(members["c"]))
+
+
+@needs_etcd
+@pytest.mark.full
+def test_an_etcd_that_lost_its_data_makes_no_majority_with_one_that_missed_a_change(
+    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess]
+) -> None:
+    """They would let a host lead that lacks acknowledged records."""
+    until(lambda: all(map(is_member, members.values())))
+    running["c"].close()
+    with contextlib.closing(own_etcd([members["a"]])) as etcd:
+        until(lambda: has_written(etcd, "last"))
+    running["a"].close()
+    running["b"].close()
+    shutil.rmtree(tmp_path / "a")
+    asked = threading.Semaphore(0)
+    running["a"] = EtcdProcess(tmp_path / "a", "a", members, lambda _: bool(asked.release()))
+    for _ in range(3):
+        assert asked.acquire(timeout=60)
+    assert running["a"]._process is None
+    for name in "cb":
+        running[name] = EtcdProcess(tmp_path / name, name, members, lambda _: False)
+    until(lambda: is_member(members["a"]))
+    with contextlib.closing(own_etcd([members["a"]])) as etcd:
+        (found,) = etcd.get("record")
+        assert found.value == "last"
+
+
+@needs_etcd
+@pytest.mark.full
+def test_hosts_without_data_begin_a_cluster_once_all_run(tmp_path: Path) -> None:
+    peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc")
+    hosts = {name: Host(tmp_path / name, name, peers, config={"super.users": "User:ANONYMOUS"}) for name in "abc"}
+    with ThreadPoolExecutor() as pool:
+        try:
+            running = [pool.submit(hosts[name].run) for name in "ab"]
+            until(lambda: all(ask_host(hosts[name].members[name]).get("role") == NEW_HOST for name in "ab"))
+            running.append(pool.submit(hosts["c"].run))
+            until(lambda: len(ask_host(hosts["a"].members["a"]).get("in_sync", ())) == 3)
+        finally:
+            for host in hosts.values():
+                host.stop()
+        for one in running:
+            one.result()

@@ -1,0 +1,103 @@
+"""Queries of the console: what they print, their limits, and how they end."""
+
+import asyncio
+import json
+import signal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.console import query
+from tests.conftest import OpenStore
+
+pytest.importorskip("duckdb", reason="queries need the sql extra")
+
+
+async def lines_of(store: kafkalite.Store, text: str, most: int = 10_000, *, write: bool = False) -> list[Any]:
+    """The first lines that a query prints."""
+    found = []
+    queries = query.Queries(str(store.path), write=write)
+    lines = queries.run(text)
+    async for line in lines:
+        found.append(json.loads(line))
+        if len(found) == most:
+            break
+    await lines.aclose()  # type: ignore[attr-defined]
+    return found
+
+
+def test_queries_give_columns_rows_and_their_end(open_store: OpenStore, tmp_path: Path) -> None:
+    """Several queries at once, as each takes a process."""
+    store = open_store(tmp_path / "shop.klite")
+    store.topic("orders", value=kafkalite.JSON).append_many([{"n": n} for n in range(1001)])
+
+    async def run() -> tuple[list[Any], ...]:
+        return await asyncio.gather(
+            lines_of(
+                store,
+                "SELECT n, NULL AS nothing, 9007199254740993 AS large, 'NaN'::DOUBLE, "
+                "MAP {DATE '2026-01-01': [n]} FROM orders WHERE n = 7",
+            ),
+            lines_of(store, "SELECT n FROM orders"),
+            lines_of(store, "SELECT nothing FROM orders"),
+            lines_of(store, "SELECT n FROM orders EMIT CHANGES", most=3),
+            lines_of(store, "INSERT INTO copy SELECT * FROM orders EMIT CHANGES"),
+        )
+
+    one, cut, wrong, endless, refused = asyncio.run(run())
+    assert one[1:] == [[7, None, "9007199254740993", "nan", '{"2026-01-01": [7]}'], {"is_cut": False}]
+    assert (len(cut), cut[-1]) == (1002, {"is_cut": True})
+    assert "nothing" in wrong[0]["error"]
+    assert endless == [{"is_endless": True, "columns": ["n"]}, [0], [1]]
+    assert "read-only" in refused[0]["error"]
+    assert store.topics() == ["orders"]
+    asyncio.run(lines_of(store, "INSERT INTO copy SELECT * FROM orders EMIT CHANGES", most=2, write=True))
+    assert "copy" in store.topics()
+
+
+def test_a_query_that_does_not_end_is_ended(
+    open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(query, "MOST_SECONDS", 1.5)
+    store = open_store(tmp_path / "shop.klite")
+    store.topic("orders").append(b"tea")
+    endless = "SELECT sum(a.range * b.range) FROM range(10000000) a, range(10000000) b"
+    assert "ended after" in asyncio.run(lines_of(store, endless))[-1]["error"]
+
+
+def test_a_store_that_is_gone_is_an_error(tmp_path: Path) -> None:
+    async def run() -> list[str]:
+        queries = query.Queries(str(tmp_path / "nothing.klite"), write=False)
+        return [line async for line in queries.run("SELECT 1")]  # to its end, and so to that of its process
+
+    (line,) = asyncio.run(run())
+    assert "nothing.klite" in json.loads(line)["error"]
+
+
+def test_a_process_waits_for_the_next_query(open_store: OpenStore, tmp_path: Path) -> None:
+    store = open_store(tmp_path / "shop.klite")
+    store.topic("orders", value=kafkalite.JSON).append({"n": 1})
+
+    async def run() -> list[list[str]]:
+        queries = query.Queries(str(store.path), write=False)
+        found = []
+        for is_ended in False, True:
+            queries.prepare()
+            queries.prepare()
+            assert queries._next is not None
+            waiting = await queries._next
+            if is_ended:  # by the system, for its memory
+                waiting.kill()
+                await waiting.wait()
+            found.append([line async for line in queries.run("SELECT n FROM orders")])
+            assert waiting.returncode == (-signal.SIGKILL if is_ended else 0)
+        queries.prepare()
+        waiting = await queries._next
+        await queries.close()
+        assert waiting.returncode is not None
+        return found
+
+    one, other = asyncio.run(run())
+    assert one == other == ['{"is_endless": false, "columns": ["n"]}', "[1]", '{"is_cut": false}']

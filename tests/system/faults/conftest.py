@@ -1,0 +1,31 @@
+"""What the fault suite shares: a folder in memory where there is one, and a background thread that waits."""
+
+import shutil
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kafkalite.groups import heartbeat
+from kafkalite.processes import background
+from tests.system.faults.world import Tasks
+
+
+@pytest.fixture
+def scratch(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """A folder in memory, for what is temporary too: failures are simulated, and the disk has no part in them."""
+    memory = Path("/dev/shm")
+    path = Path(tempfile.mkdtemp(prefix="kafkalite-faults-", dir=memory if memory.is_dir() else None))
+    monkeypatch.setattr(tempfile, "tempdir", str(path))
+    yield path
+    shutil.rmtree(path)
+
+
+@pytest.fixture
+def tasks(monkeypatch: pytest.MonkeyPatch) -> Tasks:
+    """The background thread does what the test tells it, when the test tells it."""
+    found = Tasks()
+    monkeypatch.setattr(background, "after", found.after)
+    monkeypatch.setattr(heartbeat, "BackgroundThread", lambda _: found)
+    return found

@@ -1,0 +1,239 @@
+"""System tests that extend `tests/default/groups/test_worker_pool.py`."""
+
+import os
+import random
+import signal
+import subprocess
+import sys
+import threading
+import traceback
+import types
+from collections import Counter
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+import kafkalite
+from kafkalite.errors import StoreBusyError, WorkerError
+from kafkalite.groups import worker_pool as pool
+from kafkalite.groups.admin import describe_group
+from kafkalite.groups.worker_pool import Status
+from tests.default.groups import worker_handlers as handlers
+from tests.default.groups.test_worker_pool import committed, fill, headers, store, until
+from tests.default.groups.worker_handlers import PATIENCE_S, values
+
+__all__ = ["store"]  # fixtures
+
+
+def test_failure_without_a_dead_letter_topic_ends_the_group_naming_the_record(store: kafkalite.Store) -> None:
+    fill(store, [b"a", b"bad", b"c"])
+    with pytest.raises(WorkerError, match=r"'jobs', partition 0, offset 1 failed 1 times.*this one is bad") as raised:
+        store.consumer_group("g", "jobs").run(handlers.fail_at_bad, retries=0)
+    assert raised.value.record == ("jobs", 0, 1)
+    assert committed(store) == [1]
+    assert values("began") == ["a", "bad"]
+    store.consumer_group("g", "jobs").run(handlers.handle, until="end")  # never skipped: the next run has it
+    assert values("handled") == ["a", "bad", "c"]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("handler", [handlers.die_of_bad, handlers.exit_at_bad])
+def test_record_that_kills_three_workers_goes_to_the_dead_letter_topic(store: kafkalite.Store, handler: Any) -> None:
+    fill(store, [b"a", b"bad", b"c"], [b"d", b"e"])
+    status = pool.run(store.consumer_group("g", "jobs"), handler, workers=2, dead_letter="dead", until="end")
+    assert values("began").count("bad") == 3
+    assert sorted(values("handled")) == ["a", "c", "d", "e"]
+    (letter,) = store.topic("dead").read()
+    assert headers(letter)["message"] == "killed its worker 3 times"
+    assert committed(store) == [3, 2]
+    assert status.restarts == 3
+
+
+@pytest.mark.full
+def test_a_pool_goes_on_when_the_store_is_busy_as_a_worker_dies(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(store, [b"a", b"bad", b"c"])
+    monkeypatch.setattr(pool, "remove_dead", Mock(side_effect=StoreBusyError("another process writes")))
+    store.consumer_group("g", "jobs").run(handlers.exit_at_bad, dead_letter="dead", until="end")
+    assert [letter.value for letter in store.topic("dead").read()] == [b"bad"]
+
+
+def test_the_last_failure_shows_the_line_of_the_handler(
+    store: kafkalite.Store, caplog: pytest.LogCaptureFixture
+) -> None:
+    line = 'in fail_at_bad\n    raise ValueError("this one is bad")'
+    fill(store, [b"bad"])
+    with pytest.raises(WorkerError) as raised:
+        store.consumer_group("g", "jobs").run(handlers.fail_at_bad, retries=0)
+    assert line in "".join(traceback.format_exception(raised.value))
+    store.consumer_group("g", "jobs").run(handlers.fail_at_bad, retries=1, dead_letter="dead", until="end")
+    assert [record.levelname for record in caplog.records if line in record.getMessage()] == ["ERROR"] * 2
+    caplog.clear()
+    store.share_group("s", "jobs", max_delivery_count=2).run(handlers.fail_at_bad, until="end")
+    assert [record.levelname for record in caplog.records if line in record.getMessage()] == ["ERROR"]
+
+
+def test_letter_too_large_for_the_dead_letter_topic_ends_the_group(store: kafkalite.Store) -> None:
+    fill(store, [b"bad"])
+    store.topic("small", max_message_bytes=64)
+    with pytest.raises(WorkerError, match=r"offset 0 failed .* does not fit the dead letter topic"):
+        store.consumer_group("g", "jobs").run(handlers.fail_at_bad, retries=0, dead_letter="small")
+    assert committed(store) == [0]
+
+
+def test_worker_killed_between_records_is_started_anew(store: kafkalite.Store) -> None:
+    topic = fill(store, [b"a"])
+    group = store.consumer_group("g", "jobs")
+    killed: list[int] = []
+
+    def watch(status: Status) -> None:
+        (one,) = status.workers
+        if not killed and one.handled == 1 and one.pid is not None and committed(store) == [1]:  # it waits for more
+            killed.append(one.pid)
+            os.kill(one.pid, signal.SIGKILL)
+            topic.append(b"b")
+        elif one.handled == 2:
+            group.stop()
+
+    status = pool.run(group, handlers.handle, watch=watch)
+    assert (values("handled"), status.restarts) == (["a", "b"], 1)
+
+
+@pytest.mark.full
+def test_killed_workers_lose_nothing_and_repeat_at_most_the_record_in_hand(store: kafkalite.Store) -> None:
+    fill(store, *([b"%d-%d" % (number, at) for at in range(150)] for number in range(4)))
+    killed: list[int] = []
+    chance = random.Random(7)
+
+    def watch(status: Status) -> None:
+        living = [one.pid for one in status.workers if one.state == "at work" and one.pid is not None]
+        if living and len(killed) < 5:
+            killed.append(chance.choice(living))
+            os.kill(killed[-1], signal.SIGKILL)
+
+    group = store.consumer_group("g", "jobs")
+    status = pool.run(group, handlers.handle_slowly, workers=3, until="end", watch=watch, watch_seconds=0.15)
+    found = Counter(values("handled"))
+    assert sorted(found) == sorted(f"{number}-{at}" for number in range(4) for at in range(150))
+    assert found.total() - len(found) <= len(killed)
+    assert (status.restarts, committed(store)) == (len(killed), [150] * 4)
+
+
+@pytest.mark.full
+def test_record_that_kills_its_workers_is_given_up_by_the_share_group(store: kafkalite.Store) -> None:
+    fill(store, [b"bad", b"b"])
+    group = store.share_group("g", "jobs", max_delivery_count=2, dead_letter="dead")
+    status = pool.run_share_group(group, handlers.die_of_bad, until="end")
+    assert (values("began").count("bad"), values("handled")) == (2, ["b"])
+    assert [letter.value for letter in store.topic("dead").read()] == [b"bad"]
+    assert (status.letters, status.restarts) == (1, 2)
+
+
+def test_stop_finishes_and_confirms_the_record_in_hand(store: kafkalite.Store, tmp_path: Path) -> None:
+    fill(store, [b"a", b"b"])
+    group = store.consumer_group("g", "jobs")
+
+    def watch(status: Status) -> None:
+        if status.is_stopping:  # the worker was told
+            (tmp_path / "release").touch()
+
+    thread = threading.Thread(target=pool.run, args=(group, handlers.wait_for_release), kwargs={"watch": watch})
+    thread.start()
+    until(lambda: values("began") == ["a"])
+    group.stop()
+    thread.join(PATIENCE_S)
+    assert (values("began"), values("handled"), committed(store)) == (["a"], ["a"], [1])
+
+
+def test_sigterm_finishes_the_record_in_hand_of_a_share_group(store: kafkalite.Store, tmp_path: Path) -> None:
+    fill(store, [b"a", b"b"])
+
+    def watch(status: Status) -> None:
+        if status.is_stopping:
+            (tmp_path / "release").touch()
+        elif status.workers[0].in_hand is not None:
+            assert status.workers[0].in_hand == ("jobs", 0, 0)
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    pool.run_share_group(store.share_group("g", "jobs"), handlers.wait_for_release, watch=watch)
+    (partition,) = describe_group(store, "g").partitions
+    assert (values("handled"), partition.committed, partition.lag) == (["a"], 1, 1)
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_first_signal_finishes_the_record_in_hand(
+    store: kafkalite.Store, tmp_path: Path, number: signal.Signals
+) -> None:
+    fill(store, [b"a", b"b"])
+    before = signal.getsignal(number)
+
+    def watch(status: Status) -> None:
+        if status.is_stopping:
+            (tmp_path / "release").touch()
+        elif status.workers[0].in_hand is not None:
+            assert status.workers[0].in_hand == ("jobs", 0, 0)
+            os.kill(os.getpid(), number)
+
+    pool.run(store.consumer_group("g", "jobs"), handlers.wait_for_release, watch=watch)
+    assert (values("handled"), committed(store)) == (["a"], [1])
+    assert signal.getsignal(number) is before
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(("number", "error"), [(signal.SIGINT, KeyboardInterrupt), (signal.SIGTERM, SystemExit)])
+def test_second_signal_ends_at_once_and_the_record_is_handed_out_again(
+    store: kafkalite.Store, number: signal.Signals, error: type[BaseException]
+) -> None:
+    fill(store, [b"a"])
+
+    def watch(status: Status) -> None:
+        if status.is_stopping or status.workers[0].in_hand is not None:
+            os.kill(os.getpid(), number)
+
+    with pytest.raises(error):
+        pool.run(store.consumer_group("g", "jobs"), handlers.wait_for_release, watch=watch)
+    assert values("handled") == []
+    store.consumer_group("g", "jobs").run(handlers.handle, until="end")
+    assert values("handled") == ["a"]
+
+
+def test_stop_between_two_tries_hands_the_record_out_again(store: kafkalite.Store) -> None:
+    fill(store, [b"bad"])
+    group = store.consumer_group("g", "jobs")
+    thread = threading.Thread(target=group.run, args=(handlers.fail_at_bad,), kwargs={"retries": 1000})
+    thread.start()
+    until(lambda: len(values("began")) >= 3)
+    group.stop()
+    thread.join(PATIENCE_S)
+    assert committed(store) == [0]
+    group.run(handlers.handle, until="end")
+    assert values("handled") == ["bad"]
+
+
+def test_module_that_only_this_process_has_is_told_by_the_worker(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    made = types.ModuleType("made_here")
+    exec("def handler(record): ...", vars(made))
+    monkeypatch.setitem(sys.modules, "made_here", made)
+    fill(store, [b"a"])
+    with pytest.raises(WorkerError, match=r"cannot load its handler: ModuleNotFoundError.*made_here"):
+        store.consumer_group("g", "jobs").run(made.handler)
+
+
+@pytest.mark.full
+def test_script_that_starts_its_pool_on_import_is_told_why(tmp_path: Path) -> None:
+    script = tmp_path / "pool.py"
+    script.write_text(
+        "import kafkalite\n"
+        "def handle(record): ...\n"
+        "with kafkalite.connect('jobs.klite') as store:\n"
+        "    store.consumer_group('g', store.topic('jobs')).run(handle)\n"
+    )
+    ended = subprocess.run([sys.executable, script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert 'call run() under `if __name__ == "__main__":`' in ended.stderr
+    assert "AttributeError" not in ended.stderr

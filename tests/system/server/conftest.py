@@ -1,0 +1,5 @@
+"""The fixtures of `tests/default/server`."""
+
+from tests.default.server.conftest import client, server, store
+
+__all__ = ["client", "server", "store"]

@@ -1,0 +1,105 @@
+"""System tests that extend `tests/default/sql/test_insertion.py`."""
+
+import random
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+
+pytest.importorskip("duckdb")
+
+from tests.default.sql.test_insertion import LARGE, TOTALS, catch_up, latest, store
+
+__all__ = ["store"]  # fixtures
+
+
+def test_parameters_may_be_a_list_or_a_tuple(store: kafkalite.Store) -> None:
+    store.topic("orders", value=kafkalite.JSON).append({"n": 5})
+    text = "INSERT INTO few SELECT * FROM orders WHERE n > {} EMIT CHANGES"
+    for parameters in ([4, 3], (4, 3)):
+        rows = store.sql(text.format("? AND n > ?"), parameters)
+        assert next(row["lag"] for row in rows if row["lag"] == 0) == 0
+    for named in ({"a": 4, "b": 3}, {"b": 3, "a": 4}):
+        rows = store.sql(text.format("$a AND n > $b"), named)
+        assert next(row["lag"] for row in rows if row["lag"] == 0) == 0
+    assert len(list(store.topic("few").read())) == 2
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("group", ["t", "i", "i % 2", "_partition", "z"])
+def test_groups_are_those_of_a_stored_query(
+    store: kafkalite.Store, seed: int, group: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """However often the statement stops, and although the fields get values of new types meanwhile."""
+    chance = random.Random(seed)
+    monkeypatch.setattr("kafkalite.read.chunk.CHUNK_RECORDS", 3)
+    kinds: dict[str, list[Any]] = {"i": [None, 1, 2, 3], "t": [None], "z": [None]}
+    records = store.topic("records", partitions=2, value=kafkalite.JSON)
+    select = f"SELECT {group} AS g, count(*) AS n, sum(i) AS s, min(i) AS i, max(t) AS t, max(z) AS z FROM records"
+    text = f"INSERT INTO groups {select} GROUP BY {group} EMIT CHANGES"
+    for more in ({}, {"t": ["a", "b"]}, {"i": [0.5, -2]}, {"z": [7]}, {"z": [7.5]}, {}):
+        for name, values in more.items():
+            kinds[name] += values
+        for _ in range(20):
+            records.append({name: chance.choice(kinds[name]) for name in kinds})
+        for progress in islice(store.sql(text), chance.randrange(1, 8)):
+            if progress["lag"] == 0:
+                break
+    catch_up(store, text)
+    found = {row["g"]: row for row in latest(store, "groups").values()}
+    assert found == {row["g"]: dict(row) for row in store.sql(f"{select} GROUP BY {group}")}
+
+
+TURNS = 50
+KILLED = """
+import sys, kafkalite
+from kafkalite.read import chunk
+chunk.CHUNK_RECORDS = 20  # so that there are many commits
+with kafkalite.connect(sys.argv[1], create=False) as store:
+    for progress in store.sql(sys.argv[2]):
+        print(progress["lag"], flush=True)
+"""
+
+
+@pytest.mark.full
+def test_killed_many_times_it_writes_what_one_run_writes(tmp_path: Path, seed: int) -> None:
+    """Two statements are killed 100 times in all, at any moment, while records are appended."""
+    chance = random.Random(seed)
+    path = tmp_path / "shop.klite"
+    items = [f"item {number}" for number in range(20)]
+    with kafkalite.connect(path, durability="interval") as store:
+        orders = store.topic("orders", partitions=3, value=kafkalite.JSON)
+        interrupted = 0
+        for _ in range(TURNS):
+            values = [{"item": chance.choice(items), "amount": chance.randrange(100)} for _ in range(300)]
+            for start in range(0, 300, 10):
+                orders.append_many(values[start : start + 10])
+            for text in (LARGE, TOTALS):
+                child = subprocess.Popen([sys.executable, "-c", KILLED, str(path), text], stdout=subprocess.PIPE)
+                assert child.stdout is not None
+                child.stdout.readline()  # it has begun
+                time.sleep(chance.random() * 0.05)
+                child.send_signal(signal.SIGKILL)
+                child.wait()
+                child.stdout.close()
+            interrupted += any(group.lag for group in store.groups())
+        assert interrupted > TURNS / 4
+        catch_up(store, LARGE)
+        catch_up(store, TOTALS)
+        expected = [record.value for record in orders.read()]
+        large = store.topic("large", value=kafkalite.JSON)
+        wanted = Counter((value["item"], value["amount"]) for value in expected if value["amount"] > 50)
+        assert Counter((record.value["item"], record.value["amount"]) for record in large.read()) == wanted
+        totals = {key: (value["n"], value["total"]) for key, value in latest(store, "totals").items()}
+        counts = Counter(value["item"] for value in expected)
+        sums = {item: sum(value["amount"] for value in expected if value["item"] == item) for item in items}
+        assert totals == {item.encode(): (counts[item], sums[item]) for item in items}
+        assert store.check().ok
