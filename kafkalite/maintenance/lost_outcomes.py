@@ -94,11 +94,12 @@ class LostOutcomes:
             return
         producer = self._producers.setdefault(state.producer_id, _Producer())
         begun = state.producer_epoch, state.start_timestamp_ms
-        if producer.has_ended or producer.begun not in (None, begun):
-            producer.number += 1
-        producer.has_ended, producer.begun = False, begun
         places = ((name, one) for name, some in (state.partitions or {}).items() for one in some)
-        producer.begins = dict(zip(places, state.begins, strict=True))
+        begins: dict[tuple[str | None, int | None], int] = dict(zip(places, state.begins, strict=True))
+        # Two transactions may start in the same millisecond. Within one, partitions are only added.
+        if producer.has_ended or producer.begun not in (None, begun) or not producer.begins.items() <= begins.items():
+            producer.number += 1
+        producer.has_ended, producer.begun, producer.begins = False, begun, begins
 
     def _end(self, producer_id: int, *, is_commit: bool) -> None:
         """Note how the producer's transaction ended, unless that is known."""

@@ -7,6 +7,7 @@ import pytest
 from kafkalite import config
 from kafkalite.config import SETTINGS, ProducerSettings, Scope, StoreSettings, TopicSettings, given, resolved
 from kafkalite.errors import ConfigError
+from tests.kit.table import for_each
 
 SCOPES: tuple[Scope, ...] = get_args(Scope)
 ROWS = [row for scope in SCOPES for row in SETTINGS[scope].values()]
@@ -136,7 +137,7 @@ def test_a_number_out_of_range_is_named_with_the_range(scope: Scope, name: str, 
     assert f"out of range: give {least} to {greatest}" in message
 
 
-@pytest.mark.parametrize("row", [row for row in ROWS if row.type in (int, float)], ids=lambda row: row.name)
+@for_each(row for row in ROWS if row.type in (int, float))
 def test_the_ends_of_every_range_are_valid_and_what_is_beyond_is_not(row: config.Setting) -> None:
     least, greatest = row.valid
     assert (row.check(least), row.check(greatest)) == (least, greatest)
@@ -188,7 +189,7 @@ def test_acks_takes_kafkas_forms(acks: Any) -> None:
     assert given("producer", {"acks": acks}) == {"acks": acks}
 
 
-@pytest.mark.parametrize("row", ROWS, ids=lambda row: f"{row.scope}-{row.name}")
+@for_each(ROWS)
 def test_every_row_is_complete_and_its_default_valid(row: config.Setting) -> None:
     assert row.check(row.default) == row.default
     assert type(row.check(row.default)) is type(row.default)

@@ -3,10 +3,9 @@
 import inspect
 import pickle
 
-import pytest
-
 from kafkalite import errors
 from kafkalite.errors import ERRORS, KafkaliteError
+from tests.kit.table import for_each
 
 # https://kafka.apache.org/protocol#protocol_error_codes
 KAFKA_CODES = {
@@ -85,7 +84,7 @@ RETRIABLE = {
     "KafkaTimeoutError",
 }
 
-every = pytest.mark.parametrize("error", ERRORS, ids=lambda error: error.__name__)
+every = for_each(ERRORS)
 
 
 def test_the_table_has_every_error_of_the_module_and_nothing_else() -> None:
@@ -110,9 +109,10 @@ def test_a_row_says_what_it_means_and_how_to_mend_it(error: type[KafkaliteError]
     assert issubclass(error, KafkaliteError)
     assert error.__doc__
     assert error.__doc__ != error.__base__.__doc__
+    assert error.__doc__.strip().endswith(".")
     if error is not KafkaliteError:
         assert error.__name__.endswith("Error")
-        assert "fix" in vars(error)
+        assert "fix" in vars(error), "it inherits the fix of another error: write its own"
         assert error.fix.endswith(".")
 
 

@@ -1,8 +1,8 @@
 """Producer: when batches are committed, in which order, and what becomes of what could not be. In each layout."""
 
 import gc
+import math
 import threading
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -24,9 +24,11 @@ from kafkalite import (
     StoreFullError,
     Topic,
     UnknownTopicError,
+    clock,
     config,
 )
 from kafkalite.storage.commit import Operation
+from tests.kit.manual_clock import ManualClock, until
 
 OpenStore = Callable[..., Store]
 PATIENCE = 60
@@ -42,14 +44,6 @@ def values(topic: Topic[Any, Any], **how: Any) -> list[Any]:
     return [record.value for record in topic.read(**how)]
 
 
-def soon(is_so: Callable[[], bool]) -> bool:
-    """Whether it comes to be so within a minute."""
-    end = time.monotonic() + PATIENCE
-    while not is_so() and time.monotonic() < end:
-        time.sleep(0.005)
-    return is_so()
-
-
 class Refusals:
     """An engine's `commit_all` that raises an error instead, or after it, for as long as it is told to."""
 
@@ -57,12 +51,13 @@ class Refusals:
         self._commit_all = store._engine.commit_all
         self.before: Exception | None = None
         self.after_once: Exception | None = None
+        self.mended_at = math.inf
         self.calls = 0
         monkeypatch.setattr(store._engine, "commit_all", self)
 
     def __call__(self, operations: Sequence[Operation], timeout: float | None = None, waits: bool = True) -> None:
         self.calls += 1
-        if self.before is not None:
+        if self.before is not None and clock.monotonic() < self.mended_at:
             raise self.before
         self._commit_all(operations, timeout, waits)
         if self.after_once is not None:
@@ -96,30 +91,35 @@ def test_settings_come_in_both_forms_and_not_at_once(store: Store) -> None:
 
 
 @pytest.mark.parametrize("linger_ms", [0, 1])
-def test_a_batch_is_committed_after_its_linger_without_a_flush(store: Store, linger_ms: int) -> None:
+def test_a_batch_is_committed_after_its_linger_without_a_flush(
+    store: Store, linger_ms: int, manual_clock: ManualClock
+) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=linger_ms) as producer:
         for number in range(3):
             delivery = producer.send(topic, b"%d" % number)
-            assert soon(delivery.done)
+            manual_clock.advance(linger_ms / 1000)
+            assert delivery.done()
         assert values(topic) == [b"0", b"1", b"2"]
 
 
-def test_nothing_is_committed_before_its_time(store: Store) -> None:
+def test_nothing_is_committed_before_its_time(store: Store, manual_clock: ManualClock) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=AN_HOUR) as producer:
         deliveries = [producer.send(topic, b"v") for _ in range(10)]
+        manual_clock.advance(AN_HOUR / 1000 - 0.001)
         assert not any(delivery.done() for delivery in deliveries)
         assert values(topic) == []
     assert all(delivery.done() for delivery in deliveries)
     assert values(topic) == [b"v"] * 10
 
 
-def test_a_full_batch_is_committed_by_who_filled_it(store: Store) -> None:
+def test_a_full_batch_is_committed_by_who_filled_it(store: Store, manual_clock: ManualClock) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=AN_HOUR, batch_size=1000) as producer:
         delivery = producer.send(topic, b"x" * 400)
         producer.send(topic, b"y" * 400)
+        manual_clock.advance(1)
         assert not delivery.done()
         producer.send(topic, b"z" * 400)
         assert delivery.done()
@@ -416,9 +416,9 @@ def test_what_a_failing_disk_kept_back_is_committed_without_being_asked_for(stor
     refusals.before = StoreFullError("full")
     with store.producer(linger_ms=1) as producer:
         delivery = producer.send(topic, b"v")
-        assert soon(lambda: refusals.calls > 0)
+        until(lambda: refusals.calls > 0)
         refusals.before = None
-        assert soon(delivery.done)
+        until(delivery.done)
     assert values(topic) == [b"v"]
 
 
@@ -451,12 +451,11 @@ def test_a_full_buffer_waits_and_then_refuses(store: Store, refusals: Refusals) 
 def test_a_full_buffer_goes_on_when_there_is_room_again(store: Store, refusals: Refusals) -> None:
     topic = store.topic("t")
     refusals.before = StoreFullError("no space")
-    mend = threading.Timer(0.2, lambda: setattr(refusals, "before", None))
-    mend.start()
+    refusals.mended_at = clock.monotonic() + 0.2
     with store.producer(linger_ms=AN_HOUR, buffer_memory=1000, batch_size=500) as producer:
         for number in range(100):
             producer.send(topic, b"%0100d" % number)
-    mend.join()
+        assert clock.monotonic() >= refusals.mended_at, "no send waited"
     assert values(topic) == [b"%0100d" % number for number in range(100)]
 
 

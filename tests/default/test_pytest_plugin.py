@@ -36,7 +36,7 @@ def test_a_server_lets_kafkas_clients_work_on_the_store(
     confluent_kafka = pytest.importorskip("confluent_kafka", reason="needs the extra `test`")
     producer = confluent_kafka.Producer({"bootstrap.servers": kafkalite_server.bootstrap})
     producer.produce("orders", b"tea", key=b"alice")
-    assert producer.flush(30) == 0
+    assert producer.flush(60) == 0
     assert [(record.key, record.value) for record in kafkalite_store.topic("orders").read()] == [(b"alice", b"tea")]
 
 

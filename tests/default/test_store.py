@@ -1,7 +1,6 @@
 """Store and connect: what a store has, who shares it, and what closing it ends. In each layout."""
 
 import gc
-import multiprocessing
 import os
 import pickle
 import threading
@@ -255,17 +254,6 @@ def test_a_pickled_store_is_the_same_store_and_a_pickled_topic_keeps_its_serdes(
         assert [(record.key, record.value) for record in topic.read()] == [("ä", Order(1, 2.5)), ("b", Order(2, 3.5))]
         anything.append({"any": [1]})
         assert [record.value for record in store.topic("j", value=JSON).read()] == [{"any": [1]}]
-
-
-def test_a_topic_travels_to_a_spawned_process(store: Store) -> None:
-    topic = store.topic("t", value=str)
-    process = multiprocessing.get_context("spawn").Process(
-        target=kafkalite.Topic.append, args=(topic, "from the child")
-    )
-    process.start()
-    process.join(60)
-    assert process.exitcode == 0
-    assert [record.value for record in topic.read()] == ["from the child"]
 
 
 # Topics of a store

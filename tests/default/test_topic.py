@@ -28,6 +28,7 @@ from kafkalite import (
     config,
 )
 from kafkalite.model import INTERNAL_TOPICS
+from tests.default.read.waiting import on_wait
 
 OpenStore = Callable[..., Store]
 
@@ -427,15 +428,15 @@ def test_a_waiting_follower_of_a_topic_that_is_deleted_raises(store: Store) -> N
 
     def follow() -> None:
         records = topic.read(until=None)
-        waits.set()
         try:
             next(records)
         except BaseException as error:
             raised.append(error)
 
     follower = threading.Thread(target=follow)
-    follower.start()
-    waits.wait(60)
+    with on_wait(waits.set):
+        follower.start()
+        assert waits.wait(60)
     store.delete_topic("t")
     follower.join(60)
     assert [type(error) for error in raised] == [UnknownTopicError]

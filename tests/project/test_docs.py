@@ -32,6 +32,7 @@ import pytest
 
 import kafkalite
 from tests.kit.golden import compare
+from tests.kit.table import for_each
 from tests.project import reference
 
 ROOT = Path(__file__).parents[2]
@@ -151,9 +152,8 @@ def without_the_gates_commands(page: str) -> str:
     return page.replace(f"```sh\n{RUN_BY_THE_GATE}", f"{NO_RUN}\n```sh\n{RUN_BY_THE_GATE}")
 
 
-def starts_programs(page: Path) -> bool:
-    """Whether a page runs the shell, which takes seconds."""
-    return page.name != "README.md" and "```sh" in page.read_text(encoding="utf-8")
+def has_examples(page: Path) -> bool:
+    return any(not block.is_left_out for block in blocks(page.read_text(encoding="utf-8")))
 
 
 def stores_in(directory: Path) -> list[Path]:
@@ -161,11 +161,7 @@ def stores_in(directory: Path) -> list[Path]:
     return [*files, *(path.parent for path in directory.rglob("superblock"))]
 
 
-@pytest.mark.parametrize(
-    "page",
-    [pytest.param(page, marks=pytest.mark.full if starts_programs(page) else ()) for page in PAGES],
-    ids=lambda page: str(page.relative_to(ROOT)),
-)
+@pytest.mark.parametrize("page", [*filter(has_examples, PAGES)], ids=lambda page: str(page.relative_to(ROOT)))
 def test_examples_of_a_page_run(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     text = page.read_text(encoding="utf-8")
@@ -177,13 +173,13 @@ def test_examples_of_a_page_run(page: Path, tmp_path: Path, monkeypatch: pytest.
             assert store.check().ok
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@for_each(PAGES)
 def test_links_of_a_page_lead_somewhere(page: Path) -> None:
     targets = [target for target in LINK.findall(page.read_text(encoding="utf-8")) if "://" not in target]
     assert [target for target in targets if not (page.parent / target).exists()] == []
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@for_each(PAGES)
 def test_links_into_a_page_lead_to_a_heading(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     links = [(target, anchor) for target, anchor in ANCHORED.findall(text) if "://" not in target]
@@ -198,7 +194,7 @@ def anchors(page: str) -> set[str]:
     return {reference.slug(heading) for heading in HEADING.findall(FENCE.sub("", page))}
 
 
-@pytest.mark.parametrize("page", SITE_PAGES, ids=lambda page: str(page.relative_to(DOCS)))
+@for_each(SITE_PAGES)
 def test_a_page_of_the_site_links_within_the_site(page: Path) -> None:
     targets = [target for target in LINK.findall(page.read_text(encoding="utf-8")) if "://" not in target]
     assert [target for target in targets if not (page.parent / target).resolve().is_relative_to(DOCS)] == []

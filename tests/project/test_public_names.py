@@ -1,4 +1,4 @@
-"""What users see: the public names, pinned; what an import costs; tables without empty cells.
+"""What users see: the public names, pinned; what an import costs.
 
 `public_names.txt` is rewritten by `REWRITE=1 python -m pytest tests/project/test_public_names.py`: a name that leaves
 it breaks somebody's program.
@@ -7,12 +7,11 @@ it breaks somebody's program.
 import inspect
 from pathlib import Path
 
-import pytest
-
 import kafkalite
-from kafkalite import config, errors
+from kafkalite import errors
 from tests.kit import procs
 from tests.kit.golden import compare
+from tests.kit.table import for_each
 
 PUBLIC_NAMES = Path(__file__).with_name("public_names.txt")
 CORE = {"lmdb", "msgpack", "xxhash", "zstandard"}
@@ -71,7 +70,7 @@ def test_every_error_is_public() -> None:
     assert [row.__name__ for row in errors.ERRORS if row.__name__ not in kafkalite.__all__] == []
 
 
-@pytest.mark.parametrize("name", documented())
+@for_each(documented())
 def test_public_name_has_a_docstring(name: str) -> None:
     value = getattr(kafkalite, name)
     if inspect.isclass(value) or inspect.isfunction(value):
@@ -79,7 +78,7 @@ def test_public_name_has_a_docstring(name: str) -> None:
         assert not value.__doc__.startswith(f"{name}(")  # what the interpreter writes where there is none
 
 
-@pytest.mark.parametrize("name", [name for name in documented() if inspect.isclass(getattr(kafkalite, name))])
+@for_each(name for name in documented() if inspect.isclass(getattr(kafkalite, name)))
 def test_public_method_has_a_docstring(name: str) -> None:
     methods = [
         member for key, member in vars(getattr(kafkalite, name)).items() if not key.startswith("_") and callable(member)
@@ -150,23 +149,3 @@ assert handlers == [signal.getsignal(number) for number in signal.valid_signals(
 """
     with procs.python(code) as child:
         child.succeed()
-
-
-@pytest.mark.parametrize("row", errors.ERRORS, ids=lambda row: row.__name__)
-def test_every_error_says_what_it_means_and_how_to_mend_it(row: type[errors.KafkaliteError]) -> None:
-    assert row.__doc__
-    assert row.__doc__.strip().endswith(".")
-    if row is not errors.KafkaliteError:
-        assert "fix" in vars(row), f"{row.__name__} takes the fix of another row: write its own"
-        assert row.fix
-    assert isinstance(row.retriable, bool)
-
-
-@pytest.mark.parametrize(
-    "row",
-    [row for rows in config.SETTINGS.values() for row in rows.values()],
-    ids=lambda row: f"{row.scope}.{row.name}",
-)
-def test_every_setting_has_a_meaning_and_a_valid_default(row: config.Setting) -> None:
-    assert row.meaning.endswith(".")
-    assert row.check(row.default) == row.default

@@ -1,6 +1,5 @@
 """Soak tests that extend `tests/project/test_benchmarks.py`."""
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -9,7 +8,7 @@ import kafkalite
 from tests.benchmarks import replicas
 
 
-@pytest.mark.skipif(not shutil.which("etcd"), reason="it needs etcd")
+@pytest.mark.needs("etcd")
 def test_three_hosts_are_measured_and_leave_no_process_behind(tmp_path: Path) -> None:
     figures = replicas.measure(replicas.OWN, tmp_path, records=100, kills=1)
     assert set(figures) == set(replicas.ROWS)

@@ -1,10 +1,12 @@
 """System tests that extend `tests/default/test_store.py`."""
 
+import multiprocessing
 import os
 from collections.abc import Callable
 from itertools import islice
 from pathlib import Path
 
+import kafkalite
 from kafkalite import (
     Store,
 )
@@ -51,3 +53,14 @@ with kafkalite.connect(sys.argv[1]) as store:
         found = [record.value for record in islice(answers.read(until=None), 2)]
     assert found == [b"1!", b"2!"]
     assert store.check().ok
+
+
+def test_a_topic_travels_to_a_spawned_process(store: Store) -> None:
+    topic = store.topic("t", value=str)
+    process = multiprocessing.get_context("spawn").Process(
+        target=kafkalite.Topic.append, args=(topic, "from the child")
+    )
+    process.start()
+    process.join(60)
+    assert process.exitcode == 0
+    assert [record.value for record in topic.read()] == ["from the child"]

@@ -100,8 +100,8 @@ async def test_poll_and_batches_confirm_what_they_gave_before(path: Path) -> Non
         topic = await store.topic("t", value=int)
         await topic.append_many(range(6))
         async with store.consumer_group("g", [topic]) as group:
-            assert [record.value for record in await group.poll(2)] == [0, 1]
-            assert [record.value for record in await group.poll(2)] == [2, 3]
+            assert [record.value for record in await group.poll(2, timeout=60)] == [0, 1]
+            assert [record.value for record in await group.poll(2, timeout=60)] == [2, 3]
         async with store.consumer_group("g", [topic]) as group:
             batches = [list(batch.values) async for batch in group.batches(until="end")]
             assert batches == [[2, 3, 4, 5]]

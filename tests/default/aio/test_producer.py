@@ -1,7 +1,6 @@
 """The asynchronous producer and `append`: group commit, errors, memory, cancelling, and a disk that is slow."""
 
 import asyncio
-import contextlib
 import errno
 import random
 from collections.abc import AsyncIterator
@@ -19,7 +18,6 @@ from kafkalite import (
     OffsetConflictError,
     RecordTooLargeError,
     SerializationError,
-    StoreBusyError,
     StoreFullError,
     UnknownPartitionError,
     UnknownTopicError,
@@ -177,7 +175,7 @@ def test_a_slow_disk_does_not_hold_up_the_loop(path: Path, step: str) -> None:
                 ]
                 await soon(gate.reached.is_set)
                 for _ in range(200):  # each is a turn of the loop that nobody holds up
-                    await asyncio.sleep(0.0001)
+                    await turns(1)
                     assert await values(topic) == []
                 assert not any(task.done() for task in slow[:2])
                 gate.open()
@@ -189,18 +187,18 @@ def test_a_slow_disk_does_not_hold_up_the_loop(path: Path, step: str) -> None:
 
 @in_loop
 async def test_a_lock_that_another_has_does_not_hold_up_the_loop(path: Path) -> None:
-    async with opened(path) as (store, topic), store.producer(max_block_ms=50, delivery_timeout_ms=50) as producer:
+    async with opened(path) as (store, topic), store.producer() as producer:
         with held_elsewhere(store._host.engine.locks.write):
             send = asyncio.create_task(producer.send(topic, b"1"))
             append = asyncio.create_task(topic.append(b"2"))
             make = asyncio.create_task(store.topic("other"))
-            await asyncio.sleep(0.02)
+            await turns(100)
+            assert not send.done()
             assert not append.done()
             assert not make.done()
         assert (await append).offset in (0, 1)
         assert (await make).name == "other"
-        with contextlib.suppress(StoreBusyError):
-            await send
+        assert (await send).offset in (0, 1)
 
 
 # Errors
@@ -244,11 +242,18 @@ async def test_a_failed_commit_is_raised_to_all_who_sent(path: Path) -> None:
 
 @in_loop
 async def test_a_retriable_failure_is_tried_again(path: Path) -> None:
+    failures: list[str] = []
+
+    def fail(step: str) -> None:
+        if step == "write":
+            failures.append(step)
+            raise OSError(errno.ENOSPC, "full")
+
     async with opened(path) as (store, topic), store.producer() as producer:
-        disk.on_step = _raising("write", OSError(errno.ENOSPC, "full"))
+        disk.on_step = fail
         try:
             send = asyncio.create_task(producer.send(topic, b"1"))
-            await asyncio.sleep(0.02)
+            await soon(lambda: len(failures) >= 2)
             assert not send.done()
         finally:
             disk.on_step = None

@@ -7,9 +7,16 @@ import pytest
 
 import kafkalite
 from kafkalite import aio
-from tests.default.aio.kit import in_loop
+from kafkalite.processes import background
+from tests.default.aio.kit import in_loop, sockets, soon
 
 pytest.importorskip("duckdb")
+
+
+@pytest.fixture(autouse=True)
+def no_idle_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """End the thread of a result as soon as it is idle, because `path` waits for it."""
+    monkeypatch.setattr(background, "IDLE_SECONDS", 0.0)
 
 
 @in_loop
@@ -33,7 +40,7 @@ async def test_a_task_that_waits_can_be_cancelled(path: Path) -> None:
         found = await store.sql("SELECT n FROM orders EMIT CHANGES")
         assert await anext(found) == (1,)
         waiting = asyncio.create_task(anext(found))
-        await asyncio.sleep(0.01)
+        await soon(lambda: bool(sockets(store)))
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
             await waiting
@@ -48,6 +55,6 @@ async def test_closing_the_store_ends_a_query_that_waits(path: Path) -> None:
         found = await store.sql("SELECT n FROM orders EMIT CHANGES")
         assert await anext(found) == (1,)
         waiting = asyncio.create_task(anext(found))
-        await asyncio.sleep(0.01)
+        await soon(lambda: bool(sockets(store)))
     with pytest.raises(kafkalite.ClosedError):
         await waiting

@@ -154,7 +154,7 @@ async def test_limits_of_an_iterator_hold(path: Path) -> None:
             some = group.records(max_records=2)
             assert await _all(some) == [0, 1]
             assert [record async for record in some] == []
-            assert await _all(group.records(until=None, timeout=0.01)) == [2, 3, 4]
+            assert await _all(group.records(until=None, timeout=1e-9)) == [2, 3, 4]  # it looks before it times out
             assert await group.poll(timeout=0.01) == []
             for wrong in ({"until": "start"}, {"max_records": 0}):
                 with pytest.raises(ConfigError):
@@ -273,7 +273,7 @@ async def test_one_task_takes_others_may_acknowledge_and_ask(path: Path) -> None
         jobs = await store.topic("jobs", value=int)
         await jobs.append(1)
         async with store.share_group("g", [jobs]) as group:
-            (record,) = await group.poll()
+            (record,) = await group.poll(timeout=60)
             waiting = asyncio.create_task(group.poll(timeout=None))
             await soon(lambda: sockets(store) != [])
             with pytest.raises(ConcurrentUseError):
@@ -296,7 +296,7 @@ async def test_closing_the_store_releases_what_is_in_hand_and_ends_who_waits(pat
     await group.__aenter__()
     await other.__aenter__()
     assert (await anext(aiter(group))).value == 1
-    assert [record.value for record in await other.poll()] == [1]
+    assert [record.value for record in await other.poll(timeout=60)] == [1]
     waiting = asyncio.create_task(other.poll(timeout=None))
     await soon(lambda: sockets(store) != [])
     await store.close()

@@ -182,7 +182,7 @@ async def test_a_look_up_waits_for_the_index_without_holding_up_the_loop(path: P
                 asyncio.create_task(topic.beginning_offsets()),  # type: ignore[arg-type]
                 asyncio.create_task(producer.send(topic, b"2")),  # type: ignore[arg-type]
             ]
-            await asyncio.sleep(0.01)
+            await turns(100)
             assert [task.done() for task in waiting] == [False] * 5
         read, followed, ends, beginnings, sent = await asyncio.gather(*waiting)
         assert read[0] == b"1"
@@ -230,7 +230,7 @@ async def test_closing_waits_for_what_was_appended_before(path: Path) -> None:
         appends.append(asyncio.create_task(topic.append(b"2")))
         await turns(2)
         close = asyncio.create_task(store.close())
-        await asyncio.sleep(0.01)
+        await turns(100)
         assert not close.done()
         gate.open()
         await close

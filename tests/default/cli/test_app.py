@@ -11,6 +11,7 @@ from click.testing import CliRunner, Result
 import kafkalite
 from kafkalite.cli import cli
 from kafkalite.cli.app import VERBS, CommandFailedError, Commands, examples, fail
+from tests.kit.table import for_each
 
 
 def run(fail: Callable[[], object], *arguments: str) -> Result:
@@ -109,20 +110,20 @@ def verbs(group: click.Group, *names: str) -> Iterator[tuple[tuple[str, ...], cl
 ALL = dict(verbs(cli))
 
 
-@pytest.mark.parametrize("names", ALL, ids=" ".join)
+@for_each(ALL)
 def test_every_verb_has_help_with_examples(names: tuple[str, ...]) -> None:
     result = CliRunner().invoke(cli, [*names, "--help"])
     assert result.exit_code == 0
     assert f"kafkalite {names[0]}" in result.output.partition("Examples:")[2]
 
 
-@pytest.mark.parametrize("names", ALL, ids=" ".join)
+@for_each(ALL)
 def test_every_option_says_what_it_is_for(names: tuple[str, ...]) -> None:
     options = [each for each in ALL[names].params if isinstance(each, click.Option)]
     assert [option.name for option in options if not option.help] == []
 
 
-@pytest.mark.parametrize("names", ALL, ids=" ".join)
+@for_each(ALL)
 def test_examples_are_commands_that_exist_with_their_options(names: tuple[str, ...]) -> None:
     """The first words of an example are a verb, and its options are that verb's."""
     for line in (ALL[names].epilog or "").splitlines():

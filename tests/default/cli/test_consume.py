@@ -1,7 +1,6 @@
 """`kafkalite consume`."""
 
 import json
-import threading
 from pathlib import Path
 
 import pytest
@@ -9,6 +8,7 @@ import pytest
 import kafkalite
 from kafkalite import clock
 from tests.default.cli.conftest import Run
+from tests.default.read.waiting import on_wait
 
 
 @pytest.mark.parametrize(
@@ -104,12 +104,9 @@ def test_follow_hands_on_what_comes_later(run: Run, orders: Path, options: tuple
     """In one process, whose handles share the engine: the writer waits until the reader does."""
     with kafkalite.connect(orders) as store:
         store.topic("other")
-        writer = threading.Thread(target=append_until_told, args=(store, done := threading.Event()))
-        writer.start()
         start = () if "-o" in options else ("-o", "latest")
-        result = run("consume", "-s", orders, *options, *start, "-F", "-n", 3)
-        done.set()
-        writer.join()
+        with on_wait(lambda: store.topic("orders").append(b"later", partition=0), once=False):
+            result = run("consume", "-s", orders, *options, *start, "-F", "-n", 3)
     assert (result.exit_code, result.stderr) == (0, "")
     assert len(result.stdout.splitlines()) == 3
     assert set(result.stdout.split()) == {"later"}
@@ -119,28 +116,16 @@ def test_follow_hands_on_what_comes_later(run: Run, orders: Path, options: tuple
 def test_follow_follows_partitions_that_are_added(run: Run, orders: Path, start: str) -> None:
     def grow() -> None:
         with kafkalite.connect(orders) as own:
-            while not done.wait(0.02):
-                topic = own.topic("orders")
-                topic.alter(partitions=topic.partition_count + 1)
-                topic.append(b"new", partition=topic.partition_count - 1)
+            topic = own.topic("orders")
+            topic.alter(partitions=topic.partition_count + 1)
+            topic.append(b"new", partition=topic.partition_count - 1)
 
-    done = threading.Event()
-    grower = threading.Thread(target=grow)
-    grower.start()
-    result = run("consume", "-s", orders, "orders", "-o", start, "-F", "-n", 8, "--format", r"%p %v\n")
-    done.set()
-    grower.join()
+    with on_wait(grow, once=False):
+        result = run("consume", "-s", orders, "orders", "-o", start, "-F", "-n", 8, "--format", r"%p %v\n")
     assert (result.exit_code, result.stderr) == (0, "")
     added = [line for line in result.stdout.splitlines() if line.endswith(" new")]
     assert len(added) >= 3
     assert min(int(line.split()[0]) for line in added) >= 2
-
-
-def append_until_told(store: kafkalite.Store, done: threading.Event) -> None:
-    """Append a record now and then."""
-    with kafkalite.connect(store.path) as own:
-        while not done.wait(0.02):
-            own.topic("orders").append(b"later", partition=0)
 
 
 def test_damaged_record_ends_it_with_a_line_that_says_where(run: Run, tmp_path: Path) -> None:

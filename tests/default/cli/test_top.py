@@ -6,11 +6,18 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite import clock, disk
+from kafkalite.cli import top
 from kafkalite.groups.admin import alter_offsets
 from tests.default.cli.conftest import Run
+from tests.kit.manual_clock import ManualClock
 
 
-def test_once_shows_one_view(run: Run, orders: Path) -> None:
+def test_once_shows_one_view(
+    run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch, manual_clock: ManualClock
+) -> None:
+    monkeypatch.setattr(top, "sleep", manual_clock.advance)
+    monkeypatch.setattr(top, "monotonic", clock.monotonic)
     with kafkalite.connect(orders) as store:
         alter_offsets(store, "billing", {kafkalite.TopicPartition("orders", 0): 1})
     result = run("top", orders, "--once", "--interval", 0.1)
@@ -20,16 +27,21 @@ def test_once_shows_one_view(run: Run, orders: Path) -> None:
     ]  # fmt: skip
 
 
-def test_rates_are_those_of_all_processes(orders: Path, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    import kafkalite.cli.top as module
+def test_rates_are_those_of_all_processes(
+    orders: Path, run: Run, monkeypatch: pytest.MonkeyPatch, manual_clock: ManualClock
+) -> None:
+    def flush_slowly(step: str) -> None:
+        if step == "flush":
+            manual_clock.jump(0.002)
 
     def append(_: float) -> None:
         with kafkalite.connect(orders) as store:
             store.topic("orders").append_many([b"x"] * 10, partition=0)
             store.topic("new").append(b"y")
 
-    monkeypatch.setattr(module, "sleep", append)
-    monkeypatch.setattr(module, "monotonic", iter(range(100)).__next__)
+    monkeypatch.setattr(disk, "on_step", flush_slowly)
+    monkeypatch.setattr(top, "sleep", append)
+    monkeypatch.setattr(top, "monotonic", iter(range(100)).__next__)
     view = json.loads(run("top", orders, "--once", "--json").stdout)
     assert [(one["topic"], one["records"], one["records_per_s"]) for one in view["topics"]] == [
         ("orders", 15, 10), ("new", 1, 1),

@@ -1,12 +1,10 @@
 """Hosts of a cluster in one process, with one etcd."""
 
 import contextlib
-import shutil
 import socket
 import subprocess
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest.mock import Mock
@@ -26,18 +24,12 @@ from kafkalite.errors import ConfigError, UnsupportedError
 from kafkalite.schemas.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
 from kafkalite.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
 from tests.kit.cluster import free_ports
+from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 
 NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS, NOT_CONTROLLER = 6, 19, 41
 
-needs_etcd = pytest.mark.skipif(not shutil.which("etcd"), reason="it needs etcd")
-
-
-def until(is_true: Callable[[], object], seconds: float = 60) -> None:
-    end = time.monotonic() + seconds
-    while not is_true():
-        assert time.monotonic() < end
-        time.sleep(0.01)
+needs_etcd = pytest.mark.needs("etcd")
 
 
 def create_topic(client: WireClient, name: str) -> None:
@@ -218,7 +210,7 @@ def test_a_host_ends_while_it_receives_a_copy(tmp_path: Path) -> None:
             leader.send(Message(COPY, 2))
             until((tmp_path / "store-received").exists)
             host.stop()
-            waiting.result(30)
+            waiting.result(60)
 
 
 def test_a_host_does_not_wait_for_ever_for_a_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

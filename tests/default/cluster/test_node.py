@@ -5,7 +5,6 @@ import errno
 import random
 import socket
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -36,7 +35,7 @@ from kafkalite.storage import segment
 from kafkalite.storage.follower import Follower
 from kafkalite.store import Store
 from tests.conftest import OpenStore
-from tests.default.cluster.test_host import until
+from tests.kit.manual_clock import until
 
 NOTHING = Found(None, 0)
 
@@ -128,10 +127,12 @@ def test_a_copy_may_lead_although_the_cleaner_removed_what_was_noted_as_publishe
 def test_a_host_that_ended_uses_etcd_no_more(node: Node, etcd: Mock) -> None:
     """Its successor has the same client, which is for one thread."""
     is_asking = threading.Event()
+    askers: list[threading.Thread] = []
 
     def get(*_: str) -> None:
+        askers.append(threading.current_thread())
         is_asking.set()
-        time.sleep(0.1)
+        node.ended.wait(60)
         is_asking.clear()
         raise Unanswered("no etcd here")
 
@@ -139,6 +140,7 @@ def test_a_host_that_ended_uses_etcd_no_more(node: Node, etcd: Mock) -> None:
     assert is_asking.wait(60)
     node.close()
     assert not is_asking.is_set()
+    assert not any(thread.is_alive() for thread in askers)
 
 
 def test_a_leader_that_fails_to_step_down_keeps_its_commits(

@@ -1,7 +1,7 @@
 """The targets of the contract: what `kafkalite.connect` opens. One suite runs over all of them.
 
-A test takes `store`, which is new. `@over(served="reason")` leaves a target out, and says why. The quick run leaves out
-Apache Kafka, which takes seconds to start.
+A test takes `store`, which is new. `@over(served="reason")` leaves a target out, and says why. Apache Kafka takes
+seconds to start, so it runs only with `--full`.
 """
 
 import os

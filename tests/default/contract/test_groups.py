@@ -18,6 +18,7 @@ from kafkalite import (
     TopicPartition,
     UnknownTopicError,
 )
+from tests.kit.manual_clock import until
 
 PLACE = TopicPartition("t", 0)
 
@@ -60,10 +61,10 @@ def test_what_is_not_confirmed_comes_again(store: kafkalite.Store, topic: kafkal
 
 def test_polls_confirm_the_poll_before(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
     with store.consumer_group("g", topic) as group:
-        assert values(iter(group.poll(2, timeout=30))) == "ab"
-        assert values(iter(group.poll(2, timeout=30))) == "cd"
+        assert values(iter(group.poll(2, timeout=60))) == "ab"
+        assert values(iter(group.poll(2, timeout=60))) == "cd"
     with store.consumer_group("g", topic) as group:
-        assert values(iter(group.poll(timeout=30))) == "cde"
+        assert values(iter(group.poll(timeout=60))) == "cde"
         assert group.poll(timeout=0.01) == []
 
 
@@ -143,14 +144,11 @@ def test_members_share_partitions(store: kafkalite.Store) -> None:
     threads = [threading.Thread(target=consume) for _ in range(2)]
     for thread in threads:
         thread.start()
-    deadline = threading.Event()
-    while not (len(groups) == 2 and all(group.assignment for group in groups)) and not deadline.wait(0.02):
-        pass
+    until(lambda: len(groups) == 2 and all(group.assignment for group in groups))
     with store.producer() as producer:
         for number in range(100):
             producer.send(topic, number, partition=number % 4)
-    while len(seen) < 100 and not deadline.wait(0.02):
-        pass
+    until(lambda: len(seen) >= 100)
     shared = [group.assignment for group in groups]
     for group in groups:
         group.stop()
@@ -189,7 +187,7 @@ def test_a_group_without_offsets_can_be_refused(store: kafkalite.Store, topic: k
         pytest.raises(OffsetOutOfRangeError, match="auto_offset_reset='error'"),
         store.consumer_group("g", topic, auto_offset_reset="error") as group,
     ):
-        group.poll(timeout=30)
+        group.poll(timeout=60)
 
 
 def test_bad_use_is_refused(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:

@@ -30,9 +30,9 @@ def test_deliveries_tell_places_and_call_back(store: kafkalite.Store) -> None:
     with store.producer(linger_ms=3_600_000) as producer:
         first = producer.send(topic, "a", timestamp_ms=5)
         first.add_done_callback(lambda delivery: seen.append(delivery.result().offset))
-        assert first.result(timeout=30) == ("t", 0, 0, 5)
+        assert first.result(timeout=60) == ("t", 0, 0, 5)
         second = producer.send("t", b"b", headers={"h": b"1"})
-        producer.flush(timeout=30)
+        producer.flush(timeout=60)
         assert second.done()
         assert second.exception() is None
         assert seen == [0]

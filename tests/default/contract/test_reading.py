@@ -1,6 +1,5 @@
 """Reading without a group: by offset, by time, to the end, and on and on."""
 
-import threading
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -8,6 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite import ConfigError, DeserializationError, OffsetOutOfRangeError, Record
+from tests.default.read.waiting import on_wait
 
 
 @dataclass
@@ -111,7 +111,5 @@ def test_following_gets_what_comes_later(store: kafkalite.Store) -> None:
     topic.append("before")
     records = topic.read(until=None)
     assert next(records).value == "before"
-    later = threading.Timer(0.05, lambda: topic.append("after"))
-    later.start()
-    assert next(records).value == "after"
-    later.join()
+    with on_wait(lambda: topic.append("after")):
+        assert next(records).value == "after"

@@ -8,7 +8,6 @@ from typing import Any, Final
 import kafkalite
 from kafkalite import Topic, TopicPartition
 from kafkalite.groups.group_log import committed
-from kafkalite.groups.heartbeat import members_of_store
 from tests.kit.manual_clock import until
 
 PATIENCE_S: Final = 60.0
@@ -42,23 +41,6 @@ def when_it_waits(group: Group, call: Callable[[], object]) -> Iterator[None]:
     yield
     thread.join(PATIENCE_S)
     assert not thread.is_alive()
-
-
-@contextmanager
-def no_heartbeat(store: Store) -> Iterator[None]:
-    """The thread that looks after the store's members stands still for the block."""
-    stands, goes_on = threading.Event(), threading.Event()
-
-    def stand() -> None:
-        stands.set()
-        goes_on.wait()
-
-    members_of_store(store._engine)._thread.after(0, stand)
-    assert stands.wait(PATIENCE_S)
-    try:
-        yield
-    finally:
-        goes_on.set()
 
 
 def next_offset(store: Store, group_id: str = "g", at: TopicPartition = FIRST) -> int | None:

@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite import Topic
 from tests.conftest import OpenStore
 from tests.default.groups.kit import filled
-from tests.kit.manual_clock import until
+from tests.kit.manual_clock import ManualClock, until
 
 
 @pytest.fixture
@@ -33,7 +33,9 @@ def _no_chance_collection() -> Iterator[None]:
     gc.enable()
 
 
-def test_callbacks_of_an_abandoned_group_are_not_called(store: kafkalite.Store, topic: Topic[Any, Any]) -> None:
+def test_callbacks_of_an_abandoned_group_are_not_called(
+    store: kafkalite.Store, topic: Topic[Any, Any], manual_clock: ManualClock
+) -> None:
     called: list[object] = []
     groups = [store.consumer_group("g", topic, on_revoked=lambda _, partitions: called.append(partitions))]
     groups[0].join()
@@ -41,6 +43,7 @@ def test_callbacks_of_an_abandoned_group_are_not_called(store: kafkalite.Store, 
         groups.clear()
     with store.consumer_group("g", topic) as other:
         until(lambda: other.poll(1, timeout=0.05), "the other member gets a record")
+    manual_clock.advance(0)  # the background thread closes the abandoned group
     assert called == []
 
 

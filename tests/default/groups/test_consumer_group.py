@@ -2,7 +2,6 @@
 
 import itertools
 import sys
-import time
 import types
 from pathlib import Path
 from typing import Any
@@ -20,7 +19,7 @@ from kafkalite import (
 from kafkalite.clock import Deadline
 from kafkalite.errors import ClosedError, FencedMemberError, StoreBusyError
 from kafkalite.groups.assignment import Assignment
-from kafkalite.groups.heartbeat import Heartbeat
+from kafkalite.groups.heartbeat import PROBE_SECONDS, Heartbeat
 from kafkalite.groups.in_flight import InFlight
 from kafkalite.groups.member import Membership
 from kafkalite.processes.member_file import IN_FLIGHT
@@ -38,7 +37,7 @@ from tests.default.groups.kit import (
     one,
     when_it_waits,
 )
-from tests.kit.manual_clock import until
+from tests.kit.manual_clock import ManualClock
 
 
 @pytest.fixture
@@ -274,30 +273,36 @@ def test_a_loop_that_breaks_after_commit_goes_on_behind_it(store: Store, topic: 
         assert offsets(group.poll(timeout=0)) == [3, 4, 5]
 
 
-def test_the_keeper_never_takes_a_commit_back(store: Store, topic: Topic[Any, Any]) -> None:
+def test_the_keeper_never_takes_a_commit_back(store: Store, topic: Topic[Any, Any], manual_clock: ManualClock) -> None:
     with store.consumer_group("g", topic, auto_commit_interval_ms=1) as group:
         records = iter(group)
         next(records)
         next(records)
         group.commit()
-        time.sleep(0.2)
+        manual_clock.advance(0.2)
         assert group.committed() == {FIRST: 2}
 
 
-def test_confirmed_records_are_committed_while_the_body_runs(store: Store, topic: Topic[Any, Any]) -> None:
+def test_confirmed_records_are_committed_while_the_body_runs(
+    store: Store, topic: Topic[Any, Any], manual_clock: ManualClock
+) -> None:
     with store.consumer_group("g", topic, auto_commit_interval_ms=1) as group:
         records = iter(group)
         assert offsets(itertools.islice(records, 4)) == [0, 1, 2, 3]
-        until(lambda: next_offset(store) == 3, "what was confirmed is committed by the background thread")
-        time.sleep(0.1)
+        assert next_offset(store) == 0
+        manual_clock.advance(PROBE_SECONDS)
+        assert next_offset(store) == 3
+        manual_clock.advance(0.1)
         assert next_offset(store) == 3
 
 
-def test_without_auto_commit_only_commit_commits(store: Store, topic: Topic[Any, Any]) -> None:
+def test_without_auto_commit_only_commit_commits(
+    store: Store, topic: Topic[Any, Any], manual_clock: ManualClock
+) -> None:
     settings: dict[str, Any] = {"enable_auto_commit": False, "auto_commit_interval_ms": 1}
     with store.consumer_group("g", topic, **settings) as group:
         list(group.records(until="end"))
-        time.sleep(0.1)
+        manual_clock.advance(0.1)
         assert group.committed() == {FIRST: 0}
     with store.consumer_group("g", topic, **settings) as group:
         assert one(group).offset == 0

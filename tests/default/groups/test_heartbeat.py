@@ -10,15 +10,15 @@ import pytest
 
 from kafkalite import ConfigError, TopicPartition, clock, disk
 from kafkalite.groups.group_log import load
-from kafkalite.groups.heartbeat import LATE_MS, QUIET_MS, Heartbeat, members_of_store
+from kafkalite.groups.heartbeat import LATE_MS, PROBE_SECONDS, QUIET_MS, Heartbeat, members_of_store
 from kafkalite.groups.member import Membership
 from kafkalite.processes import background
 from kafkalite.processes.member_file import HEARTBEAT, MemberFiles, new_name
 from kafkalite.storage.engine import Engine
 from tests.conftest import OpenStore
-from tests.default.groups.kit import SECOND, Group, Store, filled, next_offset, no_heartbeat, offsets
+from tests.default.groups.kit import SECOND, Group, Store, filled, next_offset, offsets
 from tests.default.storage.kit import busy
-from tests.kit.manual_clock import until
+from tests.kit.manual_clock import ManualClock, until
 
 
 class Other:
@@ -216,14 +216,13 @@ def test_a_look_keeps_the_deadline_and_is_owed_until_it_succeeds(
     pair: tuple[Store, Group, Group], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = member_of(pair[1])
-    with no_heartbeat(pair[0]):
-        member.deadline_ms, member.owes_look = 5, False
+    member.deadline_ms, member.owes_look = 5, False
+    member.look()
+    assert member.deadline_ms is None
+    monkeypatch.setattr(member, "_see_to_target", lambda group: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
         member.look()
-        assert member.deadline_ms is None
-        monkeypatch.setattr(member, "_see_to_target", lambda group: 1 / 0)
-        with pytest.raises(ZeroDivisionError):
-            member.look()
-        assert member.owes_look
+    assert member.owes_look
 
 
 def test_a_change_during_a_look_is_looked_up_again(
@@ -238,19 +237,17 @@ def test_a_change_during_a_look_is_looked_up_again(
         member.owes_look = True  # as the member's own thread says when it sees the change
 
     monkeypatch.setattr(member, "look", look_late)
-    with no_heartbeat(pair[0]):
-        members_of_store(member._engine)._look(member)
-        assert member.owes_look
+    members_of_store(member._engine)._look(member)
+    assert member.owes_look
 
 
 def test_of_two_deadlines_the_older_one_is_not_kept(pair: tuple[Store, Group, Group]) -> None:
     member = member_of(pair[1])
-    with no_heartbeat(pair[0]):
-        member.owes_look = False
-        member.note_deadline(5, member.deadline_seen + 1)
-        assert not member.owes_look
-        member.note_deadline(None, member.deadline_seen - 1)
-        assert member.owes_look
+    member.owes_look = False
+    member.note_deadline(5, member.deadline_seen + 1)
+    assert not member.owes_look
+    member.note_deadline(None, member.deadline_seen - 1)
+    assert member.owes_look
 
 
 def test_going_from_partition_to_partition_commits_nothing(
@@ -297,15 +294,20 @@ def test_a_group_whose_assignor_fails_does_not_keep_others_from_committing(
         until(lambda: next_offset(store) == 2, "the background thread commits")
 
 
-def test_a_member_gives_signs_of_life_while_the_background_thread_waits(tmp_path: Path, open_store: OpenStore) -> None:
+def test_a_member_gives_signs_of_life_while_the_background_thread_waits(
+    tmp_path: Path, open_store: OpenStore, manual_clock: ManualClock
+) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
     goes_on = threading.Event()
     with store.consumer_group("g", filled(store, 3)) as group:
         group.join()
+        manual_clock.advance(0)
         background.after(0, goes_on.wait)  # as for another store's lock
         try:
+            assert not background._background.finish(0)  # starts the task without waiting for it
             heartbeat, seen = member_of(group).file.words[HEARTBEAT], clock.boot_ms()
-            until(lambda: member_of(group).file.words[HEARTBEAT] > max(heartbeat, seen), "a sign of life")
+            manual_clock.advance(PROBE_SECONDS)
+            assert member_of(group).file.words[HEARTBEAT] > max(heartbeat, seen)
         finally:
             goes_on.set()
 

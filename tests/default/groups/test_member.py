@@ -4,7 +4,6 @@ import gc
 import itertools
 import re
 import threading
-import time
 from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
@@ -37,13 +36,12 @@ from tests.default.groups.kit import (
     filled,
     member_files,
     next_offset,
-    no_heartbeat,
     offsets,
     one,
     outside,
     when_it_waits,
 )
-from tests.kit.manual_clock import until
+from tests.kit.manual_clock import ManualClock, until
 
 
 @pytest.fixture
@@ -324,7 +322,7 @@ def test_without_on_lost_the_removed_one_is_told_by_on_revoked(store: Store, top
         assert seen == [[FIRST]]
 
 
-def test_what_a_fenced_member_still_hands_out_is_in_nobody_elses_hand(store: Store) -> None:
+def test_what_a_fenced_member_still_hands_out_is_in_nobody_elses_hand(store: Store, manual_clock: ManualClock) -> None:
     topic, other_topic = filled(store, 100), filled(store, 100, name="u")
     with store.consumer_group("g", topic) as fenced:
         records = iter(fenced)
@@ -337,7 +335,7 @@ def test_what_a_fenced_member_still_hands_out_is_in_nobody_elses_hand(store: Sto
             next(records)
             assert other._member is not None
             assert list(other._member.file.confirmed().values()) == [0]
-            time.sleep(0.12)
+            manual_clock.advance(0.12)
             assert other.committed() == {TopicPartition("u", 0): 0}
 
 
@@ -391,18 +389,17 @@ def test_waiting_does_not_count_as_being_stuck(store: Store, topic: Topic[Any, A
         assert calls.seen[1:] == [("lost", [FIRST]), ("assigned", [FIRST])]
 
 
-def test_others_in_the_process_go_on_when_one_was_removed_by_others(store: Store) -> None:
+def test_others_in_the_process_go_on_when_one_was_removed_by_others(store: Store, manual_clock: ManualClock) -> None:
     from kafkalite.groups.state_machine import Fence
 
     topic, other_topic = filled(store, 100), filled(store, 100, name="u")
     removed = store.consumer_group("g", topic, max_poll_interval_ms=50)
     with removed, store.consumer_group("h", other_topic, auto_commit_interval_ms=1) as other:
-        with no_heartbeat(store):
-            one(removed)
-            member = removed._member
-            assert member is not None
-            member._step(lambda _: [Fence(member.member_id, "as another's tick does")])
-        time.sleep(0.2)
+        one(removed)
+        member = removed._member
+        assert member is not None
+        member._step(lambda _: [Fence(member.member_id, "as another's tick does")])
+        manual_clock.advance(0.2)
         records = iter(other)
         assert offsets(itertools.islice(records, 5)) == [0, 1, 2, 3, 4]
         until(lambda: next_offset(store, "h", TopicPartition("u", 0)) == 4, "the background thread commits")
@@ -444,11 +441,13 @@ def test_a_static_member_that_stays_away_loses_its_partitions(store: Store) -> N
     assert member_files(store) == 0
 
 
-def test_a_short_job_reads_what_a_static_member_left_whose_session_is_over(store: Store) -> None:
+def test_a_short_job_reads_what_a_static_member_left_whose_session_is_over(
+    store: Store, manual_clock: ManualClock
+) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic, group_instance_id="a", session_timeout_ms=10):
         pass
-    time.sleep(0.02)
+    manual_clock.jump(0.02)
     with store.consumer_group("g", topic) as group:  # over before the background thread looks at deadlines
         assert {record.partition for record in group.records(until="end")} == {0, 1}
 

@@ -5,12 +5,12 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 import kafkalite
 from kafkalite import OffsetOutOfRangeError, clock, disk
-from kafkalite.clock import Deadline
 from kafkalite.errors import StoreBusyError, StoreFullError
 from kafkalite.maintenance import cleaner, segment_space
 from kafkalite.maintenance.cleaner import cleaner_of, exceeding, expired
@@ -33,6 +33,7 @@ from tests.default.storage.kit import (
     reboot,
     values,
 )
+from tests.kit.manual_clock import ManualClock
 
 Open = Callable[..., kafkalite.Store]
 SEGMENT_BYTES = 512 * 1024
@@ -387,11 +388,9 @@ def test_nobody_cleans_while_the_journal_is_read(open_store: Open, tmp_path: Pat
 
 
 def test_idle_producers_of_kafka_clients_are_forgotten(
-    open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    open_store: Open, tmp_path: Path, manual_clock: ManualClock
 ) -> None:
     """A batch is as old as the end of its segment, at least."""
-    now = [clock.now_ms()]
-    monkeypatch.setattr(clock, "now_ms", lambda: now[0])
     store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES, producer_id_expiration_ms=1000)
     filler = store.topic("filler")
 
@@ -403,48 +402,44 @@ def test_idle_producers_of_kafka_clients_are_forgotten(
     send(2, 0)
     fill(filler, 8)
     send(2, 1)
-    now[0] += 900
+    manual_clock.jump(0.9)
     clean(store)
     assert cleaner_of(store._engine).has_more
     assert send(1, 0) == 0, "it was forgotten too early"
-    now[0] += 200
+    manual_clock.jump(0.2)
     clean(store)
     assert cleaner_of(store._engine).has_more
     assert store.check().ok
     assert send(2, 1) == 10
     assert send(1, 5) == 11, "it is still known"
     fill(filler, 8)
-    now[0] += 1001
+    manual_clock.jump(1.001)
     clean(store)
     assert not cleaner_of(store._engine).has_more
 
 
 def test_idle_producers_are_forgotten_when_no_batch_of_their_log_is_left(
-    open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    open_store: Open, tmp_path: Path, manual_clock: ManualClock
 ) -> None:
-    now = [clock.now_ms()]
-    monkeypatch.setattr(clock, "now_ms", lambda: now[0])
     store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES, producer_id_expiration_ms=1000)
     topic, filler = store.topic("t"), store.topic("filler")
     store._engine.commit(
-        append(b"x", log_id=LOG, producer_id=1, producer_epoch=0, base_sequence=0, base_timestamp=now[0])
+        append(b"x", log_id=LOG, producer_id=1, producer_epoch=0, base_sequence=0, base_timestamp=clock.now_ms())
     )
     topic.delete_records(topic.end_offsets())
     fill(filler, 8)
-    now[0] += 900
+    manual_clock.jump(0.9)
     clean(store)
     assert cleaner_of(store._engine).has_more
-    now[0] += 200
+    manual_clock.jump(0.2)
     clean(store)
     assert not cleaner_of(store._engine).has_more
 
 
 def test_a_transactional_id_that_nobody_uses_is_forgotten_after_a_week(
-    open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    open_store: Open, tmp_path: Path, manual_clock: ManualClock
 ) -> None:
-    now = [clock.now_ms()]
-    monkeypatch.setattr(clock, "now_ms", lambda: now[0])
-    day_ms = 86_400_000
+    day = 86_400
     store = open_store(tmp_path / "s.klite")
     topic = store.topic("t")
     used, idle = (store.producer(transactional_id=name) for name in ("used", "idle"))
@@ -457,46 +452,51 @@ def test_a_transactional_id_that_nobody_uses_is_forgotten_after_a_week(
         with store._engine.reading, store._engine.snapshot() as transaction:
             return [one.name for one in transactional_ids(transaction)]
 
-    now[0] += 6 * day_ms
+    manual_clock.jump(6 * day)
     commit(used, b"1")
     clean(store)
     assert known() == ["idle", "used"]
-    now[0] += 2 * day_ms
+    manual_clock.jump(2 * day)
     clean(store)
     assert (known(), cleaner_of(store._engine).has_more) == (["used"], True)
     commit(idle, b"2")
     assert known() == ["idle", "used"]
-    now[0] += 8 * day_ms
+    manual_clock.jump(8 * day)
     clean(store)
     assert (known(), cleaner_of(store._engine).has_more) == ([], False)
     assert values(store) == [b"1", b"2"]
     newer = store.producer(transactional_id="idle")
     commit(newer, b"3")
+    for producer in (used, idle, newer):  # else a garbage collection before the store closes would warn
+        producer.close()
 
 
-def test_the_background_thread_cleans(open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[tuple[float, Callable[[], object]]] = []
-    monkeypatch.setattr(cleaner.background, "after", lambda seconds, task: asked.append((seconds, task)))
+def test_the_background_thread_cleans(open_store: Open, tmp_path: Path, manual_clock: ManualClock) -> None:
     store = open_store(tmp_path / "s.klite", log_retention_check_interval_ms=7000, durability="none")
     topic = store.topic("t")
     topic.append(b"a")
-    assert asked == []
+    manual_clock.advance(1)
+    assert not cleaner_of(store._engine)._is_due
     topic.alter(retention_bytes=0)
+    manual_clock.advance(0)
     store.topic("t")
-    ((seconds, task),) = asked
-    assert seconds == 7
-    task()
-    assert cleaner_of(store._engine)._thread.finish(60)
-    assert topic.beginning_offsets() == {0: 1}
-    assert [seconds for seconds, _ in asked] == [7, 7]
+    with patch.object(cleaner.Cleaner, "_run_once", autospec=True, side_effect=cleaner.Cleaner._run_once) as runs:
+        for count in (1, 2):
+            manual_clock.advance(6.999)
+            assert topic.beginning_offsets() == {0: count - 1}
+            manual_clock.advance(0.001)
+            assert (topic.beginning_offsets(), runs.call_count) == ({0: count}, count)
+            topic.append(b"b")
 
 
-def test_a_store_that_grows_is_cleaned_before_it_is_time(open_store: Open, tmp_path: Path) -> None:
+def test_a_store_that_grows_is_cleaned_before_it_is_time(
+    open_store: Open, tmp_path: Path, manual_clock: ManualClock
+) -> None:
     store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES)
     topic = store.topic("t", retention_bytes=0)
-    deadline = Deadline(60)
-    while not topic.beginning_offsets()[0] and not deadline.passed():
+    for _ in range(20):
         fill(topic, 1)
+        manual_clock.advance(0)
     assert topic.beginning_offsets()[0] > 0
 
 

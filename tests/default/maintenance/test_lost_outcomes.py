@@ -1,6 +1,5 @@
 """Transactions of Kafka clients whose markers are lost: after a repair no reader waits for them."""
 
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from kafkalite.storage.internal import TRANSACTION_LOG
 from tests.default.maintenance.test_repair import BODY, reported
 from tests.default.server.test_transactions import Producer
 from tests.default.storage.kit import flip, frames_of, values
+from tests.kit.manual_clock import ManualClock
 from tests.kit.wire_client import WireClient
 
 FIRST, SECOND = "first", "second"
@@ -94,6 +94,7 @@ def test_a_transaction_that_the_cleaner_has_moved_ends_as_its_other_marker_says(
 
 
 def test_a_transaction_without_any_trace_of_its_end_is_aborted_before_the_next_one(path: Path, version: int) -> None:
+    """The clock stands still, so both transactions have the same start time."""
     frames = transact(path, version, True, True)
     first = [markers(frames[name])[0] for name in (FIRST, SECOND)]
     end = next(one for one in frames["ids"] if one.position > first[1].position)
@@ -112,12 +113,11 @@ def test_the_marker_of_the_next_transaction_does_not_decide(path: Path, version:
 
 @pytest.mark.parametrize("is_cleaned", [False, True])
 def test_a_transaction_that_is_open_stays_open_until_its_timeout(
-    path: Path, version: int, monkeypatch: pytest.MonkeyPatch, is_cleaned: bool
+    path: Path, version: int, manual_clock: ManualClock, is_cleaned: bool
 ) -> None:
     frames = transact(path, version, True, None, is_cleaned=is_cleaned)
     damage(path, markers(frames[FIRST])[0])
     (kafkalite.repair if is_cleaned else reported)(path)
     assert readable(path) == [[b"0"]] * 2
-    now_ms: Callable[[], int] = kafkalite.clock.now_ms
-    monkeypatch.setattr(kafkalite.clock, "now_ms", lambda: now_ms() + 3_600_000)
+    manual_clock.jump(3600)
     assert readable(path) == [[b"0", b"last"]] * 2

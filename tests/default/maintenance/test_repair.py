@@ -31,7 +31,6 @@ from tests.default.storage.kit import (
     where,
 )
 from tests.kit import small_store
-from tests.kit.procs import python
 
 LOG_ID = 10
 """A byte of a frame that is of its log id."""
@@ -460,40 +459,6 @@ def test_a_store_of_many_segments_is_rebuilt_in_many(tmp_path: Path) -> None:
 
 
 # Refusals
-
-
-def test_a_store_in_use_is_refused_and_the_process_named(path: Path) -> None:
-    shop(path)
-    code = """
-import sys, kafkalite
-with kafkalite.connect(sys.argv[1]) as store:
-    store.topic("t").append(b"x", partition=0)
-    print("open", flush=True)
-    input()
-"""
-    with python(code, path) as child:
-        child.wait_for("open")
-        for dry_run in (True, False):
-            with pytest.raises(StoreBusyError, match=rf"is open in process {child.pid} \("):
-                kafkalite.repair(path, dry_run=dry_run)
-    assert_sound(path)
-
-
-def test_the_process_that_has_it_open_is_named_not_one_that_is_gone(path: Path) -> None:
-    shop(path)
-    code = """
-import sys, kafkalite
-with kafkalite.connect(sys.argv[1]) as store:
-    print("open", flush=True)
-    input()
-"""
-    with python(code, path) as child:
-        child.wait_for("open")
-        with python(code.replace("input()", "store.topic('t').append(b'x', partition=0)"), path) as gone:
-            gone.wait_for("open")
-        with pytest.raises(StoreBusyError, match=rf"is open in process {child.pid} \("):
-            kafkalite.repair(path)
-    assert_sound(path)
 
 
 def test_this_process_is_refused_too(path: Path) -> None:

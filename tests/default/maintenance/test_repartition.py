@@ -31,6 +31,7 @@ from kafkalite.storage.commit import Append
 from kafkalite.storage.internal import OFFSETS_LOG
 from tests.default.read.test_log_reader_isolation import Wire
 from tests.default.storage.kit import Fault, Killed, abandon, reboot
+from tests.kit.manual_clock import ManualClock, until
 
 OpenStore = Callable[..., Store]
 Raw = kafkalite.Topic[bytes, bytes | None]
@@ -102,7 +103,7 @@ def test_keys_that_partitions_were_added_to_come_together_again(store: Store) ->
 
 
 def test_a_key_s_last_record_stays_the_last_though_the_cleaner_has_moved_it(
-    open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
+    open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch, manual_clock: ManualClock
 ) -> None:
     """Its earlier records are in another partition, and in a segment that stayed."""
     monkeypatch.setattr(Cleaner, "_clean_for_space", lambda _: None)
@@ -112,6 +113,7 @@ def test_a_key_s_last_record_stays_the_last_though_the_cleaner_has_moved_it(
     for number in range(9):
         (kept if number < 4 else gone).append(bytes(100_000))
     topic.alter(partitions=4)
+    manual_clock.jump(0.001)  # moved batches are ordered by their timestamps
     fill(topic, 50, first=50)
     for _ in range(9):
         gone.append(bytes(100_000))
@@ -334,12 +336,12 @@ def test_members_at_work_miss_nothing(store: Store) -> None:
         fill(topic, 500, first=500 * (partitions - 3))
         topic.repartition(partitions)
     fill(topic, 10, first=1000)
-    deadline = kafkalite.clock.Deadline(30)
-    while len(seen) < 1010 and not deadline.passed():
-        kafkalite.clock.sleep(0.02)
-    is_over.set()
-    for member in members:
-        member.join()
+    try:
+        until(lambda: len(seen) >= 1010, "all records are seen")
+    finally:
+        is_over.set()
+        for member in members:
+            member.join()
     assert set(seen) == {b"%d" % number for number in range(1010)}
 
 

@@ -1,8 +1,6 @@
 """Mirror: every record once and in order, whatever happens in between."""
 
 import logging
-import random
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,6 +15,7 @@ from kafkalite.mirror import Mirror, Status, mirror
 from kafkalite.records import control, native
 from tests.conftest import OpenStore
 from tests.default.read.test_log_reader_isolation import Wire
+from tests.kit.manual_clock import until
 
 Rows = dict[tuple[str, int], list[tuple[Any, ...]]]
 
@@ -47,7 +46,7 @@ def follow(mirroring: Mirror) -> "Iterator[Thread]":
         yield thread
     finally:
         mirroring.stop()
-        thread.join(30)
+        thread.join(60)
         assert not thread.is_alive()
 
 
@@ -198,15 +197,14 @@ def test_a_topic_deleted_in_the_copy_is_copied_again(
     copy.delete_topic("orders")
     run(shop, copy)
     assert rows(copy) == rows(shop)
-    monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.0)
     new = copy.topic("orders").read(0, start="latest", until=None)
     with following(Mirror(shop.path, copy.path)):
         shop.topic("orders").append(b"1", partition=0)
         assert next(new).value == b"1"
         copy.delete_topic("orders")
         shop.topic("orders").append(b"2", partition=0)
-        while "orders" not in copy.topics() or rows(copy) != rows(shop):
-            time.sleep(0.01)
+        until(lambda: "orders" in copy.topics() and rows(copy) == rows(shop))
 
 
 def test_a_store_is_not_mirrored_to_itself(shop: kafkalite.Store, tmp_path: Path) -> None:
@@ -230,19 +228,24 @@ def test_a_second_mirror_takes_over(shop: kafkalite.Store, copy: kafkalite.Store
     next(found)
     run(shop, copy)
     shop.topic("orders").append(b"1")
-    thread.join(30)
+    thread.join(60)
     run(shop, copy)
     assert rows(copy) == rows(shop)
     (failure,) = failures
     assert "another mirror" in str(failure)
 
 
+@pytest.mark.parametrize("failures", [1, 3])
 def test_a_full_target_is_waited_for(
-    shop: kafkalite.Store, copy: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    failures: int,
+    shop: kafkalite.Store,
+    copy: kafkalite.Store,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.0)
     commit = mirror.Session._commit
-    left = random.randrange(1, 4)
+    left = failures
 
     def failing(self: mirror.Session, records: mirror.Commit) -> int:
         nonlocal left

@@ -1,9 +1,8 @@
 """The background thread: tasks run once, when due, whatever the others do; the thread ends and starts again."""
 
 import logging
-import signal
 import threading
-import time
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -12,25 +11,21 @@ from kafkalite import clock
 from kafkalite.processes import background
 from kafkalite.processes.background import BackgroundThread
 
+pytestmark = pytest.mark.real_time  # the manual clock replaces the scheduler that these tests are about
+
 PATIENCE = 60
 
 
 def test_tasks_run_in_the_order_in_which_they_are_due(monkeypatch: pytest.MonkeyPatch) -> None:
     ran: list[str] = []
-    begin, done = threading.Event(), threading.Event()
     tasks = BackgroundThread()
-    tasks.after(0, begin.wait)
-    start = time.monotonic()
-    with monkeypatch.context() as patch:
-        patch.setattr(clock, "monotonic", lambda: start)  # all are asked for at one moment
-        tasks.after(0.08, done.set)
-        tasks.after(0.06, lambda: ran.append("last"))
-        tasks.after(0.04, lambda: ran.append("second"))
-        tasks.after(0.02, lambda: ran.append("first"))
-    begin.set()
-    assert done.wait(PATIENCE)
-    assert ran == ["first", "second", "last"]
-    assert time.monotonic() - start >= 0.08
+    monkeypatch.setattr(clock, "monotonic", lambda: 0)
+    for seconds, name in ((3600, "last"), (2400, "second"), (1200, "first")):
+        tasks.after(seconds, partial(ran.append, name))
+    for now, expected in ((1199, []), (2400, ["first", "second"]), (3600, ["first", "second", "last"])):
+        monkeypatch.setattr(clock, "monotonic", lambda now=now: now)
+        assert tasks.finish(PATIENCE)
+        assert ran == expected
 
 
 def test_tasks_due_at_once_keep_their_order() -> None:
@@ -61,7 +56,7 @@ def test_a_task_that_raises_is_logged_and_the_next_one_runs(
 
 
 def test_the_thread_goes_when_idle_and_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(background, "IDLE_SECONDS", 0.01)
+    monkeypatch.setattr(background, "IDLE_SECONDS", 0)
     tasks = BackgroundThread()
     for _ in range(3):
         done = threading.Event()
@@ -88,31 +83,6 @@ def test_a_child_starts_without_the_tasks_of_its_parent(monkeypatch: pytest.Monk
     background.forget()
     assert background._background is not before
     assert background._background._thread is None
-
-
-def test_a_signal_handler_may_ask_while_it_interrupts_one_who_asks() -> None:
-    """The handler runs between any two instructions of `after`."""
-    tasks = BackgroundThread()
-    ran: list[int] = []
-    asked = 0
-
-    def ask(*_: object) -> None:
-        nonlocal asked
-        asked += 1
-        tasks.after(0, lambda: ran.append(1))
-
-    before = signal.signal(signal.SIGALRM, ask)
-    signal.setitimer(signal.ITIMER_REAL, 1e-4, 1e-4)
-    try:
-        for _ in range(20_000):
-            ask()
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, before)
-    done = threading.Event()
-    tasks.after(0, done.set)
-    assert done.wait(PATIENCE)
-    assert len(ran) == asked > 20_000
 
 
 def test_a_signal_handler_starts_no_thread_while_one_is_starting(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -60,6 +60,7 @@ class Sleeper:
         assert self.answers == [True]
 
 
+@pytest.mark.real_time  # the manual clock ends a sleep without a poke
 def test_a_poke_wakes_who_sleeps_on_that_log(wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wakeup, "LONGEST_SLEEP", PATIENCE)
     sleepers = [Sleeper(wakeups[0], [16, 17]) for _ in range(3)]
@@ -70,6 +71,7 @@ def test_a_poke_wakes_who_sleeps_on_that_log(wakeups: tuple[Wakeup, Wakeup], mon
         sleeper.join()
 
 
+@pytest.mark.real_time  # the manual clock replaces the socket's timeout
 def test_a_lost_poke_costs_a_second_and_not_for_ever(
     wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -167,7 +167,7 @@ def test_without_the_extra_the_error_says_how_to_get_it(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(__import__("sys").modules, "pyarrow", None)
-    with pytest.raises(kafkalite.UnsupportedError, match=r"kafkalite\[sql\]"):
+    with pytest.raises(kafkalite.UnsupportedError, match=r"requires the 'sql' extra.*pip install '\.\[sql\]'"):
         store.topic("orders").to_arrow()
 
 

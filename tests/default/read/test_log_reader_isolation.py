@@ -1,7 +1,6 @@
 """Isolation: what readers see of transactions over the wire, by hand-built batches and their control batches."""
 
 import itertools
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -11,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
+from kafkalite import clock
 from kafkalite.maintenance.log_start import remove_before
 from kafkalite.read import log_reader
 from kafkalite.read.log_reader import LogReader
@@ -245,9 +245,9 @@ def test_the_end_of_a_group_is_what_its_isolation_level_shows(
             return sorted((record.partition, record.value) for record in flat)
 
         with store.consumer_group("g", topic, isolation_level=level) as group:
-            began = time.monotonic()
+            began = clock.monotonic()
             shown = to_the_end(group)
-            assert time.monotonic() - began < HANGS
+            assert clock.monotonic() - began < HANGS
             held_back = [(0, b"behind"), (0, b"open")]
             rest = [] if level == "read_uncommitted" else held_back
             assert shown == sorted([(0, b"before"), (1, b"other"), *held_back[len(rest) :]])

@@ -33,7 +33,7 @@ def call(registry: Registry, method: str, path: str, body: Any = None, **headers
 
 
 def connect(registry: Registry) -> http.client.HTTPConnection:
-    return http.client.HTTPConnection(registry.host, registry.port, timeout=30)
+    return http.client.HTTPConnection(registry.host, registry.port, timeout=60)
 
 
 def avro(*fields: str, **more: Any) -> Schema:

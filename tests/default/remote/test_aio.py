@@ -1,12 +1,14 @@
 """The asynchronous face on a cluster."""
 
 import asyncio
+import threading
 
 import pytest
 
 import kafkalite
 from kafkalite import ClosedError, DeserializationError, TopicPartition, UnsupportedError, aio
-from tests.default.aio.kit import in_loop, values
+from tests.default.aio.kit import in_loop, soon, values
+from tests.default.read.waiting import on_wait
 
 
 async def connected(server: kafkalite.Server) -> aio.Store:
@@ -42,8 +44,10 @@ async def test_a_cancelled_read_takes_no_record(server: kafkalite.Server) -> Non
         with pytest.raises(DeserializationError):
             await anext(records)
         assert (await anext(records)).value == "c"
-        waiting = asyncio.create_task(anext(records))
-        await asyncio.sleep(0.05)
+        is_waiting = threading.Event()
+        with on_wait(is_waiting.set):
+            waiting = asyncio.create_task(anext(records))
+            await soon(is_waiting.is_set)
         await store.close()
         with pytest.raises(ClosedError):
             await waiting

@@ -1,7 +1,7 @@
 """Every message and version of the protocol's tables, against two other implementations of Kafka's protocol.
 
 The same generated values go through kafkalite, kio and kafka-python, and the bytes have to be equal. kio has the names
-of the fields as well. The quick run tries a few versions of each message.
+of the fields as well. Without `--full` they try a few versions of each message.
 """
 
 import dataclasses

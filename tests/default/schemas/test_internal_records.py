@@ -53,6 +53,7 @@ from kafkalite.schemas.internal_records import (
 )
 from kafkalite.schemas.record import CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE, Record
 from tests.kit.messages import some_fields
+from tests.kit.table import for_each
 
 S = TypeVar("S", bound=Struct)
 GOLDEN = Path(__file__).parent / "golden" / "kafka-4.3.0.txt"
@@ -265,15 +266,9 @@ def golden() -> Iterator[tuple[str, int, bytes, bytes]]:
         yield name, int(version), bytes.fromhex(key), bytes.fromhex(value)
 
 
-every_golden = pytest.mark.parametrize(
-    ("name", "version", "key", "value"),
-    [pytest.param(*case, id=f"{case[0]}-{case[1]}") for case in golden()],
-)
-every_stored = pytest.mark.parametrize(
-    ("name", "key", "value"),
-    [pytest.param(name, key, value, id=f"{name}-{version}") for name, version, key, value in golden()],
-)
-every_kind = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
+every_golden = for_each(golden())
+every_stored = for_each((name, key, value) for name, _, key, value in golden())
+every_kind = for_each(KINDS)
 
 
 # As Kafka writes them
@@ -379,8 +374,7 @@ def test_a_kind_that_is_not_known_is_kept_as_it_is(log_id: int, kind: int) -> No
     assert decode(log_id, key, value) == Unknown(log_id, key, value)
 
 
-@every_kind
-@pytest.mark.parametrize("version", [-1, 5, 32_767])
+@for_each((kind, version) for kind in KINDS for version in (-1, 5, 32_767))
 def test_a_version_that_is_not_known_is_kept_as_it_is(kind: type[Record], version: int) -> None:
     record = next(record for record in CASES.values() if type(record) is kind)
     value = struct.pack(">h", version) + b"whatever"

@@ -1,6 +1,7 @@
 """Clients that log in, and those that do not get in."""
 
 import logging
+import random
 import ssl
 from collections.abc import Iterator
 from ipaddress import ip_address
@@ -25,6 +26,7 @@ from kafkalite.schemas.apis.sasl_authenticate import (
 )
 from kafkalite.schemas.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
 from kafkalite.server import authentication, request_stream
+from tests.default.server.kit import produce, sent
 from tests.kit.wire_client import SIZE, WireClient
 
 PASSWORD = "Zebra, 7 = é"
@@ -116,10 +118,8 @@ def test_large_requests_are_for_those_who_are_in(client: WireClient, guarded: ka
         stranger.socket.sendall(SIZE.pack(size))
         assert is_closed(stranger)
     log_in(client, "PLAIN", "alice", PASSWORD)
-    client.socket.sendall(SIZE.pack(size))
-    client.socket.settimeout(0.05)
-    with pytest.raises(TimeoutError):
-        client.socket.recv(1)
+    guarded._store.topic("large")
+    assert produce(client, "large", sent(random.Random(0).randbytes(size))).error_code == 0
 
 
 def test_a_silent_stranger_is_dropped(client: WireClient, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -302,7 +302,7 @@ def test_confluent_kafka_logs_in_over_tls(store: kafkalite.Store, settings: dict
     topic = store.topic("orders", partitions=1)
     producer = confluent_kafka.Producer({**settings, "sasl.mechanism": mechanism})
     producer.produce("orders", b"one" * 100_000)
-    assert producer.flush(20) == 0
+    assert producer.flush(60) == 0
     assert [record.value for record in topic.read()] == [b"one" * 100_000]
     errors: list[Any] = []
     refused = {**settings, "sasl.mechanism": mechanism, "sasl.password": WRONG, "error_cb": errors.append}

@@ -105,7 +105,7 @@ def test_a_client_keeps_a_partition_until_it_says_that_it_gave_it_up(
         assert group.poll(timeout=0) == []
         (kept,) = client.partitions
         client.has(kept)
-        assert {record.partition for record in group.poll(timeout=30)} == {1 - kept}
+        assert {record.partition for record in group.poll(timeout=60)} == {1 - kept}
         assert owners(store) == {kept: "one", 1 - kept: group.member_id}
     client.beat()
     assert client.partitions == {0, 1}
@@ -123,7 +123,7 @@ def test_a_partition_that_a_client_was_never_told_of_moves_with_its_next_heartbe
         client.has(told)
     with store.consumer_group("g", ["t"], **by_range) as second:  # the client got the other one in between, unnoticed
         assert (second.assignment, client.beat().assignment) == ([], None)
-        assert {record.partition for record in second.poll(timeout=30)} == {1 - told}
+        assert {record.partition for record in second.poll(timeout=60)} == {1 - told}
 
 
 def test_a_partition_that_a_client_may_just_begin_is_not_free(store: kafkalite.Store, groups: ConsumerGroups) -> None:
@@ -231,7 +231,7 @@ def test_the_next_server_goes_on_with_the_clients(store: kafkalite.Store, groups
     with store.consumer_group("g", ["t"]) as group:
         client.beat()
         client.has(*client.partitions)
-        assert group.poll(timeout=30)
+        assert group.poll(timeout=60)
     client.groups.close()
 
 
@@ -255,7 +255,7 @@ def test_members_continue_at_each_others_offsets(store: kafkalite.Store, groups:
         client.beat()
         (kept,) = client.partitions
         client.has(kept)
-        assert offsets(group.poll(timeout=30)) == [2]
+        assert offsets(group.poll(timeout=60)) == [2]
         group.commit()
         gone, missing = TopicPartition("t", 1 - kept), TopicPartition("t", 9)
         assert groups.commit("g", {gone: Committed(0)}, "one", client.epoch) == {gone: Code.STALE_MEMBER_EPOCH}

@@ -22,7 +22,7 @@ from tests.kit.wire_client import WireClient
 
 def is_open(server: kafkalite.Server) -> bool:
     try:
-        socket.create_connection((server.host, server.port), 5).close()
+        socket.create_connection((server.host, server.port), 60).close()
     except ConnectionRefusedError:
         return False
     return True
@@ -100,15 +100,22 @@ def test_it_is_the_stores_server_until_its_groups_are_written(
     writing, may_end, was_server = threading.Event(), threading.Event(), []
 
     def write(_: ClassicGroups) -> list[Answer]:
+        thread = threading.current_thread()
+
+        def join() -> None:
+            may_end.set()
+            threading.Thread.join(thread)
+
+        monkeypatch.setattr(thread, "join", join)  # the write lasts until the server waits for it
         writing.set()
-        assert may_end.wait(20)
+        assert may_end.wait(60)
         was_server.append(store._engine.locks.server.is_held)
         return []
 
     monkeypatch.setattr(ClassicGroups, "tick", write)
     with kafkalite.serve(store, port=0):
-        assert writing.wait(20)
-        threading.Timer(0.1, may_end.set).start()
+        assert writing.wait(60)
+    may_end.set()
     assert was_server
     assert all(was_server)
 

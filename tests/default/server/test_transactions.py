@@ -227,7 +227,7 @@ def test_offsets_are_not_committed_for_a_partition_that_an_embedded_member_has_t
     assert producer.commit_offset(2, **member) == 0
     beat(client, joined.member_id, -1)
     with store.consumer_group("g", ["in"]) as group:
-        assert [record.value for record in group.poll()] == [b"1", b"2"]
+        assert [record.value for record in group.poll(timeout=60)] == [b"1", b"2"]
         assert producer.end(commit=True) == 48
         assert producer.end(commit=False) == 0
 

@@ -15,15 +15,16 @@ from kafkalite import (
     ConfigError,
     Store,
     Topic,
-    clock,
 )
 from kafkalite.errors import InvalidGroupIdError, InvalidRecordStateError, UnknownTopicError
+from kafkalite.processes import background
 from kafkalite.records import control, native
 from kafkalite.share_groups.member import Pace
 from kafkalite.share_groups.records import ShareRecord
 from tests.conftest import OpenStore
 from tests.default.read.test_log_reader_isolation import Wire
 from tests.default.share_groups.kit import drained, lag
+from tests.kit.manual_clock import ManualClock
 
 
 @pytest.fixture
@@ -37,20 +38,6 @@ def jobs(store: Store) -> Topic[bytes, int]:
     topic = store.topic("jobs", value=int)
     topic.append_many(range(10))
     return topic
-
-
-@pytest.fixture
-def now(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
-    """Let the clock of locks jump by seconds."""
-    ahead = 0.0
-    honest = clock.boot_ns
-
-    def jump(seconds: float) -> None:
-        nonlocal ahead
-        ahead += seconds
-
-    monkeypatch.setattr(clock, "boot_ns", lambda: honest() + int(ahead * 1e9))
-    return jump
 
 
 # Taking
@@ -203,15 +190,13 @@ def test_poll_accepts_the_one_before_and_leaving_releases_the_last(store: Store,
     assert drained(store, jobs) == [(3, 2), (4, 2), (5, 2), *((value, 1) for value in range(6, 10))]
 
 
-def test_pace_acquires_as_much_as_is_worked_off_in_a_tenth_of_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
-    time = 0.0
-    monkeypatch.setattr(clock, "monotonic", lambda: time)
+def test_pace_acquires_as_much_as_is_worked_off_in_a_tenth_of_a_second(manual_clock: ManualClock) -> None:
     pace = Pace()
     wanted = []
     for seconds in (0.001, 0.001, 0.001, 0.07, 1.0, 10.0, 0.001):
         wanted.append(pace.next())
         pace.begin(wanted[-1])
-        time += seconds
+        manual_clock.jump(seconds)
     assert [*wanted, pace.next()] == [1, 2, 4, 8, 8, 1, 1, 2]
     pace.begin(1)  # not all that was wanted: there was no more
     assert pace.next() == 2
@@ -273,12 +258,16 @@ def test_accepted_early_is_not_accepted_again(store: Store, jobs: Topic[bytes, i
         assert lag(group) == 0
 
 
-def test_acknowledgements_go_out_by_themselves(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_acknowledgements_go_out_by_themselves(
+    store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock
+) -> None:
     with store.share_group("g", [jobs]) as group, store.share_group("g", [jobs]) as other:
         for record in group.poll(10):
             group.accept(record)
-        while lag(other):  # the background thread says it within 100 ms, though this member does nothing
-            pass
+        manual_clock.advance(0.099)
+        assert lag(other) == 10
+        manual_clock.advance(0.001)  # the background thread writes them, though this member does nothing
+        assert lag(other) == 0
 
 
 def test_released_record_comes_again_and_counts(store: Store, jobs: Topic[bytes, int]) -> None:
@@ -292,16 +281,16 @@ def test_released_record_comes_again_and_counts(store: Store, jobs: Topic[bytes,
     assert sorted(seen) == sorted([(value, 1) for value in range(10)] + [(v, n) for v in (3, 4) for n in (2, 3)])
 
 
-def test_released_with_a_delay_comes_after_it(
-    store: Store, jobs: Topic[bytes, int], now: Callable[[float], None]
-) -> None:
+def test_released_with_a_delay_comes_after_it(store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock) -> None:
     with store.share_group("g", [jobs]) as group:
         for record in group.records(timeout=0):
             if record.value == 3:
                 group.release(record, delay=3600)
         assert lag(group) == 1
         assert group.poll(timeout=0) == []
-        now(3601)
+        manual_clock.jump(3599)
+        assert group.poll(timeout=0) == []
+        manual_clock.jump(2)
         assert [(one.value, one.delivery_count) for one in group.poll(timeout=0)] == [(3, 2)]
 
 
@@ -403,13 +392,13 @@ def test_closing_the_store_leaves(open_store: OpenStore, tmp_path: Path) -> None
 
 
 def test_member_that_is_dropped_says_so_and_its_lock_ends(
-    store: Store, jobs: Topic[bytes, int], now: Callable[[float], None]
+    store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock
 ) -> None:
     groups = [store.share_group("g", [jobs])]
     groups[0].__enter__().poll(1)
     with pytest.warns(ResourceWarning, match="ShareGroup 'g'"):
         groups.clear()
-    now(31)
+    manual_clock.jump(31)
     assert drained(store, jobs)[0] == (0, 2)
 
 
@@ -519,5 +508,5 @@ def test_the_end_comes_behind_records_that_others_hold_before_an_open_transactio
     with store.share_group("g", [topic]) as first, store.share_group("g", [topic]) as second:
         [held] = first.poll(1)
         records = second.records("end")
-        threading.Timer(0.1, lambda: first.release(held)).start()
+        background.after(0.1, lambda: first.release(held))  # the clock moves only once `second` waits
         assert [record.value for record in records] == [b"held"]

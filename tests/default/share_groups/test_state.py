@@ -1,6 +1,5 @@
 """Share state in a store: locks that end, are lost or late, and what survives; whose group an id is."""
 
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -9,7 +8,6 @@ from kafkalite import (
     ConfigError,
     Store,
     Topic,
-    clock,
 )
 from kafkalite.errors import CorruptRecordError, InvalidRecordStateError, StoreVersionError
 from kafkalite.storage import index
@@ -17,6 +15,7 @@ from kafkalite.storage.commit import Append
 from kafkalite.storage.place import resolve
 from tests.conftest import OpenStore
 from tests.default.share_groups.kit import drained, spans
+from tests.kit.manual_clock import ManualClock
 
 
 @pytest.fixture
@@ -32,27 +31,13 @@ def jobs(store: Store) -> Topic[bytes, int]:
     return topic
 
 
-@pytest.fixture
-def now(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
-    """Let the clock of locks jump by seconds."""
-    ahead = 0.0
-    honest = clock.boot_ns
-
-    def jump(seconds: float) -> None:
-        nonlocal ahead
-        ahead += seconds
-
-    monkeypatch.setattr(clock, "boot_ns", lambda: honest() + int(ahead * 1e9))
-    return jump
-
-
 # Late
 
 
-def test_late_word_is_refused_at_once(store: Store, jobs: Topic[bytes, int], now: Callable[[float], None]) -> None:
+def test_late_word_is_refused_at_once(store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock) -> None:
     with store.share_group("g", [jobs], acquire_timeout_ms=60_000) as group:
         [record] = group.poll(1)
-        now(60)
+        manual_clock.jump(60)
         for say in (group.accept, group.release, group.reject):
             with pytest.raises(InvalidRecordStateError, match="offset 0 of topic 'jobs', partition 0"):
                 say(record)
@@ -60,13 +45,13 @@ def test_late_word_is_refused_at_once(store: Store, jobs: Topic[bytes, int], now
 
 
 def test_word_that_is_late_when_it_is_said_is_refused_by_commit(
-    store: Store, jobs: Topic[bytes, int], now: Callable[[float], None], caplog: pytest.LogCaptureFixture
+    store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     with store.share_group("g", [jobs], acquire_timeout_ms=60_000) as group:
         records = group.poll(3)
         for record in records:
             group.accept(record)
-        now(60)
+        manual_clock.jump(60)
         with pytest.raises(InvalidRecordStateError, match=r"accept offsets 0 to 2 of topic 'jobs', partition 0"):
             group.commit()
         group.commit()
@@ -75,7 +60,7 @@ def test_word_that_is_late_when_it_is_said_is_refused_by_commit(
 
 
 def test_what_was_acquired_and_is_late_is_not_handed_out(
-    store: Store, jobs: Topic[bytes, int], now: Callable[[float], None]
+    store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock
 ) -> None:
     with store.share_group("g", [jobs], acquire_timeout_ms=60_000) as group:
         records = iter(group)
@@ -83,7 +68,7 @@ def test_what_was_acquired_and_is_late_is_not_handed_out(
             last = next(records)
         ahead = next(one for one in spans(group) if one["state"] == "ACQUIRED")["last"]
         assert ahead > last.offset
-        now(60)
+        manual_clock.jump(60)
         with store.share_group("g", [jobs]) as other:
             taken = other.poll(1)[0]
             assert taken.delivery_count == 2

@@ -1,13 +1,13 @@
 """Queries with EMIT CHANGES."""
 
 import datetime as dt
-import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 
 import kafkalite
+from tests.default.read.waiting import on_wait
 
 pytest.importorskip("duckdb")
 
@@ -29,19 +29,15 @@ def test_each_match_comes_as_it_arrives(store: kafkalite.Store) -> None:
     found = store.sql("SELECT amount, _offset FROM orders WHERE amount > 1000 EMIT CHANGES;")
     assert found.columns == ("amount", "_offset")
     assert next(found) == (2000, 1)
-    timer = threading.Timer(0.1, lambda: orders.append_many([{"amount": 1}, {"amount": 3000}, {"amount": 4000}]))
-    timer.start()
-    assert take(found, 2) == [(3000, 3), (4000, 4)]
-    timer.join()
+    with on_wait(lambda: orders.append_many([{"amount": 1}, {"amount": 3000}, {"amount": 4000}])):
+        assert take(found, 2) == [(3000, 3), (4000, 4)]
 
 
 def test_a_topic_may_be_empty_at_first(store: kafkalite.Store) -> None:
     orders = store.topic("orders", value=kafkalite.JSON)
     found = store.sql("SELECT amount FROM orders EMIT CHANGES LIMIT 2")
-    timer = threading.Timer(0.1, lambda: orders.append_many([{"amount": 1}, {"amount": 2}, {"amount": 3}]))
-    timer.start()
-    assert list(found) == [(1,), (2,)]
-    timer.join()
+    with on_wait(lambda: orders.append_many([{"amount": 1}, {"amount": 2}, {"amount": 3}])):
+        assert list(found) == [(1,), (2,)]
 
 
 def test_now_is_when_the_query_begins(store: kafkalite.Store) -> None:
@@ -130,10 +126,8 @@ def test_a_joined_topic_may_be_empty_at_first(store: kafkalite.Store, shop: Any)
         SELECT n, city, price FROM orders JOIN customers USING (_key) LEFT JOIN prices ON n = prices._key::INT
         EMIT CHANGES LIMIT 2
     """)
-    timer = threading.Timer(0.1, lambda: prices.append({"price": 30}, key=b"2"))
-    timer.start()
-    assert list(found) == [(1, "Oslo", None), (2, "Rome", 30)]
-    timer.join()
+    with on_wait(lambda: prices.append({"price": 30}, key=b"2")):
+        assert list(found) == [(1, "Oslo", None), (2, "Rome", 30)]
 
 
 def test_a_compacted_topic_is_joined_with_itself(store: kafkalite.Store) -> None:

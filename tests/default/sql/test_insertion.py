@@ -2,7 +2,6 @@
 
 import datetime as dt
 import json
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -13,8 +12,10 @@ import kafkalite
 
 pytest.importorskip("duckdb")
 
+from kafkalite import clock
 from kafkalite.records import control
 from kafkalite.storage.commit import Append, Operation
+from tests.kit.manual_clock import until
 
 Open = Callable[..., kafkalite.Store]
 TOTALS = """
@@ -137,15 +138,16 @@ def test_a_deleted_group_begins_anew(store: kafkalite.Store) -> None:
     assert latest(store, "totals")[b"tea"]["n"] == 2
 
 
+@pytest.mark.real_time  # `now()` is DuckDB's clock
 def test_now_is_when_a_statement_began_first(store: kafkalite.Store) -> None:
     """Or records that arrive while no process runs it would be left out."""
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append({"n": 0}, timestamp_ms=0)
     text = "INSERT INTO later SELECT * FROM orders WHERE _timestamp > now() EMIT CHANGES"
     catch_up(store, text)
-    time.sleep(0.002)  # the next record has a later timestamp
-    orders.append({"n": 1})
-    time.sleep(0.002)
+    later_ms = clock.now_ms() + 1
+    orders.append({"n": 1}, timestamp_ms=later_ms)
+    until(lambda: clock.now_ms() > later_ms, "the record is in the past")
     catch_up(store, text)
     assert [record.value for record in store.topic("later").read()] == [b'{"n":1}']
 

@@ -1,7 +1,6 @@
 """Checkpoints: recovery goes on from one, and arrives where a whole scan does, whatever became of it meanwhile."""
 
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Literal
@@ -20,6 +19,7 @@ from kafkalite.storage import checkpoint, index, opening, recovery, segment
 from kafkalite.storage.place import resolve
 from kafkalite.storage.recovery import Recovered
 from tests.default.storage.kit import Fault, Killed, abandon, flip, reboot, values
+from tests.kit.manual_clock import ManualClock, until
 
 Recoveries = list[bool]
 TABLES = TABLE_NAMES.keys() - {index.SEGMENTS}
@@ -44,13 +44,15 @@ def recoveries(monkeypatch: pytest.MonkeyPatch) -> Recoveries:
 
 def take(store: kafkalite.Store) -> None:
     engine = store._engine
-    while True:
+
+    def is_taken() -> bool:
         try:
             checkpoint.take(engine.index, engine.here(), lambda _: engine.flush())
-        except StoreBusyError:
-            time.sleep(0.01)  # the background thread is taking one
-        else:
-            return
+        except StoreBusyError:  # the background thread is taking one
+            return False
+        return True
+
+    until(is_taken, "the checkpoint is taken")
 
 
 def cut(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -263,7 +265,7 @@ def test_others_read_and_append_while_the_index_is_copied(path: Path) -> None:
 
 @pytest.mark.parametrize("durability", ["commit", "none"])
 def test_one_is_taken_when_the_journal_has_grown_unless_it_is_never_flushed(
-    path: Path, monkeypatch: pytest.MonkeyPatch, durability: Literal["commit", "none"]
+    path: Path, monkeypatch: pytest.MonkeyPatch, durability: Literal["commit", "none"], manual_clock: ManualClock
 ) -> None:
     monkeypatch.setattr(checkpoint, "LEAST_GROWTH", 3 << 20)
     file = resolve(path).checkpoint
@@ -271,8 +273,7 @@ def test_one_is_taken_when_the_journal_has_grown_unless_it_is_never_flushed(
     def grow(store: kafkalite.Store) -> int:
         """Append half a MiB; the inode of the checkpoint then."""
         store.topic("t").append_many([bytes(64 * 1024)] * 8)
-        background.finish(60)
-        store._engine._checkpoints.finish(60)
+        manual_clock.advance(0)
         return file.stat().st_ino if file.exists() else 0
 
     with kafkalite.connect(path, durability=durability) as store:
@@ -299,9 +300,11 @@ def test_closing_does_not_wait_for_the_log(path: Path, monkeypatch: pytest.Monke
     with ThreadPoolExecutor() as pool:
         try:
             store._engine.prepare_later()
-            assert logs.wait(30)
+            background.finish(60)
+            store._engine._checkpoints.finish(0)  # starts the task without waiting for it
+            assert logs.wait(60)
             assert store.check().ok
-            pool.submit(store.close).result(30)
+            pool.submit(store.close).result(60)
         finally:
             may_log.set()
 

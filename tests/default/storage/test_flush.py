@@ -36,6 +36,7 @@ from tests.default.storage.kit import (
     state_of,
     values,
 )
+from tests.kit.manual_clock import ManualClock
 
 
 class BadDisk:
@@ -126,15 +127,15 @@ def test_without_a_wait_for_the_disk_a_commit_is_visible_at_once(
     assert state_of(path).state is State.SEALED
 
 
-def test_an_interval_store_is_flushed_by_the_keeper(path: Path) -> None:
-    with kafkalite.connect(path, durability="interval", flush_interval_ms=1) as store:
+def test_an_interval_store_is_flushed_by_the_keeper(path: Path, manual_clock: ManualClock) -> None:
+    with kafkalite.connect(path, durability="interval", flush_interval_ms=100) as store:
         topic = store.topic("t")
         topic.append(b"x")
-        for _ in range(6000):
-            positions = store._engine.index.positions()
-            if positions.durable == positions.tail:
-                break
-            threading.Event().wait(0.01)
+        manual_clock.advance(0.099)
+        positions = store._engine.index.positions()
+        assert positions.durable < positions.tail
+        manual_clock.advance(0.001)
+        positions = store._engine.index.positions()
         assert positions.durable == positions.tail
         assert store.check().ok
 
@@ -288,7 +289,7 @@ def test_time_that_runs_out_while_another_flushes_leaves_the_outcome_unknown(eng
 @pytest.mark.parametrize("due_in_s", [0.02, 3600.0, -3600.0])
 def test_who_was_killed_while_it_flushed_is_believed_until_that_was_due(engine: Engine, due_in_s: float) -> None:
     engine.wakeup.page.set_flush_due(clock.boot_ns() + int(due_in_s * 1e9))
-    assert engine.commit(append(b"x"), timeout=30).offsets == [0]
+    assert engine.commit(append(b"x"), timeout=60).offsets == [0]
     assert engine.wakeup.page.flush_state() == (engine.index.positions().tail, 0)
 
 
@@ -431,7 +432,7 @@ def test_time_runs_out_also_while_a_thread_of_this_process_flushes(engine: Engin
     thread = threading.Thread(target=commit)
     with held_elsewhere(engine.locks.flush):
         thread.start()
-        was_in_time = answered.wait(30)
+        was_in_time = answered.wait(60)
     thread.join(60)
     assert was_in_time
     assert len(errors) == 1

@@ -149,7 +149,7 @@ def test_commit_that_found_the_store_busy_may_be_tried_again_with_more(store: St
         with busy(store), pytest.raises(StoreBusyError):
             tx.commit(timeout=0)
         second = tx.send("t", b"d", partition=0)
-        tx.commit(timeout=10)
+        tx.commit(timeout=60)
     assert (first.result(0).offset, second.result(0).offset) == (2, 3)
 
 

@@ -24,6 +24,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.model import RecordMetadata
+from kafkalite.processes import background
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.place import resolve
 from tests.default.storage.kit import Fault, values
@@ -529,10 +530,8 @@ def test_a_member_that_has_nothing_yet_takes_what_it_is_given_within_its_transac
         with store.consumer_group("g", source, **MANUAL) as second:
             with store.transaction(second) as tx:
                 assert second.assignment == []
-                gives_up = threading.Timer(0.2, lambda: first.poll(timeout=0))
-                gives_up.start()
+                background.after(0.2, lambda: first.poll(timeout=0))  # the clock moves only once `second` waits
                 found = [record.value for record in second.records(until=until, max_records=3, timeout=60)]
-                gives_up.join()
                 assert len(found) == 3
                 tx.send_many("out", found)
             assert values(store, "out") == found

@@ -9,6 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite import disk
+from tests.kit.manual_clock import until
 
 OpenStore = Callable[..., kafkalite.Store]
 PATIENCE = 60
@@ -103,6 +104,6 @@ def test_a_lingering_batch_is_tried_again_when_no_segment_could_be_prepared(stor
         disk.on_step = fail
         delivery = producer.send(topic, bytes(300_000))
         delivery.add_done_callback(lambda _: called.set())
-        assert called.wait(PATIENCE)
+        until(called.is_set)
         assert delivery.result().offset == 1
     assert failed

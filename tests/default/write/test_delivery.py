@@ -10,6 +10,7 @@ import pytest
 
 from kafkalite import Delivery, KafkaTimeoutError, RecordMetadata, Store, StoreFullError, UnknownTopicError
 from kafkalite.storage.commit import Operation
+from tests.kit.manual_clock import ManualClock, until
 
 OpenStore = Callable[..., Store]
 PATIENCE = 60
@@ -102,7 +103,7 @@ def test_callbacks_are_called_once_with_their_delivery_in_the_order_they_came(st
         assert called[-1] == ("late", one)
 
 
-def test_a_callback_sees_a_delivery_that_is_done(store: Store) -> None:
+def test_a_callback_sees_a_delivery_that_is_done(store: Store, manual_clock: ManualClock) -> None:
     topic = store.topic("t")
     seen: list[tuple[bool, int]] = []
     with store.producer(linger_ms=1) as producer:
@@ -113,6 +114,9 @@ def test_a_callback_sees_a_delivery_that_is_done(store: Store) -> None:
             done.set()
 
         producer.send(topic, b"v").add_done_callback(look)
+        manual_clock.advance(0.0009)
+        assert seen == []
+        manual_clock.advance(0.0002)
         assert done.wait(PATIENCE)
     assert seen == [(True, 0)]
 
@@ -156,7 +160,7 @@ def test_a_callback_may_send_and_flush_in_turn(store: Store) -> None:
                 done.set()
 
         producer.send(topic, b"first").add_done_callback(again)
-        assert done.wait(PATIENCE)
+        until(done.is_set)
     assert topic.end_offsets() == {0: 6}
 
 

@@ -153,6 +153,7 @@ def test_an_awaited_record_causes_no_timeout(loop: HookedLoop, tmp_path: Path, c
     loop.run_until_complete(scenario())
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("method", ["send", "send_many"])
 def test_a_task_gets_the_outcome_of_its_record_and_not_an_earlier_error(
     loop: HookedLoop, tmp_path: Path, method: str

@@ -21,7 +21,7 @@ def test_storms_take_every_entry_of_the_table() -> None:
 
 
 def test_storms_for_long() -> None:
-    """KAFKALITE_LONG_SECONDS (300) says for how long."""
+    """KAFKALITE_LONG_SECONDS says for how long."""
     end = time.monotonic() + LONG_SECONDS
     seed = random.SystemRandom().randrange(2**40)
     while time.monotonic() < end:

@@ -23,7 +23,7 @@ WORKS: Final = ("produce", "consume", "rebalance", "join", "transact", "administ
 
 
 class Client(NamedTuple):
-    """A client; `quick` is the codec that the quick run tests, None if the client is left to the long run."""
+    """A client; `quick` is the codec that the sample tests, None if the client runs only with `--full`."""
 
     version: str
     commands: Mapping[str, str]

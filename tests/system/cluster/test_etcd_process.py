@@ -13,8 +13,9 @@ from kafkalite.cluster.etcd import Etcd, Unanswered
 from kafkalite.cluster.etcd_process import EtcdProcess, own_etcd
 from kafkalite.cluster.host import NEW_HOST, Host, ask_host
 from kafkalite.cluster.member import Member, parse_peers
-from tests.default.cluster.test_host import needs_etcd, until
+from tests.default.cluster.test_host import needs_etcd
 from tests.kit.cluster import free_ports
+from tests.kit.manual_clock import until
 
 
 @pytest.fixture
@@ -66,7 +67,7 @@ def test_an_etcd_that_a_killed_process_left_behind_ends_with_the_next_one(
     killed = running["c"]
     killed._ending.set()
     EtcdProcess(tmp_path / "c", "c", members, lambda _: False).close()
-    until(lambda: not killed._thread.is_alive(), 20)
+    until(lambda: not killed._thread.is_alive())
 
 
 def has_written(etcd: Etcd, value: str) -> bool:

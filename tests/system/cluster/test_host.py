@@ -57,9 +57,9 @@ from tests.default.cluster.test_host import (
     hosts,
     is_done,
     needs_etcd,
-    until,
 )
 from tests.default.server.kit import fetch, produce, sent
+from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 
 __all__ = ["etcd", "hosts"]  # fixtures

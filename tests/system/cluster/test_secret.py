@@ -1,7 +1,6 @@
 """Hosts that know each other by a secret, and what they refuse without one."""
 
 import contextlib
-import shutil
 import socket
 import ssl
 import stat
@@ -17,14 +16,15 @@ from kafkalite.cluster.etcd import Unanswered, existing_etcd
 from kafkalite.cluster.host import Host, ask
 from kafkalite.cluster.secret import Secret, make_secret
 from kafkalite.errors import ConfigError
-from tests.default.cluster.test_host import Hosts, create_topic, etcd, needs_etcd, until
+from tests.default.cluster.test_host import Hosts, create_topic, etcd, needs_etcd
 from tests.default.server.kit import produce, sent
 from tests.kit.cluster import free_ports
+from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 
 __all__ = ["etcd"]
 
-pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="it needs openssl")
+pytestmark = pytest.mark.needs("openssl")
 
 
 def made(path: Path) -> Secret:

@@ -7,9 +7,11 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.default.groups import worker_handlers as handlers
-from tests.default.groups.test_worker_pool import fill, headers, until
-from tests.default.groups.worker_handlers import events, values
+from tests.default.groups.test_worker_pool import fill
+from tests.kit.manual_clock import until
+from tests.system.groups import worker_handlers as handlers
+from tests.system.groups.test_worker_pool import headers
+from tests.system.groups.worker_handlers import events, values
 
 
 @pytest.fixture

@@ -1,8 +1,8 @@
 """F10, hostile bytes: whatever a decoder or a file is given, an error from the table, in bounded memory and time.
 
 Arbitrary bytes, valid bytes with some changed, claims of absurd lengths and counts, nesting without end, and compressed
-payloads that say they are, or are, far larger than they look. Examples are the same in each quick run; with `-m long`
-they are other ones, and more.
+payloads that say they are, or are, far larger than they look. The examples are the same in each run; the soak tier
+tries new ones.
 """
 
 import itertools

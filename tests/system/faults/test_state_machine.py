@@ -1,11 +1,11 @@
 """The whole public face against a dictionary of lists, whatever comes between.
 
-`StoreMachine` (tests/default/storage) models one store through one handle. This machine does all of that through several
+`StoreMachine` of the default tier models one store through one handle. This one does the same through several
 stores of one path, handles kept from earlier, and a producer that keeps its records back, and adds what else a user
 does: reads of every form, altered settings, handles of deleted topics, stores opened for reading, copies that are
 opened, crashes with records under way.
 
-Derandomized in the quick run; the long one takes KAFKALITE_LONG_SECONDS (300) and prints the seed of each round.
+It is derandomized here. The soak tier runs it with new seeds, and prints the seed of each round.
 """
 
 import shutil
@@ -465,7 +465,7 @@ def machine_of(layout: str, durability: str) -> type[RuleBasedStateMachine]:
 PLACES: Final = [("file", "commit"), ("directory", "interval"), ("directory", "commit"), ("memory", "none")]
 QUIET: Final = settings(deadline=None, suppress_health_check=list(HealthCheck), database=None)
 QUICK: Final = settings(QUIET, stateful_step_count=50, derandomize=True, phases=[Phase.generate])
-"""What fails is not made smaller here, which takes minutes: the long run does that."""
+"""Failures are not shrunk here, because that takes minutes. The soak tier shrinks them."""
 
 
 @pytest.mark.full

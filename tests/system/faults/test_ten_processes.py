@@ -5,7 +5,7 @@ killed, or stop themselves, at a step on the disk that was drawn at their birth,
 what stands still is continued soon. A client that ends or is killed is followed by the next one. In the end another
 process checks the store, reads it from end to end and judges all histories together (`testing.serial`).
 
-The long run takes KAFKALITE_LONG_SECONDS (300) and prints its seed and its figures.
+The soak tier runs it for KAFKALITE_LONG_SECONDS, and prints its seed and its counts.
 """
 
 import random

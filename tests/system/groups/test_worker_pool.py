@@ -1,5 +1,6 @@
-"""System tests that extend `tests/default/groups/test_worker_pool.py`."""
+"""Pools of worker processes: what is handled, what is tried again, what is given up, and how they end."""
 
+import functools
 import os
 import random
 import signal
@@ -20,11 +21,158 @@ from kafkalite.errors import StoreBusyError, WorkerError
 from kafkalite.groups import worker_pool as pool
 from kafkalite.groups.admin import describe_group
 from kafkalite.groups.worker_pool import Status
-from tests.default.groups import worker_handlers as handlers
-from tests.default.groups.test_worker_pool import committed, fill, headers, store, until
-from tests.default.groups.worker_handlers import PATIENCE_S, values
+from tests.default.groups.test_worker_pool import fill, store
+from tests.kit.manual_clock import until
+from tests.system.groups import worker_handlers as handlers
+from tests.system.groups.worker_handlers import PATIENCE_S, events, values
 
 __all__ = ["store"]  # fixtures
+
+
+@pytest.fixture(autouse=True)
+def _event_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(handlers.DIRECTORY, str(tmp_path))
+
+
+def committed(store: kafkalite.Store, group_id: str = "g") -> list[int | None]:
+    return [one.committed for one in describe_group(store, group_id).partitions]
+
+
+def headers(letter: kafkalite.Record[Any, Any]) -> dict[str, str]:
+    prefix = "_dlq.errors."
+    return {
+        name.removeprefix(prefix): (text or b"").decode() for name, text in letter.headers if name.startswith(prefix)
+    }
+
+
+def test_several_processes_share_the_partitions_and_each_record_is_handled_once(store: kafkalite.Store) -> None:
+    fill(store, *([b"%d-%d" % (number, at) for at in range(5)] for number in range(6)))
+    group = store.consumer_group("g", "jobs")
+    assert group.run(handlers.wait_for_another, workers=2, until="end") is None  # type: ignore[func-returns-value]
+    assert sorted(values("handled")) == sorted(f"{number}-{at}" for number in range(6) for at in range(5))
+    pids = {pid for _, _, pid in events()}
+    assert len(pids) == 2
+    assert str(os.getpid()) not in pids
+    assert committed(store) == [5] * 6
+    assert describe_group(store, "g").members == ()
+
+
+def test_a_worker_that_read_to_the_end_is_left_to_end_by_itself(store: kafkalite.Store) -> None:
+    fill(store, [b"a"])
+    store.consumer_group("g", "jobs").run(handlers.handle_and_note_the_end, until="end")
+    assert values("ended") == ["a"]
+
+
+def test_order_holds_in_each_partition_over_retries(store: kafkalite.Store) -> None:
+    fill(store, [b"a", b"bad", b"c"])
+    status = pool.run(store.consumer_group("g", "jobs"), handlers.fail_twice_at_bad, until="end")
+    assert values("began") == ["a", "bad", "bad", "bad", "c"]
+    assert values("handled") == ["a", "bad", "c"]
+    assert (status.handled, status.retried, status.letters, status.restarts) == (3, 2, 0, 0)
+
+
+def test_static_members_get_names_of_their_own(store: kafkalite.Store) -> None:
+    fill(store, [b"a"], [b"b"])
+    store.consumer_group("g", "jobs", group_instance_id="here").run(handlers.handle, workers=2, until="end")
+    assert sorted(values("handled")) == ["a", "b"]
+    assert {one.instance_id for one in describe_group(store, "g").members} == {"here-1", "here-2"}
+
+
+def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(store: kafkalite.Store) -> None:
+    topic = store.topic("jobs")
+    topic.append(b"a")
+    topic.append(b"bad", key=b"k", headers=[("trace", b"\x00\xff")], timestamp_ms=123)
+    topic.append(b"c")
+    status = pool.run(
+        store.consumer_group("g", "jobs"), handlers.fail_at_bad, retries=1, dead_letter="dead", until="end"
+    )
+    assert values("began") == ["a", "bad", "bad", "c"]
+    (letter,) = store.topic("dead").read()
+    assert (letter.key, letter.value, letter.timestamp_ms, letter.headers[0]) == (
+        b"k",
+        b"bad",
+        123,
+        ("trace", b"\x00\xff"),
+    )
+    assert headers(letter) == {
+        "topic": "jobs", "partition": "0", "offset": "1", "group": "g", "delivery.count": "2",
+        "message": "failed 2 times, at last with ValueError: this one is bad",
+    }  # fmt: skip
+    assert committed(store) == [3]
+    assert (status.handled, status.letters) == (2, 1)
+
+
+def test_letter_and_offset_are_one_commit(store: kafkalite.Store) -> None:
+    fill(store, [b"bad"])
+    before = store.stats()
+    pool.run(store.consumer_group("g", "jobs"), handlers.fail_at_bad, retries=0, dead_letter="dead", until="end")
+    assert committed(store) == [1]
+    assert store.topic("dead").end_offsets() == {0: 1}
+    assert store.stats() != before
+
+
+def test_record_that_kills_three_workers_ends_the_group_without_a_dead_letter_topic(store: kafkalite.Store) -> None:
+    fill(store, [b"a", b"bad", b"c"])
+    with pytest.raises(WorkerError, match=r"'jobs', partition 0, offset 1 killed its worker 3 times") as raised:
+        store.consumer_group("g", "jobs").run(handlers.die_of_bad)
+    assert raised.value.record == ("jobs", 0, 1)
+    assert values("began") == ["a", "bad", "bad", "bad"]
+    assert committed(store) == [1]
+
+
+def test_record_that_cannot_be_decoded_goes_to_the_dead_letter_topic_raw(store: kafkalite.Store) -> None:
+    store.topic("jobs").append_many([b"1", b"{broken", b"3"])
+    group = store.consumer_group("g", store.topic("jobs", value=kafkalite.JSON))
+    group.run(handlers.reset_at_bad, dead_letter=store.topic("dead"), until="end")
+    assert values("handled") == ["1", "3"]
+    (letter,) = store.topic("dead").read()
+    assert letter.value == b"{broken"
+    assert headers(letter)["message"].startswith("cannot be decoded: ")
+
+
+def test_skip_gives_up_what_fails_and_what_cannot_be_decoded(
+    store: kafkalite.Store, caplog: pytest.LogCaptureFixture
+) -> None:
+    store.topic("jobs").append_many([b"a", b"b", b"bad", b"d"], keys=[b"k", b"\xff", b"k", b"k"])
+    group = store.consumer_group("g", store.topic("jobs", key=str), on_error="skip")
+    group.run(handlers.fail_at_bad, retries=0, until="end")
+    assert values("handled") == ["a", "d"]
+    assert committed(store) == [4]
+    assert "offset 1 cannot be decoded" in caplog.text
+    assert "offset 2 failed 1 times, at last with ValueError: this one is bad; skipped" in caplog.text
+
+
+def test_workers_of_a_share_group_take_records_from_the_same_partition(store: kafkalite.Store) -> None:
+    fill(store, [b"%d" % number for number in range(10)])
+    store.share_group("g", "jobs").run(handlers.wait_for_another, workers=2, until="end")
+    assert sorted(values("handled")) == sorted(map(str, range(10)))
+    assert len({pid for _, _, pid in events()}) == 2
+
+
+def test_share_group_delivers_a_failed_record_again_and_gives_it_up_at_last(store: kafkalite.Store) -> None:
+    fill(store, [b"a", b"bad", b"c"])
+    group = store.share_group("g", "jobs", max_delivery_count=2, dead_letter="dead")
+    status = pool.run_share_group(group, handlers.fail_at_bad, until="end")
+    assert values("began") == ["a", "bad", "c", "bad"]  # the others go on
+    (letter,) = store.topic("dead").read()
+    assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")
+    assert headers(letter)["message"] == "failed at delivery 2 of 2 with ValueError: this one is bad"
+    assert (status.handled, status.retried, status.letters, status.restarts) == (2, 1, 1, 0)
+    assert describe_group(store, "g").lag == 0
+
+
+def test_share_group_gives_up_at_once_what_cannot_be_decoded(store: kafkalite.Store) -> None:
+    store.topic("jobs").append_many([b"1", b"{broken", b"3"])
+    group = store.share_group("g", store.topic("jobs", value=kafkalite.JSON), dead_letter="dead")
+    group.run(handlers.reset_at_bad, until="end")
+    assert values("handled") == ["1", "3"]
+    assert [letter.value for letter in store.topic("dead").read()] == [b"{broken"]
+
+
+def test_worker_that_never_gets_so_far_as_to_join_ends_the_group(store: kafkalite.Store) -> None:
+    fill(store, [b"a"])
+    with pytest.raises(WorkerError, match="ended with status 7 3 times before it had joined"):
+        pool.run(store.consumer_group("g", "jobs"), handlers.handle, begin=functools.partial(os._exit, 7))
 
 
 def test_failure_without_a_dead_letter_topic_ends_the_group_naming_the_record(store: kafkalite.Store) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite import StoreBusyError
 from tests.default.maintenance.test_repair import BODY, assert_sound, batch_at, read, shop
 from tests.default.storage.kit import (
     LOG,
@@ -17,6 +18,7 @@ from tests.default.storage.kit import (
 )
 from tests.kit import small_store
 from tests.kit.ledger import LEDGER
+from tests.kit.procs import python
 
 
 def damaged_shop(path: Path) -> None:
@@ -62,3 +64,37 @@ def test_at_every_step_the_original_or_the_repaired_store_is_there(
         assert not list(place.glob("*.repairing*"))
         shutil.rmtree(place)
     assert step > 15
+
+
+def test_a_store_in_use_is_refused_and_the_process_named(path: Path) -> None:
+    shop(path)
+    code = """
+import sys, kafkalite
+with kafkalite.connect(sys.argv[1]) as store:
+    store.topic("t").append(b"x", partition=0)
+    print("open", flush=True)
+    input()
+"""
+    with python(code, path) as child:
+        child.wait_for("open")
+        for dry_run in (True, False):
+            with pytest.raises(StoreBusyError, match=rf"is open in process {child.pid} \("):
+                kafkalite.repair(path, dry_run=dry_run)
+    assert_sound(path)
+
+
+def test_the_process_that_has_it_open_is_named_not_one_that_is_gone(path: Path) -> None:
+    shop(path)
+    code = """
+import sys, kafkalite
+with kafkalite.connect(sys.argv[1]) as store:
+    print("open", flush=True)
+    input()
+"""
+    with python(code, path) as child:
+        child.wait_for("open")
+        with python(code.replace("input()", "store.topic('t').append(b'x', partition=0)"), path) as gone:
+            gone.wait_for("open")
+        with pytest.raises(StoreBusyError, match=rf"is open in process {child.pid} \("):
+            kafkalite.repair(path)
+    assert_sound(path)

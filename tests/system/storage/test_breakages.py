@@ -1,5 +1,6 @@
 """System tests that extend `tests/default/storage/test_breakages.py`."""
 
+import threading
 from pathlib import Path
 
 import pytest
@@ -7,12 +8,17 @@ import pytest
 import kafkalite
 from kafkalite import disk
 from kafkalite.errors import StoreFailedError, StoreFullError
-from tests.default.storage.kit import (
-    values,
-)
-from tests.default.storage.test_breakages import APPEND
+from kafkalite.processes import locks
+from kafkalite.storage.place import resolve
+from tests.default.storage.kit import append, values
 from tests.kit.mounts import in_mount_namespace, mount, mount_tmpfs
 from tests.kit.procs import python
+
+APPEND = """
+import sys, kafkalite
+with kafkalite.connect(sys.argv[1]) as store:
+    print("end", store.topic("t").append(b"child").offset)
+"""
 
 
 def fill_up(topic: kafkalite.Topic[bytes, bytes | None], acknowledged: list[bytes], size: int) -> None:
@@ -72,4 +78,90 @@ def test_opening_on_a_full_disk(tmp_path: Path, name: str, left: int) -> None:
     ballast.unlink()
     with kafkalite.connect(small_disk / name) as store:
         assert values(store)[0] == b"kept"
+        assert store.check().ok
+
+
+def test_lock_file_closed(path: Path) -> None:
+    """Something else in the process opens and closes LMDB's lock file, which frees LMDB's own locks."""
+    with kafkalite.connect(path) as store:
+        store.topic("t").append(b"parent")
+        place = resolve(path)
+        write = store._engine.locks.write
+        with write.threads:
+            write.take(60)
+            for file in (place.index_lock, place.index, place.file):
+                file.open("rb").close()
+            with python(APPEND, path) as child:
+                fd = disk.open_file(place.file, write=True)
+                assert not disk.is_taken(disk.lock_call(fd, locks.FIRST_BYTE + locks.WRITE))
+                disk.close(fd)
+                threading.Event().wait(0.3)
+                assert child.is_running()
+                assert child.lines == []
+                write.release()
+                assert child.wait_for("end") == "end 1"
+                assert child.wait() == 0
+        assert values(store) == [b"parent", b"child"]
+        assert store.check().ok
+
+
+@pytest.mark.parametrize("names", [["lock"], ["index"], ["index", "lock"]])
+def test_index_deleted(path: Path, names: list[str]) -> None:
+    """The index deleted while the store is open: never two writers that do not see each other."""
+    place = resolve(path)
+    files = {"index": place.index, "lock": place.index_lock}
+    with kafkalite.connect(path) as store:
+        store.topic("t").append(b"before")
+        for name in names:
+            files[name].unlink()
+        with python(APPEND, path) as child:
+            status = child.wait()
+        assert status == 1
+        assert any("was removed or replaced while the store is open" in line for line in child.complaints)
+        store.topic("t").append(b"after")
+        expected = [b"before", b"after"]
+        assert values(store) == expected
+        assert store.check().ok
+    with kafkalite.connect(path) as store:
+        assert values(store) == expected
+        assert store.check().ok
+
+
+def test_published_past_durable(path: Path) -> None:
+    """Durability is the store's: no connection publishes what another has not flushed."""
+    with kafkalite.connect(path) as store:
+        with pytest.raises(kafkalite.StoreSettingsError):
+            kafkalite.connect(path, durability="none")
+        topic = store.topic("t")
+        for number in range(5):
+            store._engine.committer.submit([append(b"%d" % number)], 60)
+            positions = store._engine.index.positions()
+            assert positions.published <= positions.durable < positions.tail
+            assert topic.end_offsets() == {0: 0}
+            assert list(topic.read()) == []
+        with python(APPEND, path) as child:
+            assert child.wait_for("end") == "end 5"
+            assert child.wait() == 0
+        assert topic.end_offsets() == {0: 6}
+        assert store.check().ok
+
+
+def test_map_shrink(path: Path) -> None:
+    """Another program opens the index with a small map: nothing is truncated under us."""
+    code = """
+import sys, lmdb
+environment = lmdb.open(sys.argv[1], subdir=False, map_size=1 << 16, sync=False)
+environment.close()
+"""
+    with kafkalite.connect(path, durability="none") as store:
+        topic = store.topic("t", partitions=10)
+        for number in range(3000):
+            topic.append(b"%d" % number)
+        before = resolve(path).index.stat().st_size
+        with python(code, resolve(path).index) as child:
+            child.wait()
+        assert resolve(path).index.stat().st_size >= before
+        for number in range(3000, 4000):
+            topic.append(b"%d" % number)
+        assert sum(topic.end_offsets().values()) == 4000
         assert store.check().ok

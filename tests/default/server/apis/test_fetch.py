@@ -1,8 +1,5 @@
 """Fetch: embedded and wire batches, long polls, and what cannot be fetched."""
 
-import threading
-import time
-
 import pytest
 
 import kafkalite
@@ -10,7 +7,14 @@ from kafkalite.records import batch
 from kafkalite.schemas.apis.fetch import FETCH, FetchPartition, FetchTopic
 from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest
 from tests.default.server.kit import BY_NAME, fetch, fetch_request, produce, sent
+from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
+
+
+def until_a_fetch_waits(server: kafkalite.Server) -> None:
+    watch = server._broker.host._watch
+    assert watch is not None
+    until(lambda: watch._asleep, "a fetch waits")
 
 
 def test_a_client_reads_what_clients_and_embedded_producers_append(client: WireClient, store: kafkalite.Store) -> None:
@@ -25,24 +29,25 @@ def test_a_client_reads_what_clients_and_embedded_producers_append(client: WireC
     assert batch.decode(raw[:first])[1].values == [b"embedded"]
 
 
-def test_a_fetch_waits_for_an_append(client: WireClient, store: kafkalite.Store) -> None:
+def test_a_fetch_waits_for_an_append(client: WireClient, server: kafkalite.Server, store: kafkalite.Store) -> None:
     topic = store.topic("orders")
     client.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000), BY_NAME)
-    time.sleep(0.02)  # so that it usually waits by now; either way there is one right answer
+    until_a_fetch_waits(server)
     topic.append(b"late")
     found = client.receive(FETCH, BY_NAME).responses[0].partitions[0]
     assert batch.decode(b"".join(found.records))[1].values == [b"late"]
 
 
-def test_a_fetch_waits_for_as_many_bytes_as_it_wants(client: WireClient, store: kafkalite.Store) -> None:
+def test_a_fetch_waits_for_as_many_bytes_as_it_wants(
+    client: WireClient, server: kafkalite.Server, store: kafkalite.Store
+) -> None:
     topic = store.topic("orders")
     topic.append(b"small")
     client.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000, min_bytes=5000), BY_NAME)
-    late = threading.Timer(0.02, topic.append, [b"x" * 5000])
-    late.start()
+    until_a_fetch_waits(server)
+    topic.append(b"x" * 5000)
     found = client.receive(FETCH, BY_NAME).responses[0].partitions[0]
     assert found.high_watermark == 2
-    late.join()
 
 
 def test_a_fetch_ends_when_its_time_is_over(client: WireClient, store: kafkalite.Store) -> None:
@@ -51,10 +56,12 @@ def test_a_fetch_ends_when_its_time_is_over(client: WireClient, store: kafkalite
     assert (found.error_code, b"".join(found.records or ())) == (0, b"")
 
 
-def test_a_fetch_ends_when_its_topic_is_deleted(client: WireClient, store: kafkalite.Store) -> None:
+def test_a_fetch_ends_when_its_topic_is_deleted(
+    client: WireClient, server: kafkalite.Server, store: kafkalite.Store
+) -> None:
     store.topic("orders")
     client.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000), BY_NAME)
-    time.sleep(0.02)
+    until_a_fetch_waits(server)
     store.delete_topic("orders")
     assert client.receive(FETCH, BY_NAME).responses[0].partitions[0].error_code == 3
 

@@ -5,11 +5,12 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import kafkalite
-from kafkalite import Acl
+from kafkalite import Acl, clock
 from kafkalite.groups.admin import delete_group
 from kafkalite.records import batch
 from kafkalite.records.envelope import seal
@@ -296,10 +297,11 @@ def test_a_disconnected_worker_loses_its_records(topic: Any, worker: Callable[..
 def test_a_silent_worker_loses_its_records(
     store: kafkalite.Store, topic: Any, worker: Callable[..., Worker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(share_groups, "SESSION_TIMEOUT_S", 0.3)
     topic.append(b"a")
     one = worker()
     one.take()
+    later = Mock(wraps=clock, monotonic=lambda: clock.monotonic() + share_groups.SESSION_TIMEOUT_S)
+    monkeypatch.setattr(share_groups, "clock", later)
     with store.share_group("g", topic) as group:
         assert [mail.delivery_count for mail in group.poll(1, timeout=LONG_MS / 1000)] == [2]
     assert one.fetch().error_code == SHARE_SESSION_NOT_FOUND

@@ -29,18 +29,18 @@ def test_users_are_added_described_and_deleted(store: kafkalite.Store) -> None:
     with kafkalite.serve(store, port=0) as server:
         client = connected(server, "root", "x")
         added = admin.UserScramCredentialUpsertion("alice", admin.ScramCredentialInfo(SHA_512, 8192), b"secret")
-        client.alter_user_scram_credentials([added])["alice"].result(20)
+        client.alter_user_scram_credentials([added])["alice"].result(60)
         assert store.users() == ["alice", "root"]
         assert users.credentials(store._engine, "alice")["SCRAM-SHA-512"].fits(b"secret", "SCRAM-SHA-512")
-        assert connected(server, "alice", "secret").list_topics(timeout=20).brokers
-        found = client.describe_user_scram_credentials().result(20)
+        assert connected(server, "alice", "secret").list_topics(timeout=60).brokers
+        found = client.describe_user_scram_credentials().result(60)
         assert {
             name: {(info.mechanism, info.iterations) for info in user.scram_credential_infos}
             for name, user in found.items()
         } == {"alice": {(SHA_512, 8192)}, "root": {(SHA_256, 16384), (SHA_512, 16384)}}
         deletions = [admin.UserScramCredentialDeletion(name, SHA_512) for name in ("alice", "root")]
         for done in client.alter_user_scram_credentials(deletions).values():
-            done.result(20)
+            done.result(60)
         assert store.users() == ["root"]
         assert list(users.credentials(store._engine, "root")) == ["SCRAM-SHA-256"]
 

@@ -105,7 +105,3 @@ def reset_at_bad(record: Any) -> None:
     """Of numbers: handle those that can be decoded at all."""
     with (directory() / "events").open("ab", buffering=0) as file:
         file.write(f"handled {record.value} {os.getpid()}\n".encode())
-
-
-async def asynchronous(record: Any) -> None:
-    handle(record)

@@ -31,7 +31,7 @@ WRITERS = 3
 ALREADY_EXISTS = 36
 
 pytestmark = [
-    pytest.mark.skipif(not shutil.which("etcd"), reason="it needs etcd"),
+    pytest.mark.needs("etcd"),
     pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"),  # asyncio's servers, when they close at an accept
 ]
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.kit.cluster import free_ports
 
-pytestmark = [pytest.mark.full, pytest.mark.skipif(not shutil.which("etcd"), reason="it needs etcd")]
+pytestmark = [pytest.mark.full, pytest.mark.needs("etcd")]
 
 
 def roles(port: int, secret: str) -> list[str]:

@@ -1,0 +1,39 @@
+"""The rules of the test tiers, as CONTRIBUTING.md states them."""
+
+import ast
+import re
+from pathlib import Path
+
+from tests.kit.table import for_each
+
+TESTS = Path(__file__).parents[1]
+SHARED = [TESTS / "conftest.py", *(TESTS / "kit").rglob("*.py")]
+DEFAULT = sorted((TESTS / "default").rglob("*.py"))
+
+
+def real_waits(source: str) -> list[str]:
+    """Calls that wait for a real duration. `asyncio.sleep` may yield for 0 seconds, or wait to be cancelled."""
+    calls = [ast.unparse(node) for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call)]
+    return [
+        call for call in calls if re.match(r"(time\.sleep|threading\.Timer)\(|asyncio\.sleep\((?!(0|3600)\))", call)
+    ]
+
+
+@for_each(path for path in DEFAULT if path != TESTS / "default" / "aio" / "kit.py")  # its `soon` polls a condition
+def test_the_default_tier_does_not_sleep(path: Path) -> None:
+    assert real_waits(path.read_text()) == []
+
+
+def test_canary_a_sleep_is_seen() -> None:
+    waits = ["time.sleep(0)", "asyncio.sleep(0.01)", "threading.Timer(1, f)"]
+    assert real_waits("\n".join([*waits, "asyncio.sleep(0)", "asyncio.sleep(3600)"])) == waits
+
+
+@for_each([*DEFAULT, *SHARED])
+def test_the_default_tier_imports_no_other_tier(path: Path) -> None:
+    assert re.findall(r"^ *(?:from|import) tests\.(?:system|project|soak).*", path.read_text(), re.MULTILINE) == []
+
+
+def test_every_test_is_in_a_tier() -> None:
+    tiers = {path.relative_to(TESTS).parts[0] for path in TESTS.rglob("test_*.py")}
+    assert tiers == {"default", "system", "project", "soak"}

@@ -1,0 +1,32 @@
+"""System tests that extend `tests/default/processes/test_background.py`."""
+
+import signal
+import threading
+
+from kafkalite.processes.background import BackgroundThread
+from tests.default.processes.test_background import PATIENCE
+
+
+def test_a_signal_handler_may_ask_while_it_interrupts_one_who_asks() -> None:
+    """The handler runs between any two instructions of `after`."""
+    tasks = BackgroundThread()
+    ran: list[int] = []
+    asked = 0
+
+    def ask(*_: object) -> None:
+        nonlocal asked
+        asked += 1
+        tasks.after(0, lambda: ran.append(1))
+
+    before = signal.signal(signal.SIGALRM, ask)
+    signal.setitimer(signal.ITIMER_REAL, 1e-4, 1e-4)
+    try:
+        for _ in range(20_000):
+            ask()
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, before)
+    done = threading.Event()
+    tasks.after(0, done.set)
+    assert done.wait(PATIENCE)
+    assert len(ran) == asked > 20_000
