@@ -170,7 +170,7 @@ class Forked:
             self._answer = pickle.loads(data)
 
 
-def _run(end: int, work: Callable[[], object], unmasked: set[signal.Signals]) -> None:
+def _run(end: int, work: Callable[[], object], unmasked: set[int | signal.Signals]) -> None:
     """Never returns or raises, whatever signal comes when: the child would go on as a second pytest."""
     answer: tuple[bool, object] = (False, "it was interrupted while it ended")
     try:

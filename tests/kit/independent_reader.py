@@ -62,9 +62,9 @@ def segments(path: Path, store_id: bytes) -> Iterator[Segment]:
     """All of them; what has no valid header under the number that it would have."""
     for file in path.glob("*.segment"):
         data = file.read_bytes()
-        found = segment(data, 0, store_id) or Segment(data, int(file.stem), (0, 0), (0, 0))
-        assert found.number == int(file.stem)
-        yield found
+        whole = segment(data, 0, store_id) or Segment(data, int(file.stem), (0, 0), (0, 0))
+        assert whole.number == int(file.stem)
+        yield whole
     data, at, gap, number = b"" if path.is_dir() else path.read_bytes(), 8192, 8192, 0
     while at < len(data):
         if found := segment(data, at, store_id):

@@ -55,7 +55,7 @@ class Truth(NamedTuple):
         return self.answers[-1]
 
     @property
-    def count(self) -> int:
+    def record_count(self) -> int:
         """How many records were acknowledged."""
         return sum(map(len, self.answer.values()))
 

@@ -1,8 +1,6 @@
-"""The rules of `model` hold, and each of them is needed."""
+"""The rules of `model` hold. The system tier shows that each of them is needed."""
 
 import random
-
-import pytest
 
 from tests.default.cluster.model import World
 
@@ -21,24 +19,5 @@ def harm(broken: str, worlds: int) -> str:
     return ""
 
 
-@pytest.mark.parametrize("worlds", [200, pytest.param(50_000, marks=pytest.mark.full)])
-def test_rules_hold(worlds: int) -> None:
-    assert harm("", worlds) == ""
-
-
-@pytest.mark.parametrize(
-    "rule",
-    [
-        "anybody may lead",
-        "a follower cuts to what it knows as published",
-        "stops waiting before etcd knows",
-        "adds before it waits",
-        "adds without what it found",
-        "an older copy keeps its name",
-        pytest.param("hosts go on with an old leader during a recovery", marks=pytest.mark.full),  # rarely does harm
-        "recovers without two hosts",
-        "recovers the longest journal",
-    ],
-)
-def test_a_broken_rule_does_harm(rule: str) -> None:
-    assert harm(rule, 10_000)
+def test_rules_hold() -> None:
+    assert harm("", 200) == ""

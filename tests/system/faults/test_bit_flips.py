@@ -80,7 +80,7 @@ def judged(truth: Truth, read: Callable[[], Answer], *, may_lose_last: bool) -> 
         return "whole"
     if may_lose_last and answer == truth.answers[-2]:
         return "torn end"
-    missing = truth.count - sum(map(len, answer.values()))
+    missing = truth.record_count - sum(map(len, answer.values()))
     LEDGER.lost(max(0, missing))
     LEDGER.wrong(1)
     pytest.fail(f"a wrong answer: {missing} records fewer, without an error")
@@ -148,7 +148,7 @@ def test_a_bit_of_the_journal_without_its_index(path: Path, killed: bool) -> Non
     assert outcomes["whole"] == 0
     assert 0 < outcomes["torn end"] <= last * 8 if killed else outcomes["torn end"] == 0
     assert outcomes["error"] > outcomes["torn end"] * 10
-    LEDGER.acknowledged(truth.count)
+    LEDGER.acknowledged(truth.record_count)
     check_end_to_end(truth)
 
 

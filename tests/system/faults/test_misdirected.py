@@ -66,7 +66,7 @@ def outcome(truth: Truth, *, may_lose_from: int) -> str:
         return "whole"
     if found in truth.answers[may_lose_from:]:
         return "torn end"
-    LEDGER.lost(max(0, truth.count - sum(map(len, found.values()))))
+    LEDGER.lost(max(0, truth.record_count - sum(map(len, found.values()))))
     LEDGER.wrong(1)
     return "wrong"
 
@@ -93,7 +93,7 @@ def test_a_block_of_the_journal(path: Path, unit: int, killed: bool) -> None:
             LEDGER.fault(f"derive {path.name} {killed}", f"{file.name}:{hit}", f"{name} {unit}")
     assert bad == []
     assert outcomes["error"] > outcomes["whole"]
-    LEDGER.acknowledged(truth.count)
+    LEDGER.acknowledged(truth.record_count)
     assert derive(path) == truth.answer
 
 

@@ -67,7 +67,7 @@ def outcome(truth: Truth, prefix: small_store.Answer | None) -> str:
         return "whole"
     if found == prefix:
         return "prefix"
-    LEDGER.lost(truth.count - sum(map(len, found.values())))
+    LEDGER.lost(truth.record_count - sum(map(len, found.values())))
     return "wrong"
 
 

@@ -7,19 +7,17 @@ import sys
 import time
 from pathlib import Path
 
-import pytest
-
 import kafkalite
 from kafkalite.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.schemas.apis.fetch import FETCH
 from kafkalite.schemas.apis.produce import PRODUCE
 from tests.default.server.kit import BY_NAME, fetch_request, produce_request, sent
+from tests.kit import LONG_SECONDS
 from tests.kit.apache_kafka import free_port, running
 from tests.kit.wire_client import WireClient
 
 IDLE = 1000
 BUSY = 100
-SECONDS = 120
 SAMPLES = 12
 MOST_GROWTH_MB = 4
 
@@ -41,7 +39,6 @@ class _Busy:
         self.answers += 1
 
 
-@pytest.mark.full
 def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
     tmp_path: Path,
 ) -> None:
@@ -61,7 +58,7 @@ def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
             one.ask()
         memory = []
         for _ in range(SAMPLES):
-            ends = time.monotonic() + SECONDS / SAMPLES
+            ends = time.monotonic() + LONG_SECONDS / SAMPLES
             while time.monotonic() < ends:
                 for key, _ in selector.select(1):
                     key.data.answer()
