@@ -39,6 +39,7 @@ class Queries:
     def __init__(self, store: str, *, write: bool) -> None:
         self._arguments = ["-P", "-m", __name__, store, *(["write"] if write else [])]
         self._next: asyncio.Task[Process] | None = None
+        self._children: list[Process] = []
 
     def prepare(self) -> None:
         """Start the process for the next query, unless it is there."""
@@ -47,9 +48,11 @@ class Queries:
 
     async def _start(self) -> Process:
         pipe = asyncio.subprocess.PIPE
-        return await asyncio.create_subprocess_exec(
+        child = await asyncio.create_subprocess_exec(
             sys.executable, *self._arguments, stdin=pipe, stdout=pipe, stderr=pipe, limit=LONGEST_LINE
         )
+        self._children = [*(other for other in self._children if other.returncode is None), child]
+        return child
 
     async def _take(self) -> Process:
         """The process that was prepared, if the system has not ended it, or else a new one."""
@@ -83,10 +86,11 @@ class Queries:
             await _end(child)
 
     async def close(self) -> None:
-        """End the process that waits."""
+        """Stop all processes, including those of canceled requests, before the event loop closes."""
         if self._next is not None:
-            await _end(await self._next)
+            await self._next
             self._next = None
+        await asyncio.gather(*map(_end, self._children))
 
 
 async def _end(child: Process) -> None:

@@ -15,6 +15,8 @@ from tests.kit.table import for_each
 
 PUBLIC_NAMES = Path(__file__).with_name("public_names.txt")
 CORE = {"lmdb", "msgpack", "xxhash", "zstandard"}
+UNMEASURED = {"COVERAGE_PROCESS_START": "", "COVERAGE_PROCESS_CONFIG": ""}
+"""The environment of a child whose imports are counted: coverage.py would add its own."""
 
 THIRD_PARTY = """
 import sys
@@ -41,7 +43,7 @@ def documented() -> list[str]:
 
 def imported(code: str, *arguments: object) -> set[str]:
     """The third-party packages that are in a fresh interpreter after this code and were not before."""
-    with procs.python(THIRD_PARTY.format(code=code), *arguments) as child:
+    with procs.python(THIRD_PARTY.format(code=code), *arguments, env=UNMEASURED) as child:
         return set(child.succeed()[-1].split())
 
 
@@ -103,7 +105,7 @@ seldom = {"subprocess", "tempfile", "difflib", "kafkalite.maintenance"}
 assert not seldom & set(sys.modules), seldom & set(sys.modules)
 assert {"check", "repair", "copy_topics", "Report"} <= set(dir(kafkalite))
 """
-    with procs.python(code, tmp_path / "shop.klite") as child:
+    with procs.python(code, tmp_path / "shop.klite", env=UNMEASURED) as child:
         child.succeed()
 
 
@@ -119,7 +121,7 @@ dear = {"dataclasses", "inspect", "logging", "traceback", "shutil", "socket", "z
 assert not dear & set(sys.modules), dear & set(sys.modules)
 assert "Stats" in dir(kafkalite)
 """
-    with procs.python(code, tmp_path / "shop.klite") as child:
+    with procs.python(code, tmp_path / "shop.klite", env=UNMEASURED) as child:
         child.succeed()
 
 

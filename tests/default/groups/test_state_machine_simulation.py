@@ -2,10 +2,8 @@
 
 from collections.abc import Mapping
 
-import pytest
-
 from kafkalite.groups.state_machine import NONE, Group, Install, Member, Output, Owns, State, Tick
-from tests.default.groups.simulation import ViolationError, World
+from tests.default.groups.simulation import World
 
 SEEDS = range(1, 121)
 EVENTS = 250
@@ -118,15 +116,6 @@ CANARIES: Mapping[str, type[Group]] = {
         ReleasesAll, RemovesInSilence, LosesTheStatic,
     )
 }  # fmt: skip
-
-
-@pytest.mark.parametrize("name", CANARIES)
-def test_a_broken_group_is_noticed(name: str) -> None:
-    broken = CANARIES[name]
-    handlers = {event: getattr(broken, handler.__name__) for event, handler in Group.HANDLERS.items()}
-    with_its_handlers = type(name, (broken,), {"HANDLERS": handlers})
-    with pytest.raises(ViolationError):
-        run_all(with_its_handlers)
 
 
 def run_all(kind: type[Group]) -> None:

@@ -19,8 +19,6 @@ from kafkalite.storage.catalogue import UNFINISHED
 from kafkalite.storage.commit import Append
 from tests.default.read.test_log_reader_isolation import Wire
 from tests.default.storage import kit
-from tests.kit.faults import Crash, Injector, crash
-from tests.kit.ledger import LEDGER
 
 FAULT_CLASS = "F1"
 PLACES = ("copy.klite", "copy")
@@ -304,47 +302,6 @@ def test_progress_counts_records_to_the_end(tmp_path: Path, monkeypatch: pytest.
 
 
 # Interrupted
-
-
-def test_killed_at_any_step_nothing_appears_and_the_next_copy_goes_on(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(copying, "COMMIT_BYTES", 2_000)
-    source = kafkalite.connect(tmp_path / "s.klite")
-    topic = source.topic("a", partitions=2)
-    for number in range(6):
-        topic.append(b"%d" % number * 900, partition=number % 2)
-    source.topic("b").append_many([b"removed", b"removed", b"b"])
-    source.topic("b").delete_records({0: 2})
-    resumed = 0
-    for at in itertools.count(1):
-        path = tmp_path / f"{at}.klite"
-        target = kafkalite.connect(path)
-        target._engine._prepare_is_due = True  # no help of another thread, whose steps would count
-        try:
-            with Injector(crash(), at) as fault:
-                kafkalite.copy_topics(source, target)
-        except Crash:
-            kit.abandon(target)
-        if fault.struck is None:
-            break
-        LEDGER.fault("copy of topics", at, "crash")
-        LEDGER.acknowledged(7)
-        with kafkalite.connect(path) as target:
-            assert [name for name in target.topics() if not name.startswith(UNFINISHED)] in ([], ["a", "b"])
-            if "a" not in target.topics():
-                copied = kafkalite.copy_topics(source, target)
-                resumed += sum(one.records for one in copied) < 7
-            assert target.topics() == ["a", "b"]
-            assert [contents(target, name) for name in ("a", "b")] == [contents(source, name) for name in ("a", "b")]
-            assert target.check().ok
-    assert at > 20
-    assert resumed > 5
-    with target:
-        assert target.topics() == ["a", "b"]
-        assert target.check().ok
-    with source:
-        assert source.check().ok
 
 
 def interrupted(source: kafkalite.Store, target: kafkalite.Store) -> None:

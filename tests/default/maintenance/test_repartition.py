@@ -30,7 +30,7 @@ from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
 from kafkalite.storage.internal import OFFSETS_LOG
 from tests.default.read.test_log_reader_isolation import Wire
-from tests.default.storage.kit import Fault, Killed, abandon, reboot
+from tests.default.storage.kit import Killed
 from tests.kit.manual_clock import ManualClock, until
 
 OpenStore = Callable[..., Store]
@@ -381,39 +381,6 @@ def test_a_topic_of_a_group_of_kafka_clients_is_refused_while_they_run(store: St
 
 
 # Interruptions
-
-
-def test_killed_at_any_step_the_old_topic_works_and_the_next_call_finishes(
-    open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(copy_topics, "COMMIT_BYTES", 2000)
-    store = open_store(path)
-    topic: Any = store.topic("t", partitions=1)
-    fill(topic, 100)
-    written = 100
-    for step in itertools.count(1):
-        before = topic.partition_count
-        try:
-            with Fault(step):
-                topic.repartition(before + 1)
-        except Killed:
-            abandon(store)
-            if step % 3 == 0:  # the index is derived from the journal
-                reboot(monkeypatch)
-            store = open_store(path)
-            topic = store.topic("t")
-            assert topic.partition_count in (before, before + 1)
-            assert by_key(topic) == expected(written)
-            fill(topic, 10, first=written)
-            written += 10
-            if step % 4 == 0:
-                topic.repartition(before + 1)
-                assert by_key(topic) == expected(written)
-            continue
-        break
-    assert step > 10
-    assert by_key(topic) == expected(written)
-    assert store.topics() == ["t"]
 
 
 def test_a_deleted_topic_leaves_no_unfinished_copy(store: Store) -> None:

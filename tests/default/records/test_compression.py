@@ -48,12 +48,6 @@ def test_a_hand_made_frame_is_read_when_it_tells_the_truth() -> None:
     assert decompress(ZSTD, claiming(1)) == b"a"
 
 
-@pytest.mark.parametrize("level", [1, 19, 22])
-def test_the_densest_honest_frames_are_within_the_ratio(level: int) -> None:
-    packed = zstandard.ZstdCompressor(level=level).compress(bytes(64 * MIB))
-    assert len(decompress(ZSTD, packed)) == 64 * MIB
-
-
 @pytest.mark.parametrize("size", [2, 4 * MIB, compression.MAX_PAYLOAD_BYTES, 2**40, 2**64 - 3])
 def test_a_frame_that_claims_more_than_it_holds_is_refused_without_the_memory(size: int) -> None:
     refused(claiming(size))

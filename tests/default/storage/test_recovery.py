@@ -218,21 +218,6 @@ def test_a_recovery_interrupted_at_every_step_is_repeated_with_the_same_result(
     assert steps > 5
 
 
-def test_a_recovery_interrupted_again_and_again_gets_there(path: Path, tmp_path: Path) -> None:
-    crashed(path)
-    place = copied(path, tmp_path, "copy")
-    for at in range(1, 100):
-        try:
-            with Fault(at, Killed):
-                store = kafkalite.connect(place)
-        except Killed:
-            abandon_at(place)
-        else:
-            abandon(store)
-            break
-    assert recovered(place) == NAMES
-
-
 def test_a_recovery_on_a_full_disk_changes_nothing(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = copied(crashed(path), tmp_path, "copy")
 

@@ -101,3 +101,21 @@ def test_a_process_waits_for_the_next_query(open_store: OpenStore, tmp_path: Pat
 
     one, other = asyncio.run(run())
     assert one == other == ['{"is_endless": false, "columns": ["n"]}', "[1]", '{"is_cut": false}']
+
+
+def test_closing_ends_the_process_of_a_query_that_is_still_running(open_store: OpenStore, tmp_path: Path) -> None:
+    """A canceled request cannot wait for its process, which would then outlive the event loop."""
+    store = open_store(tmp_path / "shop.klite")
+    store.topic("orders", value=kafkalite.JSON).append({"n": 1})
+
+    async def run() -> None:
+        queries = query.Queries(str(store.path), write=False)
+        queries.prepare()
+        assert queries._next is not None
+        child = await queries._next
+        lines = queries.run("SELECT n FROM orders EMIT CHANGES")
+        await anext(lines)
+        await queries.close()
+        assert child.returncode is not None
+
+    asyncio.run(run())

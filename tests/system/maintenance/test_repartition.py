@@ -1,12 +1,18 @@
 """System tests that extend `tests/default/maintenance/test_repartition.py`."""
 
+import itertools
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
+
+import pytest
 
 from kafkalite import (
     Store,
 )
-from tests.default.maintenance.test_repartition import by_key, store
+from kafkalite.maintenance import copy_topics
+from tests.default.maintenance.test_repartition import by_key, expected, fill, store
+from tests.default.storage.kit import Fault, Killed, abandon, reboot
 from tests.kit import procs
 
 __all__ = ["store"]  # fixtures
@@ -49,3 +55,36 @@ def test_writers_in_other_processes_notice_nothing_and_lose_nothing(store: Store
     for name, count in counts.items():
         for key in range(10):
             assert found.get(name + b"-%d" % key, []) == [b"%d" % number for number in range(key, count, 10)]
+
+
+def test_killed_at_any_step_the_old_topic_works_and_the_next_call_finishes(
+    open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(copy_topics, "COMMIT_BYTES", 2000)
+    store = open_store(path)
+    topic: Any = store.topic("t", partitions=1)
+    fill(topic, 100)
+    written = 100
+    for step in itertools.count(1):
+        before = topic.partition_count
+        try:
+            with Fault(step):
+                topic.repartition(before + 1)
+        except Killed:
+            abandon(store)
+            if step % 3 == 0:  # the index is derived from the journal
+                reboot(monkeypatch)
+            store = open_store(path)
+            topic = store.topic("t")
+            assert topic.partition_count in (before, before + 1)
+            assert by_key(topic) == expected(written)
+            fill(topic, 10, first=written)
+            written += 10
+            if step % 4 == 0:
+                topic.repartition(before + 1)
+                assert by_key(topic) == expected(written)
+            continue
+        break
+    assert step > 10
+    assert by_key(topic) == expected(written)
+    assert store.topics() == ["t"]

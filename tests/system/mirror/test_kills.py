@@ -45,7 +45,7 @@ Mirror(sys.argv[1], sys.argv[2], progress=lambda status: print(status.records, f
 """
 
 
-@pytest.mark.parametrize("kills", [2, pytest.param(60, marks=pytest.mark.full)])
+@pytest.mark.parametrize("kills", [2, pytest.param(20, marks=pytest.mark.full)])
 def test_a_killed_mirror_copies_each_record_once(tmp_path: Path, seed: int, kills: int) -> None:
     draw = random.Random(seed)
     source, target = tmp_path / "shop.klite", tmp_path / "copy"

@@ -1,0 +1,30 @@
+"""System tests that extend `tests/default/storage/test_recovery.py`."""
+
+from pathlib import Path
+
+import kafkalite
+from tests.default.storage.kit import (
+    Fault,
+    Killed,
+    abandon,
+    abandon_at,
+    copied,
+)
+from tests.default.storage.test_recovery import NAMES, _new_boot, crashed, recovered
+
+__all__ = ["_new_boot"]  # fixtures
+
+
+def test_a_recovery_interrupted_again_and_again_gets_there(path: Path, tmp_path: Path) -> None:
+    crashed(path)
+    place = copied(path, tmp_path, "copy")
+    for at in range(1, 100):
+        try:
+            with Fault(at, Killed):
+                store = kafkalite.connect(place)
+        except Killed:
+            abandon_at(place)
+        else:
+            abandon(store)
+            break
+    assert recovered(place) == NAMES
