@@ -317,9 +317,9 @@ class TransactionStateError(KafkaliteError):
 
 
 class DeliveryError(KafkaliteError):
-    """Records sent by this producer were not committed; `.failures` holds one (record, error) each."""
+    """Records sent by this producer were not acknowledged; `.failures` holds one (record, error) each."""
 
-    fix = "Check each delivery's error, and send the retriable ones again."
+    fix = "Check each error. After `OutcomeUnknownError` or `StoreFailedError`, read the topic before you send again."
 
     def __init__(self, message: str, failures: tuple[tuple[Any, BaseException], ...] = ()) -> None:
         super().__init__(message)

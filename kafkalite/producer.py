@@ -26,6 +26,8 @@ from kafkalite.errors import (
     InterruptedCallError,
     KafkaliteError,
     KafkaTimeoutError,
+    OutcomeUnknownError,
+    StoreFailedError,
     TransactionStateError,
     UnknownPartitionError,
     UnknownTopicError,
@@ -567,7 +569,12 @@ class Producer:
             self._targets = {}
 
     def close(self) -> None:
-        """Commit what is left; idempotent. Raises `DeliveryError` for failures that no delivery has reported."""
+        """Commit the remaining records and close the producer. Calling it again does nothing.
+
+        Raises:
+            DeliveryError: Records failed, and no delivery has reported that.
+            KafkaTimeoutError: Records are still pending after `delivery_timeout_ms`. They may be committed later.
+        """
         self._close(self._delivery_timeout)
 
     def _close(self, timeout: float) -> None:
@@ -587,7 +594,11 @@ class Producer:
         failures = tuple(failure for batch in self._queue.failed for failure in batch.failures())
         if failures:
             shown = "; ".join(dict.fromkeys(str(error) for _, error in failures[:SHOWN_FAILURES]))
-            raise DeliveryError(f"{len(failures)} records were not committed: {shown}", failures)
+            # After a failed flush, the records are in the journal, and a later flush publishes them.
+            unknown = sum(isinstance(error, OutcomeUnknownError | StoreFailedError) for _, error in failures)
+            counts = {"were not committed": len(failures) - unknown, "may or may not be committed": unknown}
+            summary = ", and ".join(f"{count} records {outcome}" for outcome, count in counts.items() if count)
+            raise DeliveryError(f"{summary}: {shown}", failures)
 
 
 def refuse_longer(columns: Sequence[list[Any] | None]) -> None:

@@ -17,6 +17,7 @@ import gc
 import os
 import pwd
 import random
+import re
 import shutil
 import signal
 import subprocess
@@ -40,6 +41,11 @@ from tests.kit.ledger import Reporter
 
 SEED_VARIABLE = "KAFKALITE_SEED"
 
+INHERITED = re.compile(
+    r"FORCE_COLOR|NO_COLOR|PY_COLORS|TTY_\w+|COLUMNS|LINES|GITHUB_ACTIONS|RICH_CLICK_\w+|TERMINAL_WIDTH"
+    r"|KAFKALITE_(STORE|PASSWORD|COMMAND_CONFIG)"
+)
+"""Variables of the user's shell that change what the command line reads or prints."""
 FULL_TIMEOUT_S = 1200
 MEMORY = Path("/dev/shm")
 LAYOUT_PARAMETERS = {"layout", "path", "place", "suffix"}
@@ -90,12 +96,21 @@ def pytest_configure(config: pytest.Config) -> None:
     """Choose the run's seed, which xdist workers inherit. Let Ctrl-C reach the tests' processes."""
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:  # as in a background job; child processes would inherit it
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    isolate_from_the_shell()
     is_full = config.getoption("full")
     os.environ.setdefault(SEED_VARIABLE, str(random.randrange(2**32) if is_full else 0))
     hypothesis.settings.load_profile("full" if is_full else "sample")
     if not is_full and has_much_memory():
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))  # where `tmp_path` is
     config.pluginmanager.register(Reporter(), "fault ledger")
+
+
+def isolate_from_the_shell() -> None:
+    """Remove the variables that would change results, and keep requests to local servers away from a proxy."""
+    for name in filter(INHERITED.fullmatch, list(os.environ)):
+        del os.environ[name]
+    direct = [os.environ.get("no_proxy") or os.environ.get("NO_PROXY"), "127.0.0.1,localhost"]
+    os.environ["no_proxy"] = os.environ["NO_PROXY"] = ",".join(filter(None, direct))
 
 
 def has_much_memory() -> bool:

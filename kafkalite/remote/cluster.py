@@ -40,6 +40,7 @@ from kafkalite.errors import (
     ConfigError,
     FencedMemberError,
     GroupNotEmptyError,
+    GroupNotFoundError,
     KafkaliteError,
     KafkaTimeoutError,
     StorePermissionError,
@@ -231,13 +232,14 @@ class Cluster:
 
     def ask(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
         """The answers to a method of `admin` that may be repeated, by their keys."""
+        return self.retried(
+            lambda seconds: self._ask_once(what, method, *arguments, request_timeout=seconds, **options)
+        )
 
-        def look(seconds: float) -> dict[Any, Any]:
-            admin = self.admin  # held until all answers are there
-            answers = getattr(admin, method)(*arguments, request_timeout=seconds, **options)
-            return {key: self.outcome(answer, what) for key, answer in answers.items()}
-
-        return self.retried(look)
+    def _ask_once(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
+        admin = self.admin  # held until all answers are there
+        answers = getattr(admin, method)(*arguments, **options)
+        return {key: self.outcome(answer, what) for key, answer in answers.items()}
 
     def retried(self, look: Callable[[float], T]) -> T:
         """Call `look` with growing time limits: the library would wait for a broker that is gone, and ask no other."""
@@ -398,7 +400,18 @@ class Cluster:
 
     def delete_group(self, group_id: str) -> None:
         """Delete a group; raises `GroupNotFoundError`, `GroupNotEmptyError`."""
-        self.ask(f"deleting group {group_id!r}", "delete_consumer_groups", [group_id])
+        what, attempts = f"deleting group {group_id!r}", 0
+
+        def delete(seconds: float) -> None:
+            nonlocal attempts
+            attempts += 1
+            try:
+                self._ask_once(what, "delete_consumer_groups", [group_id], request_timeout=seconds)
+            except GroupNotFoundError:
+                if attempts == 1:  # otherwise an attempt that timed out may have deleted it
+                    raise
+
+        self.retried(delete)
 
     def _offsets(self, topic: TopicState, partitions: Iterable[int], wanted: OffsetSpec) -> dict[int, int]:
         asked = {TopicPartition(topic.name, topic.log_id(number)): wanted for number in partitions}

@@ -209,8 +209,8 @@ class Sender:
         pending = sum(not batch.is_settled for batch in in_flight)
         if pending:
             raise KafkaTimeoutError(
-                f"{pending} records were not committed by {self._cluster.name} in the time allowed: allow more time, "
-                "or check why the cluster is slow"
+                f"{pending} records were not committed by {self._cluster.name} in the time allowed, and may still be: "
+                "allow more time, or check why the cluster is slow"
             )
         self._callbacks.wait(deadline, in_flight)
 

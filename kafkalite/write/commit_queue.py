@@ -104,7 +104,8 @@ class CommitQueue:
         pending = sum(batch.count for batch in queued if not batch.is_settled)
         if pending:
             raise KafkaTimeoutError(
-                f"{pending} records were not committed in the time allowed: allow more time, or fix the cause ({error})"
+                f"{pending} records were not committed in the time allowed, and may still be: allow more time, or fix "
+                f"the cause ({error})"
             ) from error
         self._callbacks.wait(deadline, queued)
 

@@ -67,7 +67,8 @@ class Delivery(Generic[T]):
             pending.wait(Deadline(timeout))
             if not pending.is_done:
                 raise KafkaTimeoutError(
-                    f"the record was not committed within {timeout} s: allow more time, or check why the store is slow"
+                    f"the record was not committed within {timeout} s, and may still be: allow more time, or check why "
+                    "the store is slow"
                 )
         return pending.error_of(self._token)
 

@@ -607,3 +607,16 @@ def test_a_producer_dropped_without_close_still_delivers_and_warns(store: Store)
     del producer
     gc.collect()
     assert next(topic.read(until=None)).value == b"v"
+
+
+@pytest.mark.parametrize("error", [OutcomeUnknownError, StoreFailedError])
+def test_close_does_not_deny_a_record_whose_outcome_is_unknown(
+    store: Store, refusals: Refusals, manual_clock: ManualClock, error: type[Exception]
+) -> None:
+    topic, producer = store.topic("t"), store.producer(delivery_timeout_ms=1000)
+    refusals.before = error("the flush was not confirmed")
+    producer.send(topic, b"x")
+    manual_clock.advance(2)
+    refusals.before = None
+    with pytest.raises(DeliveryError, match=r"^1 records may or may not be committed: "):
+        producer.close()

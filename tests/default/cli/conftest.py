@@ -33,9 +33,8 @@ def _checked(place: Path) -> Iterator[Path]:
 
 
 @pytest.fixture
-def run(monkeypatch: pytest.MonkeyPatch) -> Run:
+def run() -> Run:
     """Run the command line in this process; `input` is text or bytes."""
-    monkeypatch.delenv("KAFKALITE_STORE", raising=False)
 
     def invoke(*arguments: object, **options: Any) -> Result:
         return CliRunner().invoke(cli, [str(argument) for argument in arguments], prog_name="kafkalite", **options)

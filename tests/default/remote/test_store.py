@@ -21,6 +21,7 @@ from kafkalite import (
     UnsupportedError,
 )
 from kafkalite.remote import consumer_group, producer, store, topic, transaction
+from kafkalite.remote.cluster import Cluster
 
 QUICK = {"socket.connection.setup.timeout.ms": 1000}
 HANDLED = {
@@ -153,3 +154,23 @@ def test_topics_are_pickled_with_their_connection(cluster: kafkalite.Store) -> N
     again = pickle.loads(pickle.dumps(orders))
     assert [record.value for record in again.read()] == ["1"]
     again._store.close()
+
+
+def test_deleting_a_group_succeeds_if_the_first_response_is_lost(
+    served: kafkalite.Store, cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    served.topic("t").append(b"x")
+    served.alter_offsets("g", {kafkalite.TopicPartition("t", 0): 1})
+    outcome, lost = Cluster.outcome, [KafkaTimeoutError("the response was lost")]
+
+    def lose_the_first(self: Cluster, answer: Future[object], what: str) -> object:
+        result = outcome(self, answer, what)
+        if lost:
+            raise lost.pop()
+        return result
+
+    monkeypatch.setattr(Cluster, "outcome", lose_the_first)
+    cluster.delete_group("g")
+    assert (lost, served.groups()) == ([], [])
+    with pytest.raises(kafkalite.GroupNotFoundError):
+        cluster.delete_group("never-existed")

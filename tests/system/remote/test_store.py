@@ -24,7 +24,7 @@ def test_an_unreachable_host_is_named() -> None:
 def test_the_extra_is_named_where_it_is_missing() -> None:
     program = "import sys; sys.modules['confluent_kafka'] = None; import kafkalite; kafkalite.connect('kafka://host')"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, timeout=60)
-    assert "UnsupportedError: a Kafka cluster needs confluent-kafka" in done.stderr
+    assert "UnsupportedError: connecting to kafka:// requires the 'kafka' extra" in done.stderr
 
 
 FORKING = """
