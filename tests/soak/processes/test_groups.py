@@ -3,10 +3,11 @@
 import random
 from pathlib import Path
 
+from tests.kit import LONG_SECONDS
 from tests.kit.forks import Board
 from tests.system.processes.conftest import Fork
 from tests.system.processes.test_groups import run_turmoil
 
 
 def test_members_come_and_go_for_long(fork: Fork, board: Board, scratch: Path, seed: int) -> None:
-    run_turmoil(fork, board, scratch, random.Random(seed), 250, 0.3)
+    run_turmoil(fork, board, scratch, random.Random(seed), round(3 * LONG_SECONDS), 0.3)

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit import LONG_SECONDS
 from tests.kit.forks import Board
 from tests.system.processes.conftest import Fork
 from tests.system.processes.test_kills import KILLS, hunt
@@ -13,4 +14,4 @@ from tests.system.processes.test_kills import KILLS, hunt
 def test_writers_killed_for_a_long_time(
     fork: Fork, board: Board, place: Path, tmp_path: Path, durability: str, seed: int
 ) -> None:
-    hunt(fork, board, place, tmp_path, durability=durability, seed=seed, kills=75 * KILLS)
+    hunt(fork, board, place, tmp_path, durability=durability, seed=seed, kills=round(LONG_SECONDS / 4 * KILLS))

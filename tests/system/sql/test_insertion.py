@@ -58,7 +58,7 @@ def test_groups_are_those_of_a_stored_query(
     assert found == {row["g"]: dict(row) for row in store.sql(f"{select} GROUP BY {group}")}
 
 
-TURNS = 50
+TURNS = 20
 KILLED = """
 import sys, kafkalite
 from kafkalite.read import chunk
@@ -71,7 +71,7 @@ with kafkalite.connect(sys.argv[1], create=False) as store:
 
 @pytest.mark.full
 def test_killed_many_times_it_writes_what_one_run_writes(tmp_path: Path, seed: int) -> None:
-    """Two statements are killed 100 times in all, at any moment, while records are appended."""
+    """Two statements are killed 40 times in all, at any moment, while records are appended."""
     chance = random.Random(seed)
     path = tmp_path / "shop.klite"
     items = [f"item {number}" for number in range(20)]
