@@ -114,9 +114,3 @@ def close_at_each(program: Program, path: Path, is_wanted: Callable[[Line], bool
 )
 def test_in_one_function(tmp_path: Path, program: Program, function: str) -> None:
     close_at_each(program, tmp_path / "s.klite", lambda line: line[1] == function)
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("program", [iterate, copy, share, produce])
-def test_at_every_line(tmp_path: Path, program: Program) -> None:
-    close_at_each(program, tmp_path / "s.klite", bool)

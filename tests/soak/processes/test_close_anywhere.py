@@ -1,0 +1,16 @@
+"""Soak tests that extend `tests/system/processes/test_close_anywhere.py`."""
+
+import random
+from pathlib import Path
+
+import pytest
+
+from tests.kit import LONG_SECONDS
+from tests.system.processes.test_close_anywhere import Program, close_at_each, copy, iterate, produce, share
+
+
+@pytest.mark.parametrize("program", [iterate, copy, share, produce])
+def test_at_every_line(tmp_path: Path, program: Program, seed: int) -> None:
+    """Every line if KAFKALITE_LONG_SECONDS is at least 120, otherwise a random share of them."""
+    draw = random.Random(seed)
+    close_at_each(program, tmp_path / "s.klite", lambda _: 120 * draw.random() < LONG_SECONDS)
