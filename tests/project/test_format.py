@@ -405,7 +405,7 @@ def test_the_reader_refuses_what_kafkalite_refuses(path: Path) -> None:
                 found = reader.read(path)
                 assert {log: found[place] for log, place in small_store.LOGS.items()} == expected
     assert reader.read(path) == whole
-    assert truth.count == sum(map(len, whole.values()))
+    assert truth.record_count == sum(map(len, whole.values()))
 
 
 @pytest.mark.skipif(find_spec("crc32c") is None, reason="Kafka's own batches need the extra `wire`")

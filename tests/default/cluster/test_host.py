@@ -1,10 +1,8 @@
-"""Hosts of a cluster in one process, with one etcd."""
+"""What a host refuses, and how it waits for a copy. The system tier runs whole clusters."""
 
 import contextlib
 import socket
-import subprocess
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest.mock import Mock
@@ -13,115 +11,13 @@ import pytest
 
 import kafkalite
 from kafkalite.cluster import host as host_module
-from kafkalite.cluster import node as node_module
 from kafkalite.cluster.connection import COPY, HELLO, Message, connect, facts
 from kafkalite.cluster.etcd import Found
-from kafkalite.cluster.host import Host, ask, ask_host
-from kafkalite.cluster.node import Node
+from kafkalite.cluster.host import Host, ask_host
 from kafkalite.cluster.record import ClusterRecord
-from kafkalite.cluster.secret import Secret
 from kafkalite.errors import ConfigError, UnsupportedError
-from kafkalite.schemas.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
-from kafkalite.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
-from tests.kit.wire_client import WireClient
-
-NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS, NOT_CONTROLLER = 6, 19, 41
-
-needs_etcd = pytest.mark.needs("etcd")
-
-
-def create_topic(client: WireClient, name: str) -> None:
-    topic = CreatableTopic(name=name, num_partitions=1, replication_factor=3, assignments=(), configs=())
-    until(lambda: is_done(client.call(CREATE_TOPICS, CreateTopicsRequest(topics=[topic])).topics[0].error_code))
-
-
-def is_done(code: int) -> bool:
-    """Whether it is, and not refused because a copy is late."""
-    assert code in (0, NOT_ENOUGH_REPLICAS)
-    return not code
-
-
-@pytest.fixture
-def etcd(tmp_path: Path) -> Iterator[str]:
-    port = free_ports()
-    client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
-    command = [
-        "etcd", "--name", "only", "--data-dir", str(tmp_path / "etcd"), "--log-level", "error", "--listen-client-urls",
-        client, "--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-        "--initial-cluster", f"only={peer}",
-    ]  # fmt: skip
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    yield client
-    process.kill()
-    process.wait()
-
-
-class Hosts:
-    """Three hosts, each in a thread."""
-
-    def __init__(self, directory: Path, etcd: str, secret: Secret | None = None) -> None:
-        self.directory, self.etcd, self.secret = directory, etcd, secret
-        self.ports = {name: free_ports() for name in "abc"}
-        self.peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in self.ports.items())
-        self._running: dict[str, tuple[Host, threading.Thread]] = {}
-
-    def start(self, names: str) -> None:
-        for name in names:
-            config = {"super.users": "User:ANONYMOUS"}
-            host = Host(self.directory / name, name, self.peers, [self.etcd], self.secret, config=config)
-            thread = threading.Thread(target=host.run)
-            thread.start()
-            self._running[name] = host, thread
-
-    def stop(self, names: str) -> None:
-        for name in names:
-            if name in self._running:
-                host, thread = self._running.pop(name)
-                host.stop()
-                thread.join()
-
-    def roles(self) -> dict[str, object]:
-        with contextlib.suppress(kafkalite.KafkaTimeoutError):
-            for name in self._running:
-                return {
-                    one: answer.get("role") for one, answer in ask(f"127.0.0.1:{self.ports[name]}", self.secret).items()
-                }
-        return {}
-
-    def node(self, name: str) -> Node:
-        node = self._running[name][0]._node
-        assert node is not None
-        return node
-
-    def client(self, name: str) -> WireClient:
-        return WireClient("127.0.0.1", self.ports[name])
-
-    def leader(self, name: str) -> WireClient:
-        """A client of the leader. Its server begins anew when it takes over, and drops earlier connections."""
-        group = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id="g", topics=None)])
-
-        def leads() -> bool:
-            with contextlib.suppress(OSError), self.client(name) as client:
-                return not client.call(OFFSET_FETCH, group).groups[0].error_code
-            return False
-
-        until(leads)
-        return self.client(name)
-
-
-@pytest.fixture
-def hosts(tmp_path: Path, etcd: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
-    """None takes over only because this process stood still, and so its leader was silent."""
-    monkeypatch.setattr(node_module, "SILENCE", 3600.0)
-    running = Hosts(tmp_path, etcd)
-    yield running
-    running.stop("abc")
-    for name in "abc":
-        if (tmp_path / name).exists():
-            with kafkalite.connect(tmp_path / name) as store:
-                assert store.check().ok
 
 
 @pytest.mark.parametrize(

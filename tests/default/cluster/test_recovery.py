@@ -9,9 +9,6 @@ from kafkalite.cluster.etcd import Found
 from kafkalite.cluster.member import parse_peers
 from kafkalite.cluster.recovery import recover
 from kafkalite.errors import ConfigError
-from tests.default.cluster.test_host import etcd, hosts
-
-__all__ = ["etcd", "hosts"]
 
 
 def test_hosts_with_different_stores_are_not_mixed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,9 +13,9 @@ from kafkalite.cluster.etcd import Etcd, Unanswered
 from kafkalite.cluster.etcd_process import EtcdProcess, own_etcd
 from kafkalite.cluster.host import NEW_HOST, Host, ask_host
 from kafkalite.cluster.member import Member, parse_peers
-from tests.default.cluster.test_host import needs_etcd
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
+from tests.system.cluster.kit import needs_etcd
 
 
 @pytest.fixture

@@ -47,22 +47,18 @@ from kafkalite.server.apis.describe_configs import BROKER
 from kafkalite.server.apis.describe_quorum import METADATA as METADATA_LOG
 from kafkalite.server.error_code import COORDINATOR_NOT_AVAILABLE, NOT_COORDINATOR
 from kafkalite.storage.follower import Follower
-from tests.default.cluster.test_host import (
+from tests.default.server.kit import fetch, produce, sent
+from tests.kit.manual_clock import until
+from tests.kit.wire_client import WireClient
+from tests.system.cluster.kit import (
     NOT_CONTROLLER,
     NOT_ENOUGH_REPLICAS,
     NOT_LEADER_OR_FOLLOWER,
     Hosts,
     create_topic,
-    etcd,
-    hosts,
     is_done,
     needs_etcd,
 )
-from tests.default.server.kit import fetch, produce, sent
-from tests.kit.manual_clock import until
-from tests.kit.wire_client import WireClient
-
-__all__ = ["etcd", "hosts"]  # fixtures
 
 
 def append(client: WireClient, value: bytes) -> None:

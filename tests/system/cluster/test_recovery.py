@@ -11,9 +11,9 @@ from kafkalite.cluster.member import parse_peers
 from kafkalite.cluster.record import FLOOR, RECORD
 from kafkalite.cluster.recovery import recover
 from kafkalite.errors import ConfigError, NotEnoughReplicasError
-from tests.default.cluster.test_host import Hosts, create_topic, needs_etcd
 from tests.default.server.kit import produce, sent
 from tests.kit.manual_clock import until
+from tests.system.cluster.kit import Hosts, create_topic, needs_etcd
 
 
 @needs_etcd

@@ -16,13 +16,11 @@ from kafkalite.cluster.etcd import Unanswered, existing_etcd
 from kafkalite.cluster.host import Host, ask
 from kafkalite.cluster.secret import Secret, make_secret
 from kafkalite.errors import ConfigError
-from tests.default.cluster.test_host import Hosts, create_topic, etcd, needs_etcd
 from tests.default.server.kit import produce, sent
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
-
-__all__ = ["etcd"]
+from tests.system.cluster.kit import Hosts, create_topic, needs_etcd
 
 pytestmark = pytest.mark.needs("openssl")
 

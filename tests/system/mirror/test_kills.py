@@ -21,7 +21,7 @@ with kafkalite.connect(sys.argv[1]) as store, store.producer(linger_ms=1) as pro
     while True:
         for _ in range(draw.randrange(1, 400)):
             number += 1
-            topic, size = draw.choice(["orders", "users"]), draw.choice([0, 10, 5000])
+            topic, size = draw.choice(["orders", "users"]), draw.choices([0, 10, 5000], [10, 10, 1])[0]
             producer.send(topic, b"%d:" % number + bytes(size), key=b"%d" % draw.randrange(50))
         producer.flush()
         time.sleep(0.01)
