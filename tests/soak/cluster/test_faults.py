@@ -33,6 +33,7 @@ ALREADY_EXISTS = 36
 pytestmark = [
     pytest.mark.needs("etcd"),
     pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"),  # asyncio's servers, when they close at an accept
+    pytest.mark.filterwarnings("ignore:.*_SelectorTransport.__del__"),  # the same event on Python 3.13
 ]
 
 
@@ -160,7 +161,7 @@ class Story:
         self.cluster.network.set(links, "open")
 
 
-FAULTS = [name for name in vars(Story) if "_" in name.strip("_")]
+FAULTS = [name for name in vars(Story) if "_" in name and not name.startswith("_")]
 """Killing is quick, and comes more often."""
 FREQUENT = [name for name in FAULTS if "killed" in name and "stopped" not in name]
 
