@@ -1,4 +1,4 @@
-"""Bad input: what users, disks and signals do to a store, and what the error says: the thing, the value and the fix."""
+"""Bad input: each error names the thing, the value and the fix."""
 
 import contextlib
 import os

@@ -1,4 +1,4 @@
-"""Members in a loop: what is confirmed and committed when, waiting, cancelling, callbacks, other processes."""
+"""Members in a loop: what is confirmed and committed when, waiting, cancelling, callbacks."""
 
 import asyncio
 import re

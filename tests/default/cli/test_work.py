@@ -1,4 +1,4 @@
-"""`kafkalite work`: as its users start it, a process of its own with workers of its own."""
+"""`kafkalite work`: what it refuses before it starts a worker."""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Repair: each kind of damage gives exactly the right report; killed at any step, nothing is lost."""
+"""Repair: each kind of damage gives exactly the right report."""
 
 import os
 import shutil

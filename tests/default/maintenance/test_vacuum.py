@@ -1,4 +1,4 @@
-"""Vacuum: the file gets shorter, and holds the same; killed at any step it does as well."""
+"""Vacuum: the file gets shorter, and holds the same records."""
 
 from collections.abc import Callable
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A connection to a cluster: addresses, logins, what it refuses, and other processes."""
+"""A connection to a cluster: addresses, logins, and what it refuses."""
 
 import inspect
 import pickle
