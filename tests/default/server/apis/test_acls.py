@@ -41,6 +41,7 @@ def settings(server: kafkalite.Server, name: str, **more: Any) -> dict[str, Any]
     return {
         "bootstrap.servers": server.bootstrap, "security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN",
         "sasl.username": name, "sasl.password": PASSWORD,
+        "log_level": 0,  # a client that awaits garbage collection would report on stderr that the server is gone
     } | more  # fmt: skip
 
 

@@ -20,7 +20,7 @@ SHA_256, SHA_512 = admin.ScramMechanism.SCRAM_SHA_256, admin.ScramMechanism.SCRA
 
 def connected(server: kafkalite.Server, name: str, password: str) -> Any:
     """A client that logs in with PLAIN, which any credential is good for."""
-    login = {"sasl.mechanism": "PLAIN", "sasl.username": name, "sasl.password": password}
+    login = {"sasl.mechanism": "PLAIN", "sasl.username": name, "sasl.password": password, "log_level": 0}
     return admin.AdminClient({"bootstrap.servers": server.bootstrap, "security.protocol": "SASL_PLAINTEXT", **login})
 
 
