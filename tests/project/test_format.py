@@ -1,6 +1,6 @@
 """docs/format.md is true: its example is what is written, and a reader written from it alone reads every store.
 
-`REWRITE=1 pytest tests/project/test_format.py` writes the example's bytes into the document anew: then read the diff as
+`REWRITE=1 pytest tests/project/test_format.py` regenerates the example's bytes in the document: then read the diff as
 a change of the format, which it is.
 """
 
