@@ -234,13 +234,6 @@ class SequenceError(KafkaliteError):
     fix = "Close this producer and open another; records are in order up to the last one acknowledged."
 
 
-class DuplicateSequenceError(SequenceError):
-    """A producer repeated a batch that was appended so long ago that the store has forgotten its offset."""
-
-    code = 46
-    fix = "Do nothing: its records are in the log once."
-
-
 class ProducerFencedError(KafkaliteError):
     """A newer producer with the same identity took over."""
 

@@ -14,16 +14,16 @@ bytes but the last:
 
 Key `k`, value `hi` at base offset and base timestamp: `12 00 00 00 02 6b 04 68 69 00`, where 12 is 9 bytes.
 
-Clients send such batches, and they are stored unchanged after `check`. In-process producers write `native`, which is
+Clients send such records, and they are stored unchanged after `check`. In-process producers write `native`, which is
 far cheaper in Python. For any input, decoding returns columns or raises `CorruptRecordError`, and takes memory in
 proportion to the payload: a record count that the payload cannot hold is refused.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import count as counting
 from itertools import repeat
 from operator import lt
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 from kafkalite.errors import CorruptRecordError, InvalidRecordError, RecordTooLargeError, SerializationError
 from kafkalite.records import compression
@@ -169,8 +169,15 @@ def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
     return Columns(_offsets(envelope, offsets), _timestamps(envelope, timestamps), keys, values, headers)
 
 
-def check(batch: SealedBatch, most_bytes: int = compression.MAX_PAYLOAD_BYTES) -> bool:
-    """Check that `decode` can decode a client's batch, at half its cost. Return whether all records have a key.
+class Checked(NamedTuple):
+    """What the records of a client's batch say, whatever its header claims."""
+
+    have_keys: bool
+    max_timestamp: int
+
+
+def check(batch: SealedBatch, most_bytes: int = compression.MAX_PAYLOAD_BYTES) -> Checked:
+    """Check that `decode` can decode a client's batch, at half its cost.
 
     Raises `InvalidRecordError`, and `RecordTooLargeError` if decompressed records take more than `most_bytes`.
     """
@@ -186,12 +193,11 @@ def check(batch: SealedBatch, most_bytes: int = compression.MAX_PAYLOAD_BYTES) -
     raise InvalidRecordError(f"a producer sent a record batch that {trouble}")
 
 
-def _check(data: bytes, count: int, base_timestamp: int) -> bool:  # noqa: PLR0915  (as `_records`)
+def _check(data: bytes, count: int, base_timestamp: int) -> Checked:  # noqa: PLR0915  (as `_records`)
     """Follow the lengths in the records as `_records` does, without taking anything out."""
-    if abs(base_timestamp) > LATEST_TIMESTAMP:
-        raise ValueError(f"has the timestamp {base_timestamp}")
     have_keys = True
-    at = 0
+    timestamp_deltas = set[int]()  # in zigzag form
+    at, previous = 0, -1
     for offset in range(0, 2 * count, 2):  # in zigzag form
         length = data[at]
         at += 1
@@ -202,14 +208,16 @@ def _check(data: bytes, count: int, base_timestamp: int) -> bool:  # noqa: PLR09
                 length += (data[at] << 7) - 0x80
                 at += 1
         end = at + (length >> 1)
+        number = data[at + 1]
         at += 2
-        if data[at - 1] > 0x7F:
+        if number > 0x7F:
             if data[at] > 0x7F:
                 number, at = _varint(data, at - 1, UINT64_MAX)
-                if abs(base_timestamp + (number >> 1 ^ -(number & 1))) > LATEST_TIMESTAMP:
-                    raise ValueError(f"has a timestamp beyond {LATEST_TIMESTAMP}")
             else:
+                number += (data[at] << 7) - 0x80
                 at += 1
+        if number != previous:
+            timestamp_deltas.add(previous := number)
         number = data[at]
         at += 1
         if number > 0x7F:
@@ -250,7 +258,15 @@ def _check(data: bytes, count: int, base_timestamp: int) -> bool:  # noqa: PLR09
             raise ValueError(f"has a record of another length than the {length >> 1} bytes it says")
     if at != len(data):
         raise ValueError(f"has {len(data) - at} bytes behind its {count} records")
-    return have_keys
+    return Checked(have_keys, _max_timestamp(base_timestamp, timestamp_deltas))
+
+
+def _max_timestamp(base_timestamp: int, zigzag_deltas: Iterable[int]) -> int:
+    timestamps = [base_timestamp + (number >> 1 ^ -(number & 1)) for number in zigzag_deltas]
+    extreme = max(base_timestamp, *timestamps, key=abs)
+    if abs(extreme) > LATEST_TIMESTAMP:
+        raise ValueError(f"has the timestamp {extreme}, which is beyond {LATEST_TIMESTAMP}")
+    return max(timestamps)
 
 
 _Records = tuple[list[int], list[int], list[bytes | None], list[bytes | None], list[HeaderTuple]]

@@ -4,10 +4,10 @@ A request names many partitions, and each has its own outcome: a value, or an er
 one to answer with. All batches of a request are appended in one transaction and flushed together. Only published
 records are returned, so no power cut takes back what a client has read.
 
-A batch in Kafka's format is stored unchanged, once it is certain that embedded readers can decode it
-(`records.kafka_v2.check`). It is copied once when it is fetched, from the journal's map. Embedded processes append to
-the same partitions, and their batches are converted for clients (`records.conversion`). A topic's `compression_type`
-applies to embedded producers only.
+The records of a batch in Kafka's format are stored unchanged, once it is certain that embedded readers can decode them
+(`records.kafka_v2.check`). Header fields that the store relies on are derived, not trusted. A batch is copied once when
+it is fetched, from the journal's map. Embedded processes append to the same partitions, and their batches are converted
+for clients (`records.conversion`). A topic's `compression_type` applies to embedded producers only.
 
 Batches of transactions are appended as they come, and a marker decides about them later. They are fetched as in Kafka
 (KIP-98): who wants committed records gets those before the last stable offset, and the answer names the aborted
@@ -26,8 +26,6 @@ from kafkalite.errors import (
     NotLeaderError,
     OffsetOutOfRangeError,
     RecordTooLargeError,
-    SequenceError,
-    UnknownPartitionError,
 )
 from kafkalite.maintenance.cleaner import cleaner_of
 from kafkalite.model import TopicPartition
@@ -35,11 +33,12 @@ from kafkalite.read import log_reader
 from kafkalite.read.log_reader import LogReader
 from kafkalite.records import envelope, kafka_v2
 from kafkalite.records.conversion import ConvertedBatches
-from kafkalite.records.envelope import LOG_APPEND_TIME, TRANSACTIONAL, SealedBatch
+from kafkalite.records.envelope import CODEC_BITS, LOG_APPEND_TIME, TRANSACTIONAL, SealedBatch
+from kafkalite.server.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.transactions import ProducerOf, Transactions
 from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import TopicState
-from kafkalite.storage.commit import SEQUENCE_LIMIT, Append, Operation, next_sequence
+from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import BatchRow
 from kafkalite.write.encoder import missing_key
@@ -125,8 +124,7 @@ class PartitionLogs:
         self._engine = engine
         self._converted = ConvertedBatches()
         self._cleaner = cleaner_of(engine)
-        self._missing: dict[tuple[int, int], tuple[int, int]] = {}
-        """By log and producer, the epoch and sequence of the first batch that was not appended, and will come again."""
+        self.order = ProducerOrder()
         self.transactions = Transactions(engine)
 
     def append(
@@ -136,12 +134,14 @@ class PartitionLogs:
 
         If an idempotent producer sends a batch again, it is appended once, and keeps its first offset.
         """
-        sealed = [_outcome(self._next, one) for one in batches]
-        operations = {
-            number: self._operation(one, batch)
-            for number, (one, batch) in enumerate(zip(batches, sealed, strict=True))
-            if isinstance(batch, SealedBatch)
-        }
+        sealed = [_outcome(_seal, one) for one in batches]
+        sequenced = [Sequenced.of(one.topic.name, one.partition, one.batch) for one in batches]
+        operations: dict[int, Operation] = {}
+        for number, (one, batch, place) in enumerate(zip(batches, sealed, sequenced, strict=True)):
+            is_next = place is None or self.order.receive(place)
+            if isinstance(batch, SealedBatch):
+                operations[number] = self._operation(one, batch)
+                operations[number].may_start_sequence = is_next
         failures: dict[int, KafkaliteError] = {}
         try:
             if operations:
@@ -149,19 +149,20 @@ class PartitionLogs:
         except KafkaliteError as error:
             is_refusal = isinstance(error, (NotLeaderError, NotEnoughReplicasError))  # what was done before it counts
             failures = {number: error for number, one in operations.items() if not (is_refusal and one.is_done)}
-        for number, one in operations.items():  # a batch from before a repartition will come again, too
-            if number in failures or isinstance(one.error, UnknownPartitionError):
-                self._note_missing(batches[number], sealed[number])
         self._cleaner.keep_clean()  # it forgets idle producers
-        return [
+        outcomes = [
             batch if isinstance(batch, KafkaliteError) else failures.get(number) or _appended(operations[number], batch)
             for number, batch in enumerate(sealed)
         ]
+        return list(map(self._in_order, sequenced, outcomes))
 
-    def _note_missing(self, produced: Produced, batch: SealedBatch | KafkaliteError) -> None:
-        if isinstance(batch, SealedBatch) and batch.producer_id >= 0:
-            place = produced.topic.log_id(produced.partition), batch.producer_id
-            self._missing.setdefault(place, (batch.producer_epoch, batch.base_sequence))
+    def _in_order(self, batch: Sequenced | None, outcome: Appended | KafkaliteError) -> Appended | KafkaliteError:
+        if batch is None:
+            return outcome
+        if isinstance(outcome, KafkaliteError):
+            return self.order.refused(batch, outcome)
+        self.order.appended(batch)
+        return outcome
 
     def _operation(self, produced: Produced, batch: SealedBatch) -> Operation:
         topic, number, _, transactional_id, may_begin = produced
@@ -171,28 +172,6 @@ class PartitionLogs:
         producer = ProducerOf(transactional_id, batch.producer_id, batch.producer_epoch)
         place = TopicPartition(topic.name, number)
         return Operation(decide=lambda found: self.transactions.batch(found, producer, place, append, may_begin))
-
-    def _next(self, produced: Produced) -> SealedBatch:
-        """Seal a batch. Raises `SequenceError` if an earlier one of its producer is missing.
-
-        The store lets an unknown producer begin with any sequence. So it would append the second batch of a new
-        producer, and take the first one for a repeat when it comes again.
-        """
-        batch = _seal(produced)
-        place = produced.topic.log_id(produced.partition), batch.producer_id
-        missing = self._missing.get(place)
-        if missing is None:
-            return batch
-        epoch, sequence = missing
-        distance = next_sequence(batch.base_sequence, -sequence)
-        if batch.producer_epoch == epoch and 0 < distance <= SEQUENCE_LIMIT // 2:
-            raise SequenceError(
-                f"producer {batch.producer_id} sent sequence {batch.base_sequence}, but {sequence} could not be "
-                "appended: send that one again first"
-            )
-        if batch.producer_epoch > epoch or not distance:
-            del self._missing[place]
-        return batch
 
     def fetch(
         self, wanted: Sequence[Wanted], max_bytes: int, *, reads_committed: bool = False
@@ -331,16 +310,21 @@ def _seal(produced: Produced) -> SealedBatch:
             "make smaller batches, or raise the setting"
         )
     sealed = envelope.from_client(batch)
-    have_keys = kafka_v2.check(sealed, MOST_EXPANSION * most)
+    have_keys, max_timestamp = kafka_v2.check(sealed, MOST_EXPANSION * most)
     if topic.is_compacted and not have_keys:
         raise missing_key(topic)
     attributes, _, base_timestamp, *_ = envelope.FIELDS.unpack(sealed.fields)
     if attributes & TRANSACTIONAL and (produced.transactional_id is None or sealed.producer_id < 0):
         raise InvalidRecordError("a producer sent a batch of a transaction without its transactional id")
-    if topic.settings["message_timestamp_type"] == "CreateTime":
+    derived = attributes & (CODEC_BITS | TRANSACTIONAL)  # in particular, only compaction sets a delete horizon
+    if topic.settings["message_timestamp_type"] == "LogAppendTime":
+        derived, max_timestamp = derived | LOG_APPEND_TIME, clock.now_ms()
+    elif max_timestamp < 0:  # no record has a timestamp: as in Kafka, retention counts from the append
+        max_timestamp = clock.now_ms()
+    if (derived, max_timestamp) == (attributes, sealed.max_timestamp):
         return sealed
     return envelope.seal(
-        sealed.payload, sealed.count, base_timestamp, clock.now_ms(), attributes | LOG_APPEND_TIME,
+        sealed.payload, sealed.count, base_timestamp, max_timestamp, derived,
         sealed.last_offset_delta, sealed.producer_id, sealed.producer_epoch, sealed.base_sequence, magic=sealed.magic,
     )  # fmt: skip
 

@@ -22,7 +22,6 @@ import lmdb
 from kafkalite import config, disk
 from kafkalite.clock import Deadline
 from kafkalite.errors import (
-    DuplicateSequenceError,
     InvalidProducerEpochError,
     KafkaliteError,
     OffsetConflictError,
@@ -87,7 +86,7 @@ Decide = Callable[[lmdb.Transaction], Sequence[Append]]
 class Operation:
     """One atomic commit: `offsets` are its base offsets, `end` is the position that must be published for it."""
 
-    __slots__ = ("appends", "decide", "end", "error", "is_done", "is_moved", "offsets")
+    __slots__ = ("appends", "decide", "end", "error", "is_done", "is_moved", "may_start_sequence", "offsets")
 
     def __init__(self, appends: Sequence[Append] = (), decide: Decide | None = None) -> None:
         self.appends = appends
@@ -98,6 +97,8 @@ class Operation:
         self.is_done = False
         self.is_moved = False
         """Whether `appends` were split anew, because the topic was repartitioned after its batches were made."""
+        self.may_start_sequence = True
+        """Whether a batch may be its producer's first in its log. False if an earlier batch may still be missing."""
 
 
 class _Repartitioned(Exception):  # noqa: N818  (a signal, not an error)
@@ -427,7 +428,7 @@ class Committer:
             _, _, _, payload, _, count, last_delta, max_timestamp, producer_id, _, base_sequence = batch
             offset, latest = ends.get(log_id) or _end_of(transaction, log_id, topic)
             if producer_id >= 0 and base_sequence >= 0:  # a control batch has no sequence
-                repeated = self._follow_producer(transaction, log_id, batch, offset, rows)
+                repeated = self._follow_producer(transaction, log_id, batch, offset, rows, operation.may_start_sequence)
                 if repeated is not None:
                     offsets.append(repeated)
                     continue
@@ -484,11 +485,16 @@ class Committer:
         operation.end = group.position
 
     def _follow_producer(
-        self, transaction: lmdb.Transaction, log_id: int, batch: SealedBatch, offset: int, rows: _Rows
+        self, transaction: lmdb.Transaction, log_id: int, batch: SealedBatch, offset: int, rows: _Rows, may_start: bool
     ) -> int | None:
         """Check a batch's sequence: return the offset of a repeated batch, or remember a new one."""
         producer = (log_id, batch.producer_id)
         state = self._producers.get(producer) or index.producer_state(transaction, *producer)
+        if state is None and not may_start:
+            raise SequenceError(
+                f"producer {batch.producer_id} sent sequence {batch.base_sequence}, but an earlier batch was refused: "
+                "send that batch again first"
+            )
         repeated = known_batch(state, batch)
         if repeated is None:
             self._producers[producer] = state = next_state(state, batch, offset)
@@ -584,7 +590,8 @@ def known_batch(state: ProducerState | None, batch: SealedBatch) -> int | None:
     """The base offset of a batch that was appended before, or None for the next one in sequence (KIP-98).
 
     An unknown producer may begin with any sequence: it may have been idle for long. Raises `InvalidProducerEpochError`
-    for an older epoch, `SequenceError` for a gap, and `DuplicateSequenceError` for a repeat too old to be remembered.
+    for an older epoch, and `SequenceError` for any other sequence. As in Kafka, that includes sequences before the
+    remembered batches: nothing proves that they were appended.
     """
     if state is None:
         return None
@@ -600,8 +607,7 @@ def known_batch(state: ProducerState | None, batch: SealedBatch) -> int | None:
     expected = 0 if is_new else next_sequence(state.batches[-1][1], 1)
     if batch.base_sequence == expected:
         return None
-    is_repeat = not is_new and 0 < next_sequence(expected, -last) <= SEQUENCE_LIMIT // 2
-    raise (DuplicateSequenceError if is_repeat else SequenceError)(
+    raise SequenceError(
         f"producer {batch.producer_id} sent sequences {batch.base_sequence} to {last}, {expected} is next: open "
         "another producer"
     )

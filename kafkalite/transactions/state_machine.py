@@ -204,6 +204,10 @@ def step(before: TransactionalId, event: Event) -> Step:
         before = replace(before, producer_id=event.producer_id, epoch=event.epoch)
     if not isinstance(event, Claim | Expire):
         refuse_fenced(before, event.producer_id, event.epoch)
+        if event.epoch > LAST_EPOCH:
+            raise ProducerFencedError(
+                f"no producer was given epoch {event.epoch} of transactional_id={before.name!r}: claim the id again"
+            )
     allowed = TRANSITIONS.get((before.state, type(event)))
     if allowed is None:
         raise _misplaced(before, event)
@@ -274,7 +278,11 @@ def _fencing(before: TransactionalId) -> Ended | None:
     """Abort a transaction without its producer. Its markers have the epoch that fences it, as in Kafka."""
     if before.state is not State.ONGOING:
         return None
-    return Ended(before.producer_id, before.epoch + 1, before.partitions, before.offsets, is_commit=False)
+    return Ended(before.producer_id, _fencing_epoch(before), before.partitions, before.offsets, is_commit=False)
+
+
+def _fencing_epoch(before: TransactionalId) -> int:
+    return min(before.epoch, LAST_EPOCH) + 1
 
 
 def _added(before: TransactionalId, event: Add) -> TransactionalId:
@@ -319,5 +327,5 @@ def _expire(before: TransactionalId, event: Expire) -> Step:
     deadline = before.next_deadline()
     if deadline is None or event.now_ms < deadline:
         return Step(before)
-    after = replace(_over(before, State.COMPLETE_ABORT, event.now_ms), epoch=before.epoch + 1)
+    after = replace(_over(before, State.COMPLETE_ABORT, event.now_ms), epoch=_fencing_epoch(before))
     return Step(after, _fencing(before))

@@ -30,3 +30,8 @@ def for_each(rows: Iterable[Any]) -> Callable[[Callable[..., None]], Callable[[]
         return test
 
     return decorate
+
+
+def check_each(rows: Iterable[Any], check: Callable[..., None]) -> None:
+    """Run a check on all rows now, as `for_each` does. For a check inside a test, which can use its fixtures."""
+    for_each(rows)(check)()

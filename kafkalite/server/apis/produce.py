@@ -7,10 +7,17 @@ record formats that are refused. Version 13 names topics by id.
 A batch of a transaction belongs to a partition that the client has added. From version 12 on, the batch adds it.
 """
 
+import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from kafkalite.errors import InvalidRequestError, KafkaliteError
+from kafkalite.errors import (
+    InvalidRequestError,
+    InvalidTopicError,
+    KafkaliteError,
+    UnknownTopicError,
+    UnknownTopicIdError,
+)
 from kafkalite.schemas.apis.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
@@ -22,6 +29,8 @@ from kafkalite.schemas.apis.produce import (
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.partition_log import Appended, Produced
+from kafkalite.server.producer_order import Sequenced
+from kafkalite.storage.catalogue import check_name
 
 INVALID_REQUIRED_ACKS: Final = 21
 UNSUPPORTED_FOR_MESSAGE_FORMAT: Final = 43
@@ -36,7 +45,7 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
     refusal = _refusal(request, call)
     transaction = request.transactional_id, call.version >= FIRST_THAT_ADDS
     found = [
-        refusal or _produced(call, topic, data, *transaction)
+        _produced(call, topic, data, refusal, *transaction)
         for topic in request.topic_data
         for data in topic.partition_data
     ]
@@ -81,13 +90,25 @@ def _refusal(request: ProduceRequest, call: Call) -> RefusalError | None:
 
 
 def _produced(
-    call: Call, topic: TopicProduceData, data: PartitionProduceData, transactional_id: str | None, may_begin: bool
+    call: Call,
+    topic: TopicProduceData,
+    data: PartitionProduceData,
+    refusal: KafkaliteError | None,
+    transactional_id: str | None,
+    may_begin: bool,
 ) -> Produced | KafkaliteError:
-    try:
-        found = call.topic(topic.name, topic.topic_id)
-        return Produced(found, data.index, data.records or b"", transactional_id, may_begin)
-    except KafkaliteError as error:
-        return error
+    batch = data.records or b""
+    if refusal is None:
+        try:
+            return Produced(call.topic(topic.name, topic.topic_id), data.index, batch, transactional_id, may_begin)
+        except KafkaliteError as error:
+            refusal = error
+    with contextlib.suppress(InvalidTopicError, UnknownTopicError, UnknownTopicIdError):  # no batch can ever get there
+        name = topic.name or call.broker.topics.find(None, topic.topic_id).name
+        check_name(name)
+        if sequenced := Sequenced.of(name, data.index, batch):
+            call.broker.logs.order.refused(sequenced, refusal)
+    return refusal
 
 
 def _partition(partition: int, outcome: Appended | KafkaliteError) -> PartitionProduceResponse:

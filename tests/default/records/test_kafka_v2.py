@@ -153,8 +153,8 @@ def test_a_client_may_send_what_can_be_decoded(seed: int) -> None:
         [rng.choice([0, -1, 100, 10_000, -(2**40)]) for _ in range(200)],
         [rng.choice([(), (), (("name", b"value"), ("null", None))]) for _ in range(200)],
     )
-    assert kafka_v2.check(from_client(records, 200)), "all have a key"
-    assert not kafka_v2.check(from_client(kafka_v2.pack([b"a", b"b"], [b"k", None]), 2))
+    assert kafka_v2.check(from_client(records, 200)).have_keys, "all have a key"
+    assert not kafka_v2.check(from_client(kafka_v2.pack([b"a", b"b"], [b"k", None]), 2)).have_keys
     refused = 0
     few = kafka_v2.pack([b"a", None, b"c" * 70], [b"k", b"", b"k" * 70], None, [(("h", b"1"),), (), ()])
     for _ in range(2000):
@@ -172,7 +172,7 @@ def test_a_client_may_send_what_can_be_decoded(seed: int) -> None:
 
 @pytest.mark.parametrize(
     ("base", "deltas", "why"),
-    [(2**62, [0], "the timestamp"), (0, [2**62], "a timestamp beyond"), (-(2**61), [-(2**20)], "a timestamp beyond")],
+    [(2**62, [0], "the timestamp"), (0, [2**62], "which is beyond"), (-(2**61), [-(2**20)], "which is beyond")],
 )
 def test_a_client_may_not_send_timestamps_that_no_clock_has(base: int, deltas: list[int], why: str) -> None:
     with pytest.raises(InvalidRecordError, match=why):

@@ -10,10 +10,19 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
-from kafkalite import errors
+from kafkalite import clock, errors
 from kafkalite.read import log_reader
 from kafkalite.records import batch, compression, control, kafka_v2
-from kafkalite.records.envelope import CONTROL, MAGIC_V2, TRANSACTIONAL, Envelope, from_client, seal, verify
+from kafkalite.records.envelope import (
+    CONTROL,
+    DELETE_HORIZON,
+    MAGIC_V2,
+    TRANSACTIONAL,
+    Envelope,
+    from_client,
+    seal,
+    verify,
+)
 from kafkalite.server.partition_log import (
     EARLIEST,
     GREATEST_TIMESTAMP,
@@ -31,6 +40,8 @@ from kafkalite.storage.engine import Engine
 from tests.default.read.test_log_reader_isolation import Wire
 from tests.default.records.test_batch import whole
 from tests.default.storage.kit import abandon, flip, frames_of, reboot
+from tests.kit.manual_clock import ManualClock
+from tests.kit.table import check_each
 
 pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
 
@@ -196,25 +207,47 @@ def test_a_producer_may_repeat_itself_after_a_power_cut(tmp_path: Path, monkeypa
         logs = PartitionLogs(store._engine)
         outcomes = append(logs, store, numbered(5), numbered(1), numbered(0), numbered(7), numbered(6))
         codes = [one if isinstance(one, Appended) else one.code for one in outcomes]
-        assert codes == [Appended(5), Appended(1), 46, 45, Appended(6)]
+        assert codes == [Appended(5), Appended(1), 45, 45, Appended(6)]
         outcomes = append(logs, store, numbered(3, epoch=1), numbered(0, epoch=1), numbered(7))
         assert [one if isinstance(one, Appended) else one.code for one in outcomes] == [45, Appended(7), 47]
         assert [record.value for record in store.topic("t").read(0)] == [b"%d" % n for n in (0, 1, 2, 3, 4, 5, 6, 0)]
         assert store.check().ok
 
 
-def test_a_batch_does_not_overtake_one_that_the_store_could_not_append(
-    store: kafkalite.Store, logs: PartitionLogs, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def fail(*_: object) -> None:
-        raise errors.StoreFullError("no space")
+def test_the_header_of_a_batch_is_derived_from_its_records(store: kafkalite.Store, logs: PartitionLogs) -> None:
+    """Sarama sends no maximum timestamp. Kafka's `LogValidator` computes it, whatever the client claims."""
+    now, day = clock.now_ms(), 86_400_000
+    records = kafka_v2.pack([b"a", b"b", None], [b"a", b"b", b"c"], [0, 300, -70_000])
 
-    with monkeypatch.context() as full:
-        full.setattr(store._engine, "commit_all", fail)
-        assert [one.code for one in append(logs, store, numbered(0), numbered(1))] == [56, 56]
-    assert [one.code for one in append(logs, store, numbered(1), numbered(2))] == [45, 45]
-    assert append(logs, store, *map(numbered, range(3))) == [Appended(number) for number in range(3)]
-    assert [record.value for record in store.topic("t").read(0)] == [b"0", b"1", b"2"]
+    def check(row: tuple[int, int, int]) -> None:
+        claimed, attributes, codec = row
+        topic = store.topic(f"t{len(store.topics())}", cleanup_policy="compact,delete", retention_ms=7 * day)
+        payload = compression.compress(codec, records) if codec else records
+        raw = whole(seal(payload, 3, now - 300, claimed, attributes | codec, magic=MAGIC_V2), 0, -1)
+        assert logs.append([Produced(state(store, topic.name), 0, raw)]) == [Appended(0)]
+        (found,) = logs.fetch([Wanted(state(store, topic.name), 0, 0, MOST)], MOST)
+        assert isinstance(found, Fetched)
+        assert (verify(found.batches[0]).max_timestamp, verify(found.batches[0]).attributes) == (now, codec)
+        assert logs.list_offset(state(store, topic.name), 0, now) == ListedOffset(1, now)
+        store.compact()
+        assert [record.key for record in topic.read()] == [b"a", b"b", b"c"]
+
+    claims = [(claimed, 0, compression.NONE) for claimed in (-1, 0, now - 1, now, 2**63 - 1, -(2**63))]
+    check_each([*claims, (-1, 0, compression.ZSTD), (now, DELETE_HORIZON, 0), (now, 0x7F80, 0)], check)
+
+
+def test_records_without_a_timestamp_are_retained_from_their_append(
+    store: kafkalite.Store, logs: PartitionLogs
+) -> None:
+    topic, manual_clock = store.topic("untimed", retention_ms=10_000), ManualClock()
+    with manual_clock.installed():
+        logs.append([Produced(state(store, "untimed"), 0, sent(b"a", base_timestamp=-1))])
+        manual_clock.jump(9)
+        store.compact()
+        assert [record.timestamp_ms for record in topic.read()] == [-1]
+        manual_clock.jump(2)
+        store.compact()
+        assert not list(topic.read())
 
 
 # Fetching
@@ -410,7 +443,7 @@ def test_the_first_batch_of_a_producer_is_not_lost_in_a_repartition(
 
     monkeypatch.setattr(Engine, "commit_all", commit_late)
     assert isinstance(send(0), errors.UnknownPartitionError)  # the client sends it again, behind the next one
-    assert isinstance(send(1), errors.SequenceError)
+    assert isinstance(send(1), errors.UnknownPartitionError)
     assert isinstance(send(0), Appended)
     assert isinstance(send(1), Appended)
     assert [record.value for record in store.topic("t").read()] == [b"0", b"1"]

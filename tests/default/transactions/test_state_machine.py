@@ -193,3 +193,24 @@ def test_random_walks_keep_the_invariants_and_never_lower_an_epoch() -> None:
             assert known.epoch >= before.epoch
     assert taken > 1000
     assert refused > 1000
+
+
+def test_the_epoch_that_fences_the_last_one_belongs_to_no_producer() -> None:
+    ongoing = step(TransactionalId("a", PID, LAST_EPOCH, timeout_ms=TIMEOUT), Add(PID, LAST_EPOCH, 1, ADDED)).after
+    fenced = step(ongoing, Expire(1 + TIMEOUT)).after
+    assert fenced.epoch == 2**15 - 1
+    for event in (
+        Add(PID, fenced.epoch, 200, ADDED),
+        Whole(PID, fenced.epoch, 200),
+        End(PID, fenced.epoch, 200, False),
+    ):
+        with pytest.raises(ProducerFencedError, match="claim the id again"):
+            step(fenced, event)
+    renewed = step(fenced, Claim(NEXT, TIMEOUT, 200)).after
+    assert (renewed.producer_id, renewed.epoch) == (NEXT, 0)
+
+
+@pytest.mark.parametrize("event", [Expire(1 + TIMEOUT), Claim(NEXT, TIMEOUT, 2)])
+def test_a_transaction_that_an_earlier_version_opened_in_that_epoch_is_aborted(event: Event) -> None:
+    stuck = TransactionalId("a", PID, 2**15 - 1, State.ONGOING, TIMEOUT, 1, 1, ADDED)
+    assert step(stuck, event).ended == Ended(PID, 2**15 - 1, ADDED, {}, is_commit=False)
