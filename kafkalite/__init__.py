@@ -14,6 +14,7 @@ kafkalite is not affiliated with the Apache Software Foundation; Apache Kafka is
 import importlib
 from typing import TYPE_CHECKING, Any
 
+from kafkalite.copying import copy_topics
 from kafkalite.errors import (
     AuthenticationError,
     ClosedError,
@@ -71,7 +72,7 @@ from kafkalite.model import Acl, GroupMetadata, Record, RecordMetadata, TopicPar
 from kafkalite.producer import Producer
 from kafkalite.read.iterators import RecordBatch
 from kafkalite.serde import JSON, MSGPACK, Serde, json, optional
-from kafkalite.store import Store, connect, copy_topics
+from kafkalite.store import Store, connect
 from kafkalite.topic import Topic
 from kafkalite.write.delivery import Delivery
 

@@ -88,6 +88,9 @@ _ROWS: Final = (
             "How long the store remembers an idle producer of a Kafka client, so that it can repeat its last batches."),
     Setting("store", "transactional_id_expiration_ms", int, 604_800_000, (1, INT64_MAX),
             "How long the store remembers a transactional id that no producer uses."),
+    Setting("store", "offsets_retention_minutes", int, -1, (-1, 2**31 - 1),
+            "How long a consumer group without members and commits keeps its offsets; -1 is forever (Kafka's default: "
+            "seven days)."),
     Setting("store", "cleaner_min_live_ratio", float, 0.5, (0.0, 0.9),
             "The least share of the disk space that is live: the cleaner moves live batches out of the segments that "
             "have fewest. 0 moves none."),
@@ -224,6 +227,7 @@ class StoreSettings(TypedDict, total=False):
     log_retention_check_interval_ms: int
     producer_id_expiration_ms: int
     transactional_id_expiration_ms: int
+    offsets_retention_minutes: int
     cleaner_min_live_ratio: float
 
 

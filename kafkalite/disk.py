@@ -15,11 +15,12 @@ import functools
 import mmap
 import os
 import re
+import stat
 import struct
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from kafkalite.errors import (
     KafkaliteError,
@@ -151,20 +152,58 @@ def release_files(error: BaseException) -> None:
 # Files
 
 
-def open_file(path: Path, *, write: bool, create: bool = False, directory: int | None = None) -> int:
+class Access(NamedTuple):
+    """Who may use a file: its permission bits, owner and group."""
+
+    mode: int
+    uid: int
+    gid: int
+
+    @classmethod
+    def of(cls, file: Path | str | int, directory: int | None = None) -> "Access":
+        """The access of a file, given by its path or a descriptor."""
+        status = os.stat(file, dir_fd=directory)
+        return cls(stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid)
+
+    def mode_for(self, *, is_directory: bool) -> int:
+        """The same permissions for a file or a directory. The owner may always read and write."""
+        mode = self.mode & 0o666 | 0o600
+        return mode | (mode & 0o444) >> 2 | self.mode & stat.S_ISGID if is_directory else mode
+
+
+def grant(fd: int, access: Access) -> None:
+    """Give an open file or directory this mode and group, and as root this owner, as far as this user may."""
+    with contextlib.suppress(OSError):
+        os.fchown(fd, -1 if os.geteuid() else access.uid, access.gid)
+    status = os.fstat(fd)
+    mode = access.mode_for(is_directory=stat.S_ISDIR(status.st_mode))
+    if status.st_gid != access.gid:  # the group's permissions were not meant for this group
+        mode = mode & ~0o070 | (mode & 0o007) << 3
+    with contextlib.suppress(OSError):  # another user's file, or a file system without permissions
+        os.fchmod(fd, mode)
+
+
+def open_file(
+    path: Path, *, write: bool, create: bool | Access = False, directory: int | None = None, mode: int = 0o600
+) -> int:
     """A descriptor, never inherited by programs that are started.
 
-    With `directory`, an open one, the file is its entry of that name, wherever the directory was moved. The same holds
-    for `unlink` and `flush_directory`.
+    With `create`, a missing file is created: with that access, or else with `mode`. With `directory`, an open one, the
+    file is its entry of that name, wherever the directory was moved. The same holds for `unlink` and `flush_directory`.
     """
-    flags = os.O_RDWR if write else os.O_RDONLY
+    flags = (os.O_RDWR if write else os.O_RDONLY) | os.O_CLOEXEC
+    name = path if directory is None else path.name
     with translated(f"cannot open {path}"):
-        if create:
-            step(f"create {path.name}")
-        else:
+        if not create:
             look(f"open {path.name}")
-        name = path if directory is None else path.name
-        return os.open(name, flags | os.O_CLOEXEC | (os.O_CREAT if create else 0), 0o644, dir_fd=directory)
+            return os.open(name, flags, dir_fd=directory)
+        step(f"create {path.name}")
+        if isinstance(create, Access):
+            with contextlib.suppress(FileExistsError):
+                fd = os.open(name, flags | os.O_CREAT | os.O_EXCL, mode, dir_fd=directory)
+                grant(fd, create)
+                return fd
+        return os.open(name, flags | os.O_CREAT, mode, dir_fd=directory)
 
 
 def close(fd: int) -> None:
@@ -373,7 +412,7 @@ def unlink(path: Path, directory: int | None = None) -> None:
         os.unlink(path if directory is None else path.name, dir_fd=directory)
 
 
-def make_directory(path: Path, mode: int = 0o755) -> None:
+def make_directory(path: Path, mode: int = 0o775) -> None:
     with translated(f"cannot create the directory {path}"):
         step(f"mkdir {path.name}")
         try:

@@ -7,6 +7,8 @@ open.
 from functools import cache
 from typing import TYPE_CHECKING
 
+from kafkalite.errors import KafkaliteError
+
 if TYPE_CHECKING:
     import logging
 
@@ -24,3 +26,29 @@ def log() -> "logging.Logger":
     if not found.handlers:
         found.addHandler(logging.NullHandler())
     return found
+
+
+class Guard:
+    """A reusable `with` block around a background task: an exception is logged, and does not end the task's loop.
+
+    A task may fail several times a second, so only its 1st, 2nd, 4th, 8th … failure is logged.
+    """
+
+    def __init__(self, task: str) -> None:
+        self._task = task
+        self._failures = 0
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        if not isinstance(error, Exception):
+            return False
+        self._failures += 1
+        if self._failures.bit_count() == 1:
+            text = "%s failed, and will be tried again (failure %d): %s"
+            if isinstance(error, KafkaliteError):
+                log().warning(text, self._task, self._failures, str(error))
+            else:
+                log().error(text, self._task, self._failures, repr(error), exc_info=error)
+        return True

@@ -55,6 +55,7 @@ V = TypeVar("V")
 STREAM_RECORDS: Final = 10_000
 RECORD_OVERHEAD: Final = 8
 MAX_TARGETS: Final = 10_000
+UNEXPECTED_RETRY_SECONDS: Final = 1.0
 SHOWN_FAILURES: Final = 3
 
 _wall_ns = clock.wall_ns
@@ -540,8 +541,12 @@ class Producer:
         self._is_due = False
         if not self._engine.is_open:
             return
-        self._seal_all()
-        self._commit(Deadline(None))
+        try:
+            self._seal_all()
+            self._commit(Deadline(None))
+        except Exception:
+            self._linger_from_now(UNEXPECTED_RETRY_SECONDS)
+            raise
 
     # Ending
 

@@ -11,7 +11,7 @@ import re
 import threading
 import warnings
 import weakref
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, overload
 
@@ -19,7 +19,6 @@ from kafkalite import config, disk
 from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
 from kafkalite.errors import (
     ConfigError,
-    StoreNotFoundError,
     TopicSettingsError,
     UnknownTopicError,
     UnsupportedError,
@@ -35,15 +34,14 @@ from kafkalite.serde import BatchSerde, Serde, resolve, resolve_key
 from kafkalite.storage.catalogue import TopicState, check_name, check_partitions
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.handle import StoreHandle
-from kafkalite.topic import Topic, keep_clean
+from kafkalite.topic import Topic
 
 if TYPE_CHECKING:  # imported when first used, with the groups: half of what this package's import would cost
     from kafkalite.groups.admin import GroupInfo
     from kafkalite.groups.consumer_group import Callback, ConsumerGroup
     from kafkalite.maintenance.backup import BackupReport
     from kafkalite.maintenance.check import Report
-    from kafkalite.maintenance.cleaner import CompactReport
-    from kafkalite.maintenance.copy_topics import CopiedTopic
+    from kafkalite.maintenance.cleaner import Cleaner, CompactReport
     from kafkalite.maintenance.salvage import Progress
     from kafkalite.maintenance.stats import Stats
     from kafkalite.share_groups.share_group import ShareGroup
@@ -97,7 +95,20 @@ def connect(
 
 def _opened(path: str | Path, settings: dict[str, Any], *, create: bool = True, read_only: bool = False) -> Engine:
     durability = settings.pop("durability", None)
-    return open_engine(path, create=create, read_only=read_only, durability=durability, settings=settings)
+    engine = open_engine(path, create=create, read_only=read_only, durability=durability, settings=settings)
+    try:
+        if not read_only:
+            _cleaner_of(engine).keep_clean()
+    except BaseException:
+        engine.close()
+        raise
+    return engine
+
+
+def _cleaner_of(engine: Engine) -> "Cleaner":
+    from kafkalite.maintenance.cleaner import cleaner_of  # noqa: PLC0415  (only writers need it)
+
+    return cleaner_of(engine)
 
 
 def given_store_settings(
@@ -246,8 +257,6 @@ class Store(StoreHandle):
 
     def _topic_of(self, state: TopicState, key: BatchSerde[Any], value: BatchSerde[Any]) -> Topic[Any, Any]:
         """A handle for a topic."""
-        if not self._read_only:
-            keep_clean(self._engine, state)
         return Topic(self, state, key, value)
 
     def topics(self) -> list[str]:
@@ -260,11 +269,10 @@ class Store(StoreHandle):
         self._use_to_write()
         check_name(name)
         from kafkalite.groups.admin import forget_topic  # noqa: PLC0415  (as above)
-        from kafkalite.maintenance.cleaner import cleaner_of  # noqa: PLC0415  (as above)
 
         topic_id = self._engine.topic(name).topic_id
         self._engine.delete_topic(name, lambda transaction: forget_topic(transaction, name, topic_id))
-        cleaner_of(self._engine).free_space()
+        _cleaner_of(self._engine).free_space()
 
     def read(
         self, topics: Sequence[str | Topic[Any, Any]], *, start: Position = "earliest", until: Until = "end"
@@ -594,6 +602,7 @@ class Store(StoreHandle):
         if not found:
             raise ConfigError('alter() was given no setting: name at least one, such as durability="commit"')
         self._engine.alter(found)
+        _cleaner_of(self._engine).keep_clean()
 
     @property
     def settings(self) -> Mapping[str, Any]:
@@ -662,9 +671,7 @@ class Store(StoreHandle):
         backs up the store, `StoreFullError`, `StoreFailedError`, `StorePermissionError`, `ClosedError`.
         """
         self._use_to_write()
-        from kafkalite.maintenance.cleaner import cleaner_of  # noqa: PLC0415  (as above)
-
-        return cleaner_of(self._engine).clean(is_asked=True, progress=progress)
+        return _cleaner_of(self._engine).clean(is_asked=True, progress=progress)
 
     def close(self) -> None:
         """Flush the store's producers and close it. Idempotent. Raises what could not be delivered or flushed.
@@ -693,58 +700,6 @@ class Store(StoreHandle):
 
         if self._private_pid == disk.process_id():
             shutil.rmtree(self.path, ignore_errors=True)
-
-
-def copy_topics(
-    source: Store | str | os.PathLike[str],
-    target: Store | str | os.PathLike[str],
-    topics: Iterable[str] = ("*",),
-    *,
-    exclude: Iterable[str] = (),
-    regex: bool = False,
-    append: bool = False,
-    progress: "Progress | None" = None,
-) -> "list[CopiedTopic]":
-    """Copy topics from one store to another, with their settings. Other processes may use both.
-
-    `source` and `target` are stores, or paths as `connect` takes them; a missing target is created with the source's
-    settings. `topics` and `exclude` are names or shell patterns (`orders-*`), or with `regex=True` regular expressions
-    for the whole name; case matters. Everything that is visible at the call is copied, byte for byte: values, keys,
-    headers, timestamps, offsets and settings. Internal topics are left out.
-
-    The copies appear in the target in one commit at the end. After an interruption nothing has appeared, and the same
-    call continues where it stopped (until then, `unfinished-copy.…` topics hold the copied records). A topic that the
-    target has already is refused, unless `append=True` appends to it. Then the records get new offsets, an interruption
-    keeps what was appended, and another call appends everything again; the partition counts must be equal. `progress`
-    is called with the records done and the records in all.
-
-    Returns what was copied, by topic in the order of names. Raises `UnknownTopicError` when a pattern matches no topic,
-    `TopicSettingsError` for a topic that the target has, `ConfigError`, `UnsupportedError` for topics from which old
-    records were removed, or with a transaction that stays open for 90 seconds, `OffsetConflictError` when another
-    process is copying the same topics, `CorruptRecordError`, and what opening and appending raise.
-    """
-    from kafkalite.maintenance.copy_topics import compiled, copy, matching  # noqa: PLC0415  (as above)
-
-    patterns, left_out = compiled(topics, regex=regex), compiled(exclude, regex=regex)
-    with contextlib.ExitStack() as stack:
-        if not isinstance(source, Store):
-            source = stack.enter_context(connect(source, create=False, read_only=True))
-        source._use()
-        names = matching(source._engine, patterns, left_out)
-        if not isinstance(target, Store):
-            target = stack.enter_context(_opened_or_created(target, source.settings))
-        target._use_to_write()
-        return copy(source._engine, target._engine, names, append=append, progress=progress)
-
-
-def _opened_or_created(path: str | os.PathLike[str], settings: Mapping[str, Any]) -> Store:
-    """Open the store at a path, or create one with these settings."""
-    try:
-        return connect(path, create=False)
-    except StoreNotFoundError:
-        defaults = config.defaults("store")
-        chosen: dict[str, Any] = {name: value for name, value in settings.items() if value != defaults[name]}
-        return connect(path, **chosen)
 
 
 def given_topic_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:

@@ -19,7 +19,6 @@ from kafkalite.read.iterators import Batches, BatchIterator, RecordBatch, Source
 from kafkalite.serde import BatchSerde
 from kafkalite.storage.catalogue import TopicState, check_partitions
 from kafkalite.storage.commit import Append, Operation
-from kafkalite.storage.engine import Engine
 from kafkalite.storage.handle import StoreHandle
 from kafkalite.write.encoder import TopicEncoder
 
@@ -87,7 +86,6 @@ class Topic(Generic[K, V]):
             build(self._engine, self._state, self._encoder.partition_of, lambda also: switch_on(also=also))
         else:
             self._engine.alter_topic(self._state, wanted, partitions)
-        keep_clean(self._engine, self._state)
 
     def repartition(self, partitions: int, *, progress: Callable[[int, int], object] | None = None) -> None:
         """Give the topic more partitions, `partitions` in all, and keep the order of each key, unlike `alter`.
@@ -319,12 +317,7 @@ class Topic(Generic[K, V]):
         """
         self._store._use_to_write()
         state = self._engine.current(self._state)
-        for partition, (_, end) in log_reader.bounds(self._engine, state, list(before)).items():
-            if type(before[partition]) is not int or not 0 <= before[partition] <= end:
-                raise OffsetOutOfRangeError(
-                    f"records before offset {before[partition]!r} of topic {self.name!r}, partition {partition} cannot "
-                    f"be removed: it ends at {end}; give 0 to {end}"
-                )
+        check_deletion(self.name, before, log_reader.bounds(self._engine, state, list(before)))
         from kafkalite.maintenance.cleaner import cleaner_of  # noqa: PLC0415  (rarely used)
         from kafkalite.maintenance.log_start import remove_before  # noqa: PLC0415  (as above)
 
@@ -335,13 +328,14 @@ class Topic(Generic[K, V]):
         return log_reader.stable_bounds(self._engine, self._state, range(self.partition_count))
 
 
-def keep_clean(engine: Engine, topic: TopicState) -> None:
-    """Have this process clean the store, if the topic does not keep all records."""
-    settings = topic.settings
-    if max(settings["retention_ms"], settings["retention_bytes"]) >= 0 or settings["cleanup_policy"] != "delete":
-        from kafkalite.maintenance.cleaner import cleaner_of  # noqa: PLC0415  (as above)
-
-        cleaner_of(engine).keep_clean()
+def check_deletion(name: str, before: Mapping[int, int], bounds: Mapping[int, tuple[int, int]]) -> None:
+    """Raise `OffsetOutOfRangeError` unless every offset is between 0 and its partition's end."""
+    for partition, (_, end) in bounds.items():
+        if type(before[partition]) is not int or not 0 <= before[partition] <= end:
+            raise OffsetOutOfRangeError(
+                f"records before offset {before[partition]!r} of topic {name!r}, partition {partition} cannot be "
+                f"removed: it ends at {end}; give 0 to {end}"
+            )
 
 
 def _given(settings: Mapping[str, Any], dotted: ConfigMapping | None, *, may_be_none: bool) -> dict[str, Any]:

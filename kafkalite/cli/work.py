@@ -68,6 +68,10 @@ TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSO
     help="How often a failed record is retried, with back-off.",
 )  # fmt: skip
 @click.option(
+    "--job-timeout", type=click.FloatRange(min=0, min_open=True), metavar="SECONDS",
+    help="Kill a worker whose function takes longer for one record; that counts as a failed try. [default: no limit]",
+)  # fmt: skip
+@click.option(
     "--on-error", type=click.Choice(["raise", "skip", "dead_letter"]),
     help="What happens to records that failed every time, killed three workers, or cannot be decoded: the first ends "
     "the command (raise, the default), they are only logged, or they go to --dead-letter.",
@@ -98,6 +102,7 @@ def work(
     is_share_group: bool,
     workers: int,
     retries: int,
+    job_timeout: float | None,
     on_error: Literal["raise", "skip", "dead_letter"] | None,
     dead_letter: str | None,
     burst: bool,
@@ -111,7 +116,7 @@ def work(
 
     The function takes a record; when it returns, the record is finished. After SIGTERM or Ctrl-C, workers finish the
     records in hand. -c takes settings of the group's members, such as -c auto.offset.reset=latest; with --share only -c
-    acquire.timeout.ms=30000, the time that a worker has for a record.
+    acquire.timeout.ms=30000, after which the records of a stopped pool are delivered again.
     """
     found = load_handler(handler, path)
     level = logging.DEBUG if verbose else logging.INFO
@@ -136,7 +141,14 @@ def work(
             run = partial(pool.run, members, retries=retries, on_error=on_error, dead_letter=dead_letter)
         begin = partial(logging.basicConfig, format=FORMAT, level=level)
         with _shown(opened, group, level) as watch:
-            status = run(found, workers=workers, until="end" if burst else None, begin=begin, watch=watch)
+            status = run(
+                found,
+                workers=workers,
+                job_timeout=job_timeout,
+                until="end" if burst else None,
+                begin=begin,
+                watch=watch,
+            )
     output.note(_summary(status, monotonic() - begun))
 
 

@@ -46,7 +46,6 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.log import log
-from kafkalite.maintenance.cleaner import cleaner_of
 from kafkalite.records.checksum import crc32c
 from kafkalite.server.brokers import Brokers, Cluster
 from kafkalite.server.server import Server
@@ -310,7 +309,6 @@ class Host:
         """Run the node and the server, until this host ends or needs another copy; return whether it needs one."""
         node = Node(store._engine, self.name, self.members, etcd, self._listening())
         self._node = node
-        cleaner_of(store._engine).keep_clean()
         try:
             while True:
                 node.changed.clear()  # before the look, so that no signal is missed

@@ -1,6 +1,7 @@
 """Looks at the store all the time, and tells all open pages. It keeps some minutes, so that a new page has charts."""
 
 import asyncio
+import logging
 from collections import deque
 from collections.abc import AsyncIterator
 from time import monotonic, time
@@ -47,6 +48,9 @@ class Live:
                 before = now
             except (kafkalite.KafkaliteError, OSError) as error:  # a cluster may be reached again
                 self._publish({"error": str(error)})
+            except Exception as error:  # a bug, which must not freeze every open page
+                logging.getLogger("kafkalite.console").exception("reading the store's metrics failed")
+                self._publish({"error": repr(error)})
             pause = SECONDS if self._history else SECONDS / 4
             await asyncio.sleep(max(pause, (monotonic() - began) / LARGEST_SHARE))
 

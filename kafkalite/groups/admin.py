@@ -5,7 +5,9 @@ only while a group has no members. This is decided under WRITE, so no member can
 removes members whose process has died: after a crash of all members no other process would do it.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from typing import Final, Literal, NamedTuple
 
 import lmdb
@@ -16,9 +18,15 @@ from kafkalite.groups import classic_log
 from kafkalite.groups.group_log import KINDS, Topics, groups, is_of, load, offsets_of
 from kafkalite.groups.heartbeat import members_of_store
 from kafkalite.groups.state_machine import Group
+from kafkalite.log import log
 from kafkalite.model import TopicPartition
 from kafkalite.read import log_reader
-from kafkalite.schemas.group_records import LOCAL_HOST, ConsumerGroupMetadata, GroupMetadata
+from kafkalite.schemas.group_records import (
+    LOCAL_HOST,
+    ConsumerGroupMetadata,
+    ConsumerGroupTargetAssignmentMetadata,
+    GroupMetadata,
+)
 from kafkalite.schemas.internal_records import (
     NO_EPOCH,
     OffsetCommit,
@@ -39,6 +47,8 @@ from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
 
 SHARE_EPOCH: Final = 1
 """The assignment epoch of every share group: its members have no assignments that could change."""
+STATEMENT_GROUP: Final = re.compile(r"sql-.+-[0-9a-f]{12}")
+"""The ids of the groups in which streaming SQL statements keep their progress."""
 
 
 class GroupMember(NamedTuple):
@@ -178,17 +188,57 @@ def delete_group(store: StoreHandle, group_id: str) -> None:
         if not _exists(transaction, group_id):
             raise not_found(group_id)
         _refuse_members(engine, transaction, group_id)
-        gone: list[KeyedRecord] = [
-            (key, None)
-            for kind in (OffsetCommit, GroupMetadata, *KINDS)
-            for key, _ in internal.states(transaction, OFFSETS_LOG, group_prefix(kind, group_id))
-        ]
-        appends = [Append(OFFSETS_LOG, internal.batch_of(gone))] if gone else []
+        appends = _deletion(transaction, group_id)
         if is_share_group(transaction, group_id):
             appends += share_groups.forget(transaction, group_id)
         return appends
 
     engine.decide(decide)
+
+
+def delete_unused(engine: Engine, oldest_ms: int) -> None:
+    """Delete the consumer groups that have had neither members nor commits since a time (KIP-211).
+
+    Share groups and the groups of `INSERT INTO … EMIT CHANGES` statements stay: they would repeat finished work.
+    """
+    remove_dead(engine)
+
+    def is_unused(transaction: lmdb.Transaction, group_id: str) -> bool:
+        if STATEMENT_GROUP.fullmatch(group_id) or is_share_group(transaction, group_id):
+            return False
+        is_old = all(used_ms < oldest_ms for used_ms in _uses(transaction, group_id))
+        return is_old and not _all_members(engine, transaction, group_id)
+
+    def decide(group_id: str, transaction: lmdb.Transaction) -> list[Append]:
+        return _deletion(transaction, group_id) if is_unused(transaction, group_id) else []
+
+    with engine.reading, engine.snapshot() as transaction:
+        unused = [group_id for group_id in groups(transaction) if is_unused(transaction, group_id)]
+    for group_id in unused:
+        if engine.decide(partial(decide, group_id), waits=False).appends:
+            log().info("group %r was deleted: it was not used for offsets_retention_minutes", group_id)
+
+
+def _uses(transaction: lmdb.Transaction, group_id: str) -> Iterator[int]:
+    """When a group's membership last changed, and when each of its offsets was committed."""
+    for kind in (ConsumerGroupTargetAssignmentMetadata, GroupMetadata):
+        for key, value in internal.states(transaction, OFFSETS_LOG, group_prefix(kind, group_id)):
+            record = decode(OFFSETS_LOG, key, value)
+            if isinstance(record, ConsumerGroupTargetAssignmentMetadata):
+                yield record.assignment_timestamp_ms
+            elif isinstance(record, GroupMetadata):
+                yield record.current_state_timestamp_ms
+    yield from (one.commit_timestamp_ms for one in _commits(transaction, group_id))
+
+
+def _deletion(transaction: lmdb.Transaction, group_id: str) -> list[Append]:
+    """The records that delete a consumer group and its offsets."""
+    gone: list[KeyedRecord] = [
+        (key, None)
+        for kind in (OffsetCommit, GroupMetadata, *KINDS)
+        for key, _ in internal.states(transaction, OFFSETS_LOG, group_prefix(kind, group_id))
+    ]
+    return [Append(OFFSETS_LOG, internal.batch_of(gone))] if gone else []
 
 
 def delete_offsets(store: StoreHandle, group_id: str, places: Iterable[TopicPartition]) -> None:
@@ -302,7 +352,7 @@ def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
         bounds = log_reader.bounds(engine, state, range(state.partition_count))
         for number, (_, end) in bounds.items():
             found = offsets.get((state.name, number))
-            at = found.offset if found is not None and is_of(found, state) else None
+            at = found.offset if found is not None and found.offset >= 0 and is_of(found, state) else None
             lag = None if at is None else log_reader.lag(engine, state, number, at, end)
             owner = owners.get(TopicPartition(state.name, number))
             partitions.append(GroupPartition(state.name, number, owner, at, end, lag))
@@ -374,9 +424,13 @@ def consumer_members(engine: Engine, transaction: lmdb.Transaction, group_id: st
     return [*group.members, *(one.member_id for one in living(transaction, engine.member_files, group_id))]
 
 
+def _all_members(engine: Engine, transaction: lmdb.Transaction, group_id: str) -> list[str]:
+    classic = classic_log.served_members(engine, transaction, group_id)
+    return consumer_members(engine, transaction, group_id) + [one.member_id for one in classic]
+
+
 def _refuse_members(engine: Engine, transaction: lmdb.Transaction, group_id: str) -> None:
-    members = consumer_members(engine, transaction, group_id)
-    members += [one.member_id for one in classic_log.served_members(engine, transaction, group_id)]
+    members = _all_members(engine, transaction, group_id)
     if members:
         raise GroupNotEmptyError(
             f"group {group_id!r} has members, {', '.join(sorted(members))}: end them first, then try again"

@@ -668,6 +668,7 @@ class ConsumerGroup(Generic[K, V]):
         *,
         workers: int = 1,
         retries: int = 3,
+        job_timeout: float | None = None,
         on_error: Literal["raise", "skip", "dead_letter"] | None = None,
         dead_letter: "str | Topic[Any, Any] | None" = None,
         until: Literal["end"] | None = None,
@@ -681,6 +682,9 @@ class ConsumerGroup(Generic[K, V]):
         with a `WorkerError` that names the record, "skip" logs it, "dead_letter" sends it to the topic `dead_letter` in
         the commit of its offset. Without either argument the group's own settings apply.
 
+        A worker stays in the group for as long as its handler runs: `max_poll_interval_ms` does not apply. With
+        `job_timeout` (seconds), a worker whose handler takes longer is killed: that is logged, and counts as a try.
+
         Crashed workers are restarted. On a signal, workers finish the records in hand; a second signal ends them at
         once. `until="end"` ends after the records that existed at the start.
 
@@ -689,7 +693,14 @@ class ConsumerGroup(Generic[K, V]):
         from kafkalite.groups import worker_pool as pool  # noqa: PLC0415  (which makes members itself, in its processes)
 
         pool.run(
-            self, handler, workers=workers, retries=retries, on_error=on_error, dead_letter=dead_letter, until=until
+            self,
+            handler,
+            workers=workers,
+            retries=retries,
+            job_timeout=job_timeout,
+            on_error=on_error,
+            dead_letter=dead_letter,
+            until=until,
         )
 
     def _opener(self) -> Callable[[], object]:

@@ -144,7 +144,9 @@ class Loaded:
         if "" in group.changed:
             records.append(ConsumerGroupMetadata(group_id=group.group_id, epoch=group.epoch))
             records.append(
-                ConsumerGroupTargetAssignmentMetadata(group_id=group.group_id, assignment_epoch=group.target_epoch)
+                ConsumerGroupTargetAssignmentMetadata(
+                    group_id=group.group_id, assignment_epoch=group.target_epoch, assignment_timestamp_ms=clock.now_ms()
+                )
             )
             self._meet()
             records.append(ConsumerGroupPartitionMetadata(group_id=group.group_id, topics=tuple(self.met.values())))
@@ -326,11 +328,14 @@ def committed(transaction: lmdb.Transaction, group_id: str, topic: str, partitio
 def committed_offset(
     transaction: lmdb.Transaction, commits: OffsetCommits, topic: TopicState, number: int
 ) -> int | None:
-    """A group's offset of a partition; None if it has none, or only one of an earlier topic with that name."""
+    """A group's offset of a partition; None if it has none, or only one of an earlier topic with that name.
+
+    Kafka clients commit a negative offset to say that there is none.
+    """
     key = commits.key(topic.name, number)
     value = internal.state(transaction, OFFSETS_LOG, key)
     offset, topic_id = (commits.offset(key, value) if value is not None else None) or (None, NO_TOPIC_ID)
-    return offset if topic_id in (NO_TOPIC_ID, topic.topic_id) else None
+    return offset if offset is not None and offset >= 0 and topic_id in (NO_TOPIC_ID, topic.topic_id) else None
 
 
 def is_of(found: OffsetCommit, topic: TopicState) -> bool:

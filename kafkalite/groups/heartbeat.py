@@ -25,6 +25,7 @@ from kafkalite.groups.group_log import load, members_of
 from kafkalite.groups.member import Membership
 from kafkalite.groups.state_machine import Fence, Gone
 from kafkalite.groups.step import Stepped, step
+from kafkalite.log import Guard
 from kafkalite.processes.background import BackgroundThread
 from kafkalite.processes.member_file import HEARTBEAT, TIMEOUT, file_name
 from kafkalite.processes.shared_page import epoch_place
@@ -53,6 +54,7 @@ class Heartbeat:
         self._members: list[Membership] = []
         self._is_due = False
         self._last = 0
+        self._guard = Guard("looking after the members of groups")
         self._thread = BackgroundThread("kafkalite-heartbeat")
         engine.after_fork(self._begin)
 
@@ -111,8 +113,10 @@ class Heartbeat:
                 self._probe(now)
             if failure is not None:
                 raise failure
-        except (KafkaliteError, ValueError, OSError):  # the store is closing, busy or full: the next round tries again
-            pass
+        except Exception:  # the next round tries again
+            if self.engine.is_open:
+                with self._guard:
+                    raise
         finally:
             self._thread.after(PROBE_SECONDS, self.round)
 

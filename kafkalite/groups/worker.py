@@ -12,6 +12,8 @@ by one, so SIGKILL leaves each old or new:
     1  log id    of that record's partition
     2  offset    of that record
     3  handled   how many records the handler has done, 4 retried, 5 sent to the dead letter topic
+    6  began     when the handler was called, in ms since boot
+    7  attempt   which try of that record this is, in a consumer group
 
 A record of a new partition may have killed other workers before. So `ConsumerWork` asks the supervisor which one, and
 how many. In a store it can only be the first record; a cluster repeats all records since the last commit. The setting
@@ -34,6 +36,7 @@ from multiprocessing.connection import Connection
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
+from kafkalite import clock
 from kafkalite.errors import DeserializationError, FencedMemberError, InvalidRecordStateError, RecordTooLargeError
 from kafkalite.groups.member import Membership
 from kafkalite.groups.subscription import Subscription
@@ -46,10 +49,11 @@ from kafkalite.share_groups.state_machine import Verb
 if TYPE_CHECKING:
     from kafkalite.groups.consumer_group import ConsumerGroup
 
-HOLDS, LOG, OFFSET, HANDLED, RETRIED, LETTERS = range(6)
+HOLDS, LOG, OFFSET, HANDLED, RETRIED, LETTERS, BEGAN, ATTEMPT = range(8)
 WORDS: Final = 8
 MOST_KILLS: Final = 3
 """A record that has killed this many workers is given up."""
+NO_POLL_LIMIT_MS: Final = 2**31 - 1
 FIRST_WAIT: Final = 0.1
 LONGEST_WAIT: Final = 10.0
 """Seconds before a retry: the first time, and at most. Each wait is twice as long as the one before."""
@@ -76,10 +80,18 @@ class Job(NamedTuple):
     retries: int
     until: Literal["end"] | None
     begin: Callable[[], object] | None
+    timeout: float | None = None
+    """Seconds that one call of the handler may take."""
 
 
 class Ready(NamedTuple):
     """The worker has joined the group."""
+
+
+class Joined(NamedTuple):
+    """The worker's current member id in a local store. The supervisor keeps its membership or its locks alive."""
+
+    member_id: str
 
 
 class Ask(NamedTuple):
@@ -90,14 +102,20 @@ class Ask(NamedTuple):
 
 
 class Kills(NamedTuple):
-    """The last record of a partition that killed workers, and how many."""
+    """The last record of a partition that killed workers or timed out: how many it killed, and the tries that are used
+    up.
+    """
 
     offset: int = -1
     workers: int = 0
+    attempts: int = 0
 
-    def by(self, offset: int) -> int:
-        """How many workers the record at this offset has killed."""
-        return self.workers if offset == self.offset else 0
+    def by(self, offset: int) -> "Kills":
+        """The counts of the record at this offset."""
+        return self if offset == self.offset else NO_KILLS
+
+
+NO_KILLS: Final = Kills()
 
 
 class Reads(NamedTuple):
@@ -209,6 +227,8 @@ class Worker:
             if self.stop.is_set:
                 group.stop()
             self.send(Ready())
+            if isinstance(group, ShareGroup):
+                self.send(Joined(group._member.member_id))
             self._handle_all(group.records(until=self.job.until))
         if isinstance(self._work, ShareWork):
             self._work.count_letters()
@@ -239,6 +259,7 @@ class Worker:
     def call_handler(self, record: Record[Any, Any]) -> HandlerError | None:
         """Call the handler; returns why it failed, or None."""
         words = self.words
+        words[BEGAN] = clock.boot_ms()
         words[HOLDS] = 1
         try:
             self.job.handler(record)
@@ -271,7 +292,7 @@ class ConsumerWork:
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
         self._job = job = worker.job
-        settings = job.settings | {"on_error": "raise"}  # the worker decides itself
+        settings = job.settings | {"on_error": "raise", "max_poll_interval_ms": NO_POLL_LIMIT_MS}  # the pool decides
         self.group: ConsumerGroup[Any, Any] = job.group_class(
             worker.opened, job.group_id, job.subscription, settings, job.callbacks
         )
@@ -286,13 +307,18 @@ class ConsumerWork:
         kills = self._begin(record)
         if kills is None:
             return False
-        if kills >= MOST_KILLS:
-            goes_on = self.give_up(record, f"killed its worker {kills} times", kills)
+        if kills.workers >= MOST_KILLS or kills.attempts > self._job.retries:
+            why, tries = f"killed its worker {kills.workers} times", kills.workers
+            if kills.attempts > self._job.retries:
+                tries = kills.attempts
+                why = f"failed {tries} times, at last by exceeding job_timeout={self._job.timeout:g}"
+            goes_on = self.give_up(record, why, tries)
             if goes_on:  # the supervisor forgets this record when a later one kills a worker
                 with suppress(FencedMemberError):
                     self.group.commit()
             return goes_on
-        for number in count(1):
+        for number in count(kills.attempts + 1):
+            self._worker.words[ATTEMPT] = number
             error = self._worker.call_handler(record)
             if error is None:
                 return True
@@ -303,12 +329,14 @@ class ConsumerWork:
                 return False
         return False  # pragma: no cover  (the loop has no end)
 
-    def _begin(self, record: Record[Any, Any]) -> int | None:
-        """Note the record in hand; return how many workers it has killed, or None if the supervisor is gone."""
+    def _begin(self, record: Record[Any, Any]) -> Kills | None:
+        """Publish the in-flight record; return what it did to earlier workers, or None if the supervisor is gone."""
         group, words = self.group, self._worker.words
         member = group._member
         assert member is not None
         if member is not self._member or member.epoch != self._epoch:
+            if member is not self._member and isinstance(member, Membership):
+                self._worker.send(Joined(member.member_id))
             self._member, self._epoch = member, member.epoch
             self._known.clear()
         known = self._known.get(record[:2])
@@ -374,6 +402,7 @@ class ShareWork:
         self.group: ShareGroup[Any, Any] = job.group_class(
             worker.opened, job.group_id, job.subscription, **job.settings
         )
+        self.group._member.is_worker = True
         self._most: int = job.settings["max_delivery_count"]
         self._has_dead_letter = job.settings["dead_letter"] is not None
         self._topics = {source.topic.name: source.topic for source in self.group._sources}

@@ -20,6 +20,10 @@ A worker asks for the count before the first record of a new partition. A dead w
 supervisor has noticed the death. So if another worker's memory still holds the record, the supervisor first waits for
 that worker's end. The supervisor also removes dead workers from the group at once.
 
+**A slow job is not a failed job.** The supervisor renews its workers' locks in a share group, and their heartbeats in a
+consumer group. A thread of the worker could not: a handler may hold the interpreter's lock for minutes. Nothing is
+renewed for a stopped process. The supervisor also enforces `job_timeout`, by killing the worker.
+
 A share group counts deliveries itself, so the supervisor counts nothing for it. No record ends its pool: the group
 gives the record up and continues.
 """
@@ -37,7 +41,7 @@ from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Union
 
-from kafkalite import clock
+from kafkalite import clock, disk
 from kafkalite.config import SETTINGS
 from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, WorkerError
 from kafkalite.groups.admin import remove_dead
@@ -45,6 +49,8 @@ from kafkalite.groups.dead_letter import check_dead_letter
 from kafkalite.groups.step import resolved
 from kafkalite.groups.subscription import CHOICES, error_settings
 from kafkalite.groups.worker import (
+    ATTEMPT,
+    BEGAN,
     HANDLED,
     HANDLED_SIGNALS,
     HOLDS,
@@ -58,6 +64,7 @@ from kafkalite.groups.worker import (
     Ended,
     Failed,
     Job,
+    Joined,
     Kills,
     Place,
     Reads,
@@ -68,6 +75,8 @@ from kafkalite.groups.worker import (
     wait_before,
 )
 from kafkalite.log import log
+from kafkalite.processes.member_file import HEARTBEAT
+from kafkalite.share_groups.member import ShareMember
 from kafkalite.share_groups.share_group import ShareGroup
 from kafkalite.topic import Topic
 
@@ -85,6 +94,12 @@ LASTING_SECONDS: Final = 10.0
 """A worker that ran this long is restarted after the shortest delay."""
 DEATH_SECONDS: Final = 1.0
 """How long to wait for the end of a worker whose partition another worker has already."""
+MIN_LOCK_MS: Final = 2000
+"""A shorter lock could expire between two rounds of the supervisor."""
+RENEWALS: Final = 4
+"""Renewals per lock duration or session timeout."""
+SLOW_JOB_MS: Final = 300_000
+"""A job that is still running is logged this often."""
 
 Handler = Callable[[Any], object]
 AnyGroup = Union["ConsumerGroup[Any, Any]", ShareGroup[Any, Any]]
@@ -136,6 +151,7 @@ def run(
     *,
     workers: int = 1,
     retries: int = 3,
+    job_timeout: float | None = None,
     on_error: Literal["raise", "skip", "dead_letter"] | None = None,
     dead_letter: "str | Topic[Any, Any] | None" = None,
     until: Literal["end"] | None = None,
@@ -144,7 +160,7 @@ def run(
     watch_seconds: float = WATCH_SECONDS,
 ) -> Status:
     """`ConsumerGroup.run`. Each worker calls `begin` first; this thread calls `watch` every `watch_seconds`."""
-    _check_numbers(workers, retries, until)
+    _check_numbers(workers, retries, job_timeout, until)
     _refuse_entered(group, is_entered=group._member is not None)
     if not group.settings["enable_auto_commit"]:
         raise ConfigError("enable_auto_commit=False does not go with run(): workers commit what their handler has done")
@@ -154,7 +170,7 @@ def run(
     _warn_of_idle_workers(group, workers)
     job = Job(
         type(group), group._opener(), group.group_id, group._subscription, settings,
-        (group._on_assigned, group._on_revoked, group._on_lost), handler, retries, until, begin,
+        (group._on_assigned, group._on_revoked, group._on_lost), handler, retries, until, begin, job_timeout,
     )  # fmt: skip
     _pickled(job)
     return _Pool(group, job, workers, watch, watch_seconds).run()
@@ -165,19 +181,21 @@ def run_share_group(
     handler: Handler,
     *,
     workers: int = 1,
+    job_timeout: float | None = None,
     until: Literal["end"] | None = None,
     begin: Callable[[], object] | None = None,
     watch: Callable[[Status], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
 ) -> Status:
     """`ShareGroup.run`; see `run` for the other arguments."""
-    _check_numbers(workers, 0, until)
+    _check_numbers(workers, 0, job_timeout, until)
     group._check_open()
     _refuse_entered(group, is_entered=group._is_entered)
     group._engine.use()
     _check_handler(handler)
     connect = group._engine.opener()
-    job = Job(type(group), connect, group.group_id, group._sources, group._settings, (), handler, 0, until, begin)
+    settings = group._settings | {"acquire_timeout_ms": max(group._settings["acquire_timeout_ms"], MIN_LOCK_MS)}
+    job = Job(type(group), connect, group.group_id, group._sources, settings, (), handler, 0, until, begin, job_timeout)
     _pickled(job)
     return _Pool(group, job, workers, watch, watch_seconds).run()
 
@@ -208,13 +226,15 @@ def _warn_of_idle_workers(group: "ConsumerGroup[Any, Any]", workers: int) -> Non
         )
 
 
-def _check_numbers(workers: Any, retries: Any, until: Any) -> None:
+def _check_numbers(workers: Any, retries: Any, job_timeout: Any, until: Any) -> None:
     if type(workers) is not int or not 1 <= workers <= MOST_WORKERS:
         raise ConfigError(f"workers={workers!r} is not valid: give 1 to {MOST_WORKERS}")
     if type(retries) is not int or retries < 0:
         raise ConfigError(f"retries={retries!r} is not valid: give 0 or more")
+    if job_timeout is not None and (type(job_timeout) not in (int, float) or not job_timeout > 0):
+        raise ConfigError(f"job_timeout={job_timeout!r} is not valid: give seconds, more than 0, or None for no limit")
     if until not in (None, "end"):
-        raise ConfigError(f"until={until!r} is not valid: give 'end', or None to go on for ever")
+        raise ConfigError(f"until={until!r} is not valid: give 'end', or None to run forever")
 
 
 def _error_settings(group: "ConsumerGroup[Any, Any]", on_error: str | None, dead_letter: Any) -> dict[str, Any]:
@@ -297,6 +317,11 @@ class _Post:
         """Crashes in a row."""
         self.false_starts = 0
         self.restarts = 0
+        self.member_id: str | None = None
+        self.timed_out: tuple[int, int] | None = None
+        """The record for which the supervisor has killed the process."""
+        self.reported_ms = 0
+        """When a slow job was last logged."""
 
     def held(self) -> tuple[int, int] | None:
         """Log id and offset of the record in the handler."""
@@ -317,6 +342,10 @@ class _Pool:
         self._watch = watch
         self._watch_seconds = watch_seconds
         self._watch_at = 0.0
+        self._renew_at = 0.0
+        self._renewer: ShareMember | None = None
+        if isinstance(group, ShareGroup):
+            self._renewer = ShareMember(group._engine, job.group_id, group._sources, **job.settings)
         self._context = multiprocessing.get_context("spawn")
         self._posts = [_Post(number, self._context.RawArray("q", WORDS)) for number in range(1, workers + 1)]
         self._kills: dict[int, Kills] = {}
@@ -397,9 +426,43 @@ class _Pool:
             clock.sleep(TICK_SECONDS)
         for post in self._posts:
             self._look_at(post)
+            self._check_time(post)
+        if now >= self._renew_at:
+            self._renew()
         if self._watch is not None and now >= self._watch_at:
             self._watch_at = now + self._watch_seconds
             self._watch(self.status())
+
+    def _check_time(self, post: _Post) -> None:
+        """Kill a worker whose handler has exceeded the job timeout, and report one that is slow."""
+        held, now_ms, timeout = post.held(), clock.boot_ms(), self._job.timeout
+        began_ms = post.words[BEGAN]
+        if held is None or held[0] not in self._names or post.timed_out is not None:
+            return
+        if timeout is not None and now_ms - began_ms > 1000 * timeout:
+            post.timed_out = held
+            post.process.kill()
+        elif now_ms - max(began_ms, post.reported_ms) > SLOW_JOB_MS:
+            post.reported_ms = now_ms
+            place = named((*self._names[held[0]], held[1]))
+            _log.warning("worker %d has been handling %s for %d s", post.number, place, (now_ms - began_ms) // 1000)
+
+    def _renew(self) -> None:
+        """Keep the locks or the membership of each running worker alive."""
+        setting = "session_timeout_ms" if self._renewer is None else "acquire_timeout_ms"
+        seconds = self._job.settings[setting] / 1000 / RENEWALS
+        member_ids = {one.member_id for one in self._posts if one.member_id and not disk.is_stopped(one.process.pid)}
+        try:
+            if self._renewer is not None:
+                self._renewer.renew_for(member_ids, min(seconds, TICK_SECONDS * RENEWALS))
+            for member_id in member_ids if self._renewer is None else ():
+                file = self._group._engine.member_files.find(member_id)
+                if file is not None and file.words[HEARTBEAT]:
+                    file.words[HEARTBEAT] = clock.boot_ms()
+        except KafkaliteError as error:  # the next round tries again
+            _log.debug("the workers' locks were not renewed: %s", error)
+        else:
+            self._renew_at = clock.monotonic() + seconds
 
     def _start(self, post: _Post) -> None:
         mine, its = self._context.Pipe()
@@ -439,6 +502,8 @@ class _Pool:
             case Ready():
                 post.is_ready, post.false_starts = True, 0
                 _log.info("worker %d is at work (process %d)", post.number, post.process.pid)
+            case Joined(member_id=member_id):
+                post.member_id = member_id
             case Ask(place=place, log_id=log_id):
                 self._answer(post, place, log_id)
             case Reads(topic=topic, partition=partition, log_id=log_id):
@@ -472,16 +537,20 @@ class _Pool:
         post.process.close()
         assert post.connection is not None
         post.connection.close()
-        post.process, post.connection = None, None
+        timed_out, post.timed_out = post.timed_out, None
+        post.process, post.connection, post.member_id = None, None, None
         self._remove_dead()
         what = _ending(status)
-        if held is not None:
+        if held is not None and held == timed_out:
+            self._count_timeout(post, held)
+            what = "was killed"
+        elif held is not None:
             what += self._count_kill(held)
         if post.has_ended or self._is_stopping:
             post.has_ended = True
             _log.info("worker %d %s", post.number, what)
             return
-        post.crashes = 1 if lived > LASTING_SECONDS else post.crashes + 1
+        post.crashes = 1 if lived > LASTING_SECONDS or timed_out else post.crashes + 1
         post.restarts += 1
         if not post.is_ready:
             post.false_starts += 1
@@ -497,13 +566,24 @@ class _Pool:
             _log.warning("worker %d %s; another one in %g s", post.number, what, seconds)
         post.has_ended = self._is_stopping
 
+    def _count_timeout(self, post: _Post, held: tuple[int, int]) -> None:
+        """Count a timeout as a failed try. A share group does so itself."""
+        log_id, offset = held
+        text = f"{named((*self._names[log_id], offset))} timed out after job_timeout={self._job.timeout:g} s"
+        if self._renewer is None:
+            before = self._kills.get(log_id, Kills()).by(offset)
+            self._kills[log_id] = Kills(offset, before.workers, post.words[ATTEMPT])
+            text += f", try {post.words[ATTEMPT]} of {self._job.retries + 1}"
+        _log.warning("worker %d: %s", post.number, text)
+
     def _count_kill(self, held: tuple[int, int]) -> str:
         """Count a worker's end for the record in hand; return words for the log."""
         log_id, offset = held
         if isinstance(self._group, ShareGroup):
             return f" with {named((*self._names[log_id], offset))} in hand"
-        kills = self._kills.get(log_id, Kills()).by(offset) + 1
-        self._kills[log_id] = Kills(offset, kills)
+        before = self._kills.get(log_id, Kills()).by(offset)
+        kills = before.workers + 1
+        self._kills[log_id] = Kills(offset, kills, before.attempts)
         place = (*self._names[log_id], offset)
         if kills >= MOST_KILLS and self._job.settings["on_error"] == "raise":
             self._fail(f"{named(place)} killed its worker {kills} times; there is no dead letter topic", place)

@@ -45,6 +45,7 @@ from kafkalite.errors import (
     StoreFailedError,
     StoreFullError,
 )
+from kafkalite.processes import permissions
 from kafkalite.processes.locks import CleanerLock
 from kafkalite.storage import frame, index, recovery, segment, superblock
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -91,12 +92,14 @@ def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | 
         _refuse_existing(place)
         disk.make_directory(place.path.parent)
         engine.use()
-        with _staging(place) as staging:
+        access = engine.here().access()
+        with _staging(place, access) as staging:
             with CleanerLock(engine.here().file, shared=True, timeout=DEFAULT_TIMEOUT):
                 positions = _copy_index(engine, staging)
                 now = superblock_of(engine)
                 report = _copy_journal(engine, staging, now.store_id, positions, progress or _say_nothing)
             _seal(staging, now, positions)
+            permissions.correct(staging.directory, access)
             _give_name(staging, place)
     return report._replace(path=place.path)
 
@@ -135,13 +138,14 @@ def _refuse_existing(place: Place) -> None:
 
 
 @contextlib.contextmanager
-def _staging(place: Place) -> Iterator[Place]:
+def _staging(place: Place, access: disk.Access) -> Iterator[Place]:
     """An empty place for this backup alone, beside the target and in its layout. It is removed at the end."""
     directory = place.path.with_name(place.path.name + UNFINISHED)
     fd = _claim(directory, place)
     unlock = disk.unlock_call(fd, 0)
     try:
         _clear(directory)
+        permissions.correct(directory, access)
         staging = resolve(directory / (STORE_NAME if place.is_directory else f"{STORE_NAME}.klite"))
         disk.make_directory(staging.directory)
         yield staging

@@ -2,12 +2,17 @@
 
 A cleaning has five steps. It can be stopped after any write; the next cleaning continues.
 
-    1  retention   raises the start offsets of logs by records of log 0; earlier records can no longer be read
+    1  retention   raises the start offsets of logs by records of log 0; earlier records can no longer be read.
+                   Removes the groups that have been unused for `offsets_retention_minutes`
     2  compaction  replaces batches by copies with only the latest record of each key (`compaction`)
     3  rows        deletes the index rows of removed batches, a few in each transaction
     4  segments    moves live batches out of segments that are mostly dead, and frees the dead ones (`segment_space`)
     5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`, and
                    transactional ids that have been for `transactional_id_expiration_ms`
+
+Every process that has the store open for writing cleans it when a cleaning is due: `log_retention_check_interval_ms`
+after the last one of any process. A process that is too short-lived for its timer does so when it closes the store. A
+failure is logged, and affects neither other partitions nor later cleanings.
 
 In a replicated store the leader's cleaner appends. The other copies get its records, and free their own space.
 
@@ -18,6 +23,7 @@ Two functions over index rows decide what retention removes: `expired` and `exce
 """
 
 import contextlib
+import math
 import weakref
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -29,17 +35,27 @@ import lmdb
 import msgpack
 
 from kafkalite import clock
-from kafkalite.errors import ClosedError, CorruptRecordError, KafkaliteError, StoreBusyError, UnsupportedError
+from kafkalite.errors import (
+    ClosedError,
+    CorruptRecordError,
+    KafkaliteError,
+    RecordTooLargeError,
+    StoreBusyError,
+    StoreFullError,
+    UnsupportedError,
+)
 from kafkalite.log import log
 from kafkalite.maintenance import compaction, published
 from kafkalite.maintenance.log_start import remove_before
 from kafkalite.maintenance.segment_space import delete_rows, free_segments
 from kafkalite.processes import background
 from kafkalite.processes.locks import CleanerLock
+from kafkalite.records import batch
 from kafkalite.records.envelope import parse
+from kafkalite.records.native import Columns
 from kafkalite.schemas.internal_records import NO_TIMESTAMP, OffsetCommit, TransactionLog, decode
 from kafkalite.storage import index, internal, segment
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import BatchRow, ProducerState
@@ -50,6 +66,8 @@ Progress = Callable[[int, int], object]
 THREAD: Final = "kafkalite-cleaner"
 LATER_SECONDS: Final = 10.0
 """Seconds until a requested cleaning is tried again."""
+POLL_SECONDS: Final = 60.0
+"""The longest time between two checks of whether a cleaning is due. Another process may change the interval."""
 REST: Final = 9
 """A cleaning that is not yet due waits at least this many times the duration of the last one."""
 MOST_AT_ONCE: Final = 100_000
@@ -62,17 +80,30 @@ ROWS_BEHIND: Final = 10
 # What retention removes
 
 
-def expired(rows: Iterable[BatchRow], oldest_ms: int, timestamp_of: Callable[[BatchRow], int]) -> int | None:
-    """The end of the first batches of a log that are all older than `oldest_ms`; None if there are none.
+def expired(
+    rows: Iterable[BatchRow],
+    oldest_ms: int,
+    timestamp_of: Callable[[BatchRow], int],
+    records_of: Callable[[BatchRow], Columns | None] = lambda _: None,
+) -> int | None:
+    """The end of the first records of a log that are all older than `oldest_ms`; None if there are none.
 
     The greatest timestamp of a batch decides. A row has the greatest timestamp of its log so far, which may come from
-    an earlier batch. Then `timestamp_of` returns the batch's own.
+    an earlier batch. Then `timestamp_of` returns the batch's own. Compaction joins old and new records, so a batch that
+    is not old enough still loses its first records if `records_of` returns them.
     """
     end = None
     for row in rows:
-        if row.max_timestamp >= oldest_ms and timestamp_of(row) >= oldest_ms:
-            break
-        end = row.last_offset + 1
+        if row.max_timestamp < oldest_ms or timestamp_of(row) < oldest_ms:
+            end = row.last_offset + 1
+            continue
+        records = records_of(row)
+        if records is None:
+            return end
+        for offset, timestamp_ms in zip(records.offsets, records.timestamps_ms, strict=True):
+            if not 0 <= timestamp_ms < oldest_ms:
+                return end
+            end = offset + 1
     return end
 
 
@@ -119,7 +150,7 @@ class CompactReport(NamedTuple):
     freed_bytes: int = 0
     """Bytes of freed segments."""
     problems: Sequence[str] = ()
-    """Partitions that were not compacted further, because a batch could not be read."""
+    """Partitions that were not cleaned completely, for example because a batch could not be read."""
     expired: int = 0
     """Records that retention removed."""
 
@@ -130,29 +161,65 @@ class Cleaner:
     def __init__(self, engine: Engine) -> None:
         self._engine = weakref.ref(engine)
         self._warned: set[tuple[str, str]] = set()
-        self._is_due = False
+        self._rests_until = 0.0
+        self._reset()
+        engine.after_fork(self._reset)
+
+    def _reset(self) -> None:
+        """Start without tasks and a thread. A forked child does not have its parent's."""
+        self._thread = background.BackgroundThread(THREAD)
+        self._check_at: float | None = None
+        """When the next check is scheduled, on the monotonic clock; None before `keep_clean`."""
+        self._first_tail: int | None = None
+        """The journal's end when this process opened the store; None once its timer has fired."""
         self._is_owed = False
         """Whether the space of removed records is still to be freed."""
-        self._rests_until = 0.0
-        self.has_more = False
-        """Whether there will be more to do: some topic has a retention or compaction, or some producer or
-        transactional id is known."""
-        self._thread = background.BackgroundThread(THREAD)
-        engine.after_fork(self._begin_anew)
+        self._waits_at_close = False
 
     # When
 
     def keep_clean(self) -> None:
-        """Clean regularly, as long as the store is open and some topic does not keep everything."""
+        """Clean regularly, as long as the store is open. Call it again after a change of the store's settings."""
         engine = self._engine()
-        if not self._is_due and engine is not None and not engine.is_read_only:
-            self._is_due = True
-            engine.on_new_segment = self._clean_for_space
-            background.after(engine.settings()["log_retention_check_interval_ms"] / 1000, self._start)
+        if engine is None or engine.is_read_only:
+            return
+        if self._check_at is None:
+            self._first_tail = engine.index.positions().tail
+        engine.on_new_segment = self._clean_for_space
+        engine.on_reopen = self.keep_clean
+        engine.before_close = self._catch_up
+        self._check_after(engine.settings()["log_retention_check_interval_ms"] / 1000)
 
-    def _start(self) -> None:
-        """Clean in a separate thread, since the background thread must send heartbeats."""
-        self._thread.after(0, self._run)
+    def _check_after(self, seconds: float) -> None:
+        """Schedule a check, unless an earlier one is scheduled."""
+        seconds = min(seconds, POLL_SECONDS)
+        at = clock.monotonic() + seconds
+        if self._check_at is None or at < self._check_at:
+            self._check_at = at
+            background.after(seconds, partial(self._fire, at))
+
+    def _fire(self, at: float) -> None:
+        """Hand over to the cleaner's own thread, because the background thread must not be held up."""
+        engine = self._engine()
+        if at == self._check_at and engine is not None and engine.is_open:
+            self._check_at = math.inf
+            self._first_tail = None
+            self._thread.after(0, self._run_if_due)
+
+    def _run_if_due(self) -> None:
+        engine, seconds = self._engine(), POLL_SECONDS
+        if engine is None:
+            return
+        try:
+            seconds = _seconds_until_due(engine)
+            if seconds <= 0:
+                seconds = engine.settings()["log_retention_check_interval_ms"] / 1000
+                self._run_once()
+        except ClosedError:
+            pass
+        finally:
+            if engine.is_open:
+                self._check_after(seconds)
 
     def _clean_for_space(self) -> None:
         """Clean early, because the journal needs another segment. This takes at most a tenth of all time."""
@@ -180,45 +247,36 @@ class Cleaner:
 
     def _put_off(self, engine: Engine, seconds: float) -> None:
         """Clean later, or before the store is closed."""
-        self._is_owed = True
+        self._is_owed = self._waits_at_close = True
         engine.before_close = self._catch_up
         self._thread.after(seconds, self._run_once)
 
     def _catch_up(self) -> None:
-        """Wait for a cleaning that is under way, and do one that was put off."""
-        self._thread.finish(None)
+        """Before the store is closed: do a cleaning that was put off, or one that a short-lived writer would miss."""
+        engine = self._engine()
+        if engine is not None and self._first_tail is not None:
+            with contextlib.suppress(KafkaliteError, OSError):
+                has_grown = engine.index.positions().tail != self._first_tail
+                self._is_owed |= has_grown and _seconds_until_due(engine) <= 0
+        if self._is_owed or self._waits_at_close:
+            self._thread.finish(None)
         if self._is_owed:
             self._run_once()
 
-    def _begin_anew(self) -> None:
-        """In a forked child: forget the parent's tasks and thread."""
-        self._is_due = False
-        self._thread = background.BackgroundThread(THREAD)
-        self._is_owed = False
-
-    def _run(self) -> None:
-        self._is_due = False
-        if self._run_once():
-            with contextlib.suppress(ClosedError):  # the store was closed meanwhile
-                self.keep_clean()
-
-    def _run_once(self) -> bool:
-        """Clean, unless another process does; return whether there will be more to do. No caller waits for it."""
+    def _run_once(self) -> None:
+        """Clean, unless another process does. No caller waits for it, so errors are logged."""
         engine = self._engine()
         if engine is None or not engine.is_open:
-            return False
+            return
         started = clock.monotonic()
         try:
             self.clean(timeout=0)
-        except StoreBusyError:
-            return True
-        except ClosedError:
-            return False
+        except (StoreBusyError, ClosedError):
+            pass
         except (KafkaliteError, OSError) as error:
             log().warning("%s could not be cleaned: %s", engine.place.path, str(error))
-            return True
-        else:
-            return self.has_more
+        except Exception:  # noqa: BLE001  (a bug, which must not keep the store from being closed or cleaned again)
+            log().exception("%s could not be cleaned", engine.place.path)
         finally:
             ended = clock.monotonic()
             self._rests_until = ended + REST * (ended - started)
@@ -239,47 +297,57 @@ class Cleaner:
         engine.use()
         with CleanerLock(engine.here().file, shared=False, timeout=timeout):
             self._is_owed = False
-            topics = list(_cleanable(engine))
-            superseded, old, problems = 0, 0, list[str]()
-            if not engine.is_following:
-                removed = dict[str, Mapping[int, int]]()
-                for topic in topics:
-                    removed[topic.name], count = _retain(engine, topic)
-                    old += count
-                if old:
-                    self._warn(engine, removed)
-                superseded, problems = self._compact(engine, topics, is_asked, progress)
-                _forget_transactional_ids(engine)
+            started_ms, report = clock.now_ms(), CompactReport()
+            try:
+                if not engine.is_following:
+                    report = self._remove(engine, is_asked, progress)
+            except StoreFullError:  # free what was removed so far, which may make room for the rest
+                delete_rows(engine)
+                free_segments(engine)
+                raise
             delete_rows(engine)
             freed = free_segments(engine)
-            has_ids = next(_transactional_ids(engine), None) is not None
-            self.has_more = _forget_producers(engine) or has_ids or bool(topics)
-        return CompactReport(superseded, freed, tuple(problems), old)
+            _forget_producers(engine)
+            with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
+                engine.locks.write.holding(DEFAULT_TIMEOUT, _record_cleaning, engine, started_ms)
+        return report._replace(freed_bytes=freed)
 
-    def _compact(
-        self, engine: Engine, topics: Sequence[_Cleanable], is_asked: bool, progress: Progress | None
-    ) -> tuple[int, list[str]]:
-        """Compact topics; return how many records were removed, and which partitions have unreadable batches."""
-        partitions = [
-            (topic, number, log_id)
-            for topic in topics
-            if topic.is_compacted
-            for number, log_id in enumerate(topic.log_ids)
-        ]
-        superseded, problems = 0, []
-        for done, (topic, number, log_id) in enumerate(partitions):
+    def _remove(self, engine: Engine, is_asked: bool, progress: Progress | None) -> CompactReport:
+        """The steps that append to the journal."""
+        topics, problems = list(_cleanable(engine)), list[str]()
+        removed, old, superseded = dict[str, Mapping[int, int]](), 0, 0
+        for topic in topics:
+            with self._isolated(f"topic {topic.name!r} keeps its old records", problems):
+                removed[topic.name], count = _retain(engine, topic)
+                old += count
+        if old:
+            self._warn(engine, removed)
+        with self._isolated("unused groups and transactional ids are not removed", problems):
+            _forget_groups(engine)
+            _forget_transactional_ids(engine)
+        logs = [(topic, *one) for topic in topics if topic.is_compacted for one in enumerate(topic.log_ids)]
+        for done, (topic, number, log_id) in enumerate(logs):
             if progress is not None:
-                progress(done, len(partitions))
-            try:
+                progress(done, len(logs))
+            with self._isolated(f"topic {topic.name!r}, partition {number} is not compacted further", problems):
                 superseded += compaction.compact(engine, log_id, topic.settings, is_asked=is_asked)
-            except (CorruptRecordError, UnsupportedError) as error:
-                problems.append(f"topic {topic.name!r}, partition {number} is not compacted further: {error}")
-                if (topic.name, str(number)) not in self._warned:
-                    self._warned.add((topic.name, str(number)))
-                    log().warning("%s", problems[-1])
         if progress is not None:
-            progress(len(partitions), len(partitions))
-        return superseded, problems
+            progress(len(logs), len(logs))
+        return CompactReport(superseded, 0, tuple(problems), old)
+
+    @contextlib.contextmanager
+    def _isolated(self, consequence: str, problems: list[str]) -> Iterator[None]:
+        """Report the failure of one part of a cleaning, and log it once. Failures of the whole store are raised."""
+        try:
+            yield
+        except Exception as error:
+            is_bug = not isinstance(error, (KafkaliteError, OSError))
+            if not is_bug and not isinstance(error, (CorruptRecordError, UnsupportedError, RecordTooLargeError)):
+                raise
+            problems.append(f"{consequence}: {error}")
+            if (consequence, "") not in self._warned:
+                self._warned.add((consequence, ""))
+                log().warning("%s", problems[-1], exc_info=is_bug)
 
     def _warn(self, engine: Engine, removed: Mapping[str, Mapping[int, int]]) -> None:
         """Log the groups that had not read removed records. `removed` has the partitions' new starts by topic."""
@@ -289,11 +357,11 @@ class Cleaner:
             if not isinstance(found, OffsetCommit) or (found.topic, found.group_id) in self._warned:
                 continue
             start = removed.get(found.topic, {}).get(found.partition, 0)
-            if found.offset < start:
+            if 0 <= found.offset < start:
                 self._warned.add((found.topic, found.group_id))
                 log().warning(
                     "group %r had not read all that the retention of topic %r has removed (partition %d, offsets %d to "
-                    "%d): it goes on as its auto_offset_reset says; raise retention_ms or retention_bytes",
+                    "%d): it continues as its auto_offset_reset says; raise retention_ms or retention_bytes",
                     found.group_id, found.topic, found.partition, found.offset, start - 1,
                 )  # fmt: skip
 
@@ -303,6 +371,21 @@ def cleaner_of(engine: Engine) -> Cleaner:
     if not isinstance(engine.cleaner, Cleaner):
         engine.cleaner = Cleaner(engine)
     return engine.cleaner
+
+
+def _seconds_until_due(engine: Engine) -> float:
+    """The time until the next regular cleaning. The first one counts from the beginning of the journal."""
+    with engine.reading, engine.snapshot() as transaction:
+        last_ms = index.cleaned(transaction, CATALOGUE_LOG).time_ms
+        first_segment = index.SEGMENT_KEY.unpack(next(index.rows(transaction, index.SEGMENTS))[0])[1]
+    elapsed_ms = clock.now_ms() - (last_ms or engine.journal.header(first_segment).created_ms)
+    interval_ms: int = engine.settings()["log_retention_check_interval_ms"]
+    return 0 if elapsed_ms < 0 else (interval_ms - elapsed_ms) / 1000  # the clock may have been set back
+
+
+def _record_cleaning(engine: Engine, time_ms: int) -> None:
+    with engine.index.writing() as transaction:
+        index.set_cleaned(transaction, CATALOGUE_LOG, index.Cleaned(time_ms=time_ms))
 
 
 def _retain(engine: Engine, topic: _Cleanable) -> tuple[dict[int, int], int]:
@@ -317,7 +400,8 @@ def _retain(engine: Engine, topic: _Cleanable) -> tuple[dict[int, int], int]:
         ends: list[int | None] = []
         if retention_ms >= 0:
             oldest_ms = clock.now_ms() - retention_ms
-            ends.append(expired(published.forward(engine, log_id), oldest_ms, partial(_timestamp_of, engine, log_id)))
+            rows, timestamp_of = published.forward(engine, log_id), partial(_timestamp_of, engine, log_id)
+            ends.append(expired(rows, oldest_ms, timestamp_of, partial(_records_of, engine, log_id, topic)))
         if retention_bytes >= 0:
             ends.append(exceeding(published.backward(engine, log_id), retention_bytes))
         end = max((end for end in ends if end is not None), default=None)
@@ -345,38 +429,55 @@ def _timestamp_of(engine: Engine, log_id: int, row: BatchRow) -> int:
         return row.max_timestamp
 
 
-# Producers
+def _records_of(engine: Engine, log_id: int, topic: _Cleanable, row: BatchRow) -> Columns | None:
+    """The records of a batch that compaction has joined, or could join; None for any other batch."""
+    if not (topic.is_compacted or row.is_copy):
+        return None
+    try:
+        envelope, columns = batch.decode(published.read(engine, log_id, row))
+    except (CorruptRecordError, UnsupportedError):
+        return None
+    return None if envelope.is_control else columns
 
 
-def _forget_producers(engine: Engine) -> bool:
-    """Delete the rows of producers that have been idle for `producer_id_expiration_ms`; return whether any is left.
+# Groups and producers
+
+
+def _forget_groups(engine: Engine) -> None:
+    minutes = engine.settings()["offsets_retention_minutes"]
+    if minutes >= 0:
+        from kafkalite.groups.admin import delete_unused  # noqa: PLC0415  (slow to import, and off by default)
+
+        delete_unused(engine, clock.now_ms() - 60_000 * minutes)
+
+
+def _forget_producers(engine: Engine) -> None:
+    """Delete the rows of producers that have been idle for `producer_id_expiration_ms`.
 
     Segments tell the time: a batch in a segment that ended that long ago was appended before.
     """
     if next(published.table(engine, index.PRODUCERS), None) is None:
-        return False
+        return
     oldest_ms = clock.now_ms() - engine.settings()["producer_id_expiration_ms"]
     numbers = [index.SEGMENT_KEY.unpack(key)[1] for key, _ in published.table(engine, index.SEGMENTS)]
     begun = bisect_right(numbers, oldest_ms, key=lambda number: engine.journal.header(number).created_ms)
     if not begun:
-        return True
+        return
     end = segment.position_of(numbers[begun - 1], 0)
-    next_key, is_any_left = index.PRODUCERS, False
+    next_key = index.PRODUCERS
 
     def forget_some() -> None:
         """Under WRITE, so that none of them can append meanwhile."""
-        nonlocal next_key, is_any_left
+        nonlocal next_key
         with engine.index.writing() as transaction:
             rows = list(islice(index.rows(transaction, index.PRODUCERS, next_key), ROWS_AT_ONCE))
             idle = [key for key, value in rows if _is_idle(transaction, key, value, end, oldest_ms)]
             for key in idle:
                 transaction.delete(key)
-            is_any_left = is_any_left or len(idle) < len(rows)
             next_key = rows[-1][0] + b"\0" if len(rows) == ROWS_AT_ONCE else b""
 
     while next_key:
         engine.locks.write.holding(DEFAULT_TIMEOUT, forget_some)
-    return is_any_left
 
 
 def _is_idle(transaction: lmdb.Transaction, key: bytes, value: bytes, end: int, oldest_ms: int) -> bool:

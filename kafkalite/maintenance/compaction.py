@@ -14,6 +14,8 @@ transactions    Compaction ends before the first undecided transaction. Before t
                 ones. Aborted records and control batches are removed.
 producers       The last batches of a Kafka client's producer stay separate batches, even if they are empty: from them
                 the index knows what the producer sent last.
+sizes           Batches are joined up to a size that counts their records uncompressed, and that the topic's
+                `max_message_bytes` limits. Retention looks inside them, so no record outlives it (`cleaner.expired`).
 null keys       Records without a key, from before the topic was compacted, stay.
 undecodable     A batch stays as it is if its bytes are those that were appended, but not records.
 
@@ -41,6 +43,7 @@ from kafkalite.records.envelope import (
     parse,
     seal,
 )
+from kafkalite.records.kafka_v2 import LATEST_TIMESTAMP
 from kafkalite.records.native import Columns
 from kafkalite.storage import index
 from kafkalite.storage.commit import Copy, Relocation
@@ -51,7 +54,10 @@ KEYS_BYTES: Final = 128 * MIB
 """Approximate memory for the keys of one compaction. A log with more keys is compacted in several."""
 KEY_OVERHEAD: Final = 130
 COPY_BYTES: Final = 256 * KIB
-"""Approximate size of a copy, and of one commit of copies: WRITE is held that long."""
+"""The maximum uncompressed size of joined batches, and the approximate size of one commit of copies."""
+RECORD_OVERHEAD: Final = 32
+HEADER_OVERHEAD: Final = 11
+"""The most bytes that a record, and a header, takes beyond its content in either batch format."""
 ROWS_AT_ONCE: Final = 1000
 """Most batches that one commit replaces: for each it deletes a row."""
 LARGE_BYTES: Final = COPY_BYTES // 4
@@ -150,6 +156,8 @@ class Rest(NamedTuple):
     """When its tombstones may be removed; None if it has none."""
     is_separate: bool
     """Whether it is not joined to others: one of a producer's last batches, or one that cannot be decoded."""
+    size: int = 0
+    """An upper bound of the bytes of its records, uncompressed."""
 
     @property
     def append_time_ms(self) -> int | None:
@@ -173,14 +181,21 @@ def rest_of(one: Batch, latest: Latest, remembered: Collection[int], now_ms: int
         tombstones = [
             value is None and key is not None for key, value in zip(columns.keys, columns.values, strict=True)
         ]
-        horizon_ms = envelope.base_timestamp if has_horizon else now_ms + delete_retention_ms
+        horizon_ms = envelope.base_timestamp if has_horizon else min(now_ms + delete_retention_ms, LATEST_TIMESTAMP)
         if horizon_ms <= now_ms:
             kept = [is_kept and not gone for is_kept, gone in zip(kept, tombstones, strict=True)]
         if not any(compress(kept, tombstones)):
             horizon_ms = None
     left = _picked(columns, kept)
     is_changed = left is not columns or envelope.is_transactional or (horizon_ms is not None and not has_horizon)
-    return Rest(row, envelope, left, is_changed, horizon_ms, is_separate)
+    return Rest(row, envelope, left, is_changed, horizon_ms, is_separate, _size_of(left))
+
+
+def _size_of(columns: Columns) -> int:
+    contents = sum(map(len, filter(None, chain(columns.keys, columns.values))))
+    headers = chain.from_iterable(filter(None, columns.headers))
+    named = sum(HEADER_OVERHEAD + len(name.encode()) + len(value or b"") for name, value in headers)
+    return RECORD_OVERHEAD * len(columns.values) + contents + named
 
 
 @dataclass(slots=True)
@@ -188,6 +203,7 @@ class _Run:
     """Consecutive batches of a log, to be joined into one copy."""
 
     log_id: int
+    max_bytes: int
     rests: list[Rest] = field(default_factory=list)
     size: int = 0
     count: int = 0
@@ -201,13 +217,13 @@ class _Run:
         if not self.rests:
             return True
         first = self.rests[0]
-        is_large = not rest.is_changed and rest.row.length >= LARGE_BYTES
+        is_large = not rest.is_changed and rest.size >= LARGE_BYTES
         return not (
             is_large
             or rest.is_separate
             or first.is_separate
             or self._differs(rest)
-            or self.size + rest.row.length > COPY_BYTES
+            or (self.size > 0 and HEADER_SIZE + self.size + rest.size > self.max_bytes)
             or self.count + len(rest.columns.values) > MAX_BATCH_RECORDS
             or len(self.rests) >= ROWS_AT_ONCE
             or rest.envelope.last_offset - first.envelope.base_offset > MAX_SPAN
@@ -227,7 +243,7 @@ class _Run:
         self.rests.append(rest)
         self.latest_ms = max(self.latest_ms, rest.envelope.max_timestamp)
         self.count += len(rest.columns.values)
-        self.size += rest.row.length * len(rest.columns.values) // max(rest.envelope.count, 1)
+        self.size += rest.size
 
     def copies(self) -> Iterator[Copy]:
         """The copy, unless all batches can stay unchanged."""
@@ -238,8 +254,12 @@ class _Run:
 
     def _sealed(self, first: Envelope, last: Envelope) -> SealedBatch:
         """The remaining records as one batch. It keeps the greatest timestamp of all the batches that it replaces."""
+        if self.size > compression.MAX_PAYLOAD_BYTES:
+            raise UnsupportedError(f"the batch at offset {first.base_offset} is too large to be rewritten")
         columns = Columns(*(list(chain(*parts)) for parts in zip(*(rest.columns for rest in self.rests), strict=True)))
         base_ms = columns.timestamps_ms[0] if self.count else self.latest_ms
+        if min(columns.timestamps_ms, default=0) < 0:  # otherwise a delta could exceed 64 bits
+            base_ms = 0
         attributes = 0 if self.append_time_ms is None else LOG_APPEND_TIME
         if self.horizon_ms is not None:
             base_ms = self.horizon_ms
@@ -267,13 +287,13 @@ def _payload(columns: Columns, base_offset: int, base_ms: int, codec: int) -> by
     ).payload
 
 
-def compacted(log_id: int, rests: Iterable[Rest]) -> Iterator[Copy]:
+def compacted(log_id: int, rests: Iterable[Rest], max_bytes: int = COPY_BYTES) -> Iterator[Copy]:
     """Copies for what is left of a log's batches, except for unchanged ones."""
-    run = _Run(log_id)
+    run = _Run(log_id, max_bytes)
     for rest in rests:
         if not run.takes(rest):
             yield from run.copies()
-            run = _Run(log_id)
+            run = _Run(log_id, max_bytes)
         run.add(rest)
     yield from run.copies()
 
@@ -306,7 +326,7 @@ class _Log:
         self._unreadable: KafkaliteError | None = None
         """What ended the first pass, if a batch cannot be read."""
         with engine.reading, engine.snapshot() as transaction:
-            self._clean_end = index.clean_end(transaction, log_id)
+            self._clean_end, self._horizon_ms = index.cleaned(transaction, log_id)
 
     def _rows(self, offset: int = 0) -> Iterator[BatchRow]:
         """The batches that may be compacted, from an offset on."""
@@ -315,7 +335,11 @@ class _Log:
         return takewhile(lambda row: row.max_timestamp <= latest_ms, published.forward(self._engine, self._id, offset))
 
     def is_due(self) -> bool:
-        """Whether there are enough new records to read the whole log again, or old ones have waited for long."""
+        """Whether there are enough new records to read the whole log again, old ones have waited for long, or a
+        tombstone has expired.
+        """
+        if 0 < self._horizon_ms <= self._now_ms:
+            return True
         dirty = clean = 0
         for row in self._rows():
             if row.last_offset < self._clean_end:
@@ -340,15 +364,17 @@ class _Log:
             latest.decide_as(known)
         is_full = latest.size > KEYS_BYTES
         group: list[Copy] = []
-        for copy in compacted(self._id, self._rests(latest, end)):
+        before, self._horizon_ms = (self._clean_end, self._horizon_ms), 0
+        max_bytes = min(COPY_BYTES, self._settings["max_message_bytes"])
+        for copy in compacted(self._id, self._rests(latest, end), max_bytes):
             if group and _is_full([*group, copy]):
                 self._replace(group)
                 group = []
             group.append(copy)
         if group:
             self._replace(group)
-        if end > self._clean_end:
-            self._clean_end = end
+        self._clean_end = end
+        if (end, self._horizon_ms) != before:
             self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._remember)
         if self._unreadable is not None and not is_full:
             raise self._unreadable
@@ -387,6 +413,8 @@ class _Log:
             rest = rest_of(self._batch(row), latest, remembered, self._now_ms, self._settings["delete_retention_ms"])
             if rest.is_changed:
                 self.removed += rest.envelope.count - len(rest.columns.values)
+            if rest.horizon_ms is not None:
+                self._horizon_ms = min(self._horizon_ms or rest.horizon_ms, rest.horizon_ms)
             yield rest
 
     def _replace(self, group: Sequence[Copy]) -> None:
@@ -394,7 +422,7 @@ class _Log:
 
     def _remember(self) -> None:
         with self._engine.index.writing() as transaction:
-            index.set_clean_end(transaction, self._id, self._clean_end)
+            index.set_cleaned(transaction, self._id, index.Cleaned(self._clean_end, self._horizon_ms))
 
 
 def _is_full(group: Sequence[Copy]) -> bool:

@@ -50,6 +50,7 @@ from kafkalite.maintenance.salvage import (
     Torn,
     salvage_whole,
 )
+from kafkalite.processes import permissions
 from kafkalite.processes.locks import Locks
 from kafkalite.storage import frame, index, segment, superblock
 from kafkalite.storage.catalogue import CATALOGUE_LOG
@@ -359,7 +360,9 @@ class _Builder:
         self.era = min(max(eras, default=0) + 1, MAX_ERA)
         self.first = max(salvage.known, default=0) + 1
         disk.make_directory(work.directory)
-        fd = disk.open_file(work.file, write=True, create=True)
+        if work.is_directory:
+            permissions.correct(work.path, disk.Access.of(salvage.place.path))
+        fd = disk.open_file(work.file, write=True, create=salvage.place.access())
         try:
             disk.write(fd, [bytes(superblock.SIZE)], 0, superblock.SIZE)
         finally:

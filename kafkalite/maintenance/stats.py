@@ -175,7 +175,7 @@ class PartitionWatch:
 
 def _counted(transaction: lmdb.Transaction, log_id: int, known: _Counted, published: int) -> tuple[_Counted, bool]:
     """Count a log's batches behind `known`, or from its start if it was cleaned; return whether that is all."""
-    start, clean_end = index.log_bounds(transaction, log_id)[0], index.clean_end(transaction, log_id)
+    start, clean_end = index.log_bounds(transaction, log_id)[0], index.cleaned(transaction, log_id).end
     _, _, end, size, appended, appended_end = known
     if (start, clean_end) != known[:2]:
         end, size = start, 0

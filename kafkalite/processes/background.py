@@ -20,6 +20,8 @@ from kafkalite import clock
 from kafkalite.log import log
 
 IDLE_SECONDS: Final = 5.0
+MAX_WAIT_SECONDS: Final = 3600.0
+"""Longer delays are waited for in pieces: the system refuses very long timeouts."""
 
 _Task = tuple[float, int, Callable[[], object]]
 """When it is due, its number, what to call."""
@@ -81,8 +83,10 @@ class BackgroundThread:
         while True:
             left = max(0.0, tasks[0][0] - clock.monotonic()) if tasks else IDLE_SECONDS
             try:
-                heapq.heappush(tasks, self._asked.get(timeout=left))
+                heapq.heappush(tasks, self._asked.get(timeout=min(left, MAX_WAIT_SECONDS)))
             except queue.Empty:
+                if left > MAX_WAIT_SECONDS:
+                    continue
                 if tasks:
                     return True
                 self._thread = None  # set this first: later calls of `after` then start another thread

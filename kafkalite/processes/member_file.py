@@ -143,7 +143,7 @@ class MemberFiles:
         a full disk, a hole in the map would kill the process.
         """
         directory = self._open_directory()
-        fd = disk.open_file(Path(name), write=True, create=True, directory=directory.fd)
+        fd = disk.open_file(Path(name), write=True, create=disk.Access.of(directory.fd), directory=directory.fd)
         try:
             with disk.translated("cannot write a member's file"):
                 end = -(-size // PAGE) * PAGE
@@ -161,7 +161,7 @@ class MemberFiles:
             return None
         try:
             fd = disk.open_file(Path(name), write=True, directory=directory.fd)
-        except FileNotFoundError:
+        except (FileNotFoundError, StorePermissionError):  # the latter while another user is creating it
             return None
         try:
             size = disk.file_size(fd)

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from kafkalite import clock, disk
 from kafkalite.clock import Deadline
 from kafkalite.errors import StoreFailedError
+from kafkalite.processes import permissions
 from kafkalite.processes.shared_page import SharedPage
 
 if TYPE_CHECKING:
@@ -101,6 +102,7 @@ class Wakeup:
 
             receiver = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
             receiver.bind(_address(directory, name))
+            permissions.correct(Path(name), disk.Access.of(directory.fd), directory.fd)
         except OSError:  # no room for a socket: poll
             if receiver is not None:
                 receiver.close()

@@ -1,19 +1,23 @@
 """Converts native batches into Kafka's v2 format, for Kafka clients.
 
 A converted batch has the offsets, timestamps, attributes and producer of the native one. It is not compressed, because
-every client can read that, and most clients run on the same machine. The last converted batches are cached, so a batch
-that many consumers fetch is converted once.
+every client can read that, and most clients run on the same machine. The exception is a compressed batch that would
+exceed a client's default fetch size: it gets gzip, which every client supports. The last converted batches are cached,
+so a batch that many consumers fetch is converted once.
 """
 
 import threading
+import zlib
 from collections import OrderedDict
 from typing import Final
 
 from kafkalite.records import kafka_v2, native
 from kafkalite.records.checksum import crc32c
+from kafkalite.records.compression import GZIP, GZIP_FORMAT, NONE
 from kafkalite.records.envelope import CODEC_BITS, FIELDS, HEADER_SIZE, LENGTH_OVERHEAD, MAGIC_V2, PREFIX, parse
 
 KEPT_BYTES: Final = 32 << 20
+MAX_UNCOMPRESSED_BYTES: Final = 1 << 20
 
 
 def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
@@ -33,7 +37,10 @@ def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
         headers,
         None if isinstance(offsets, range) else [offset - base_offset for offset in offsets],
     )
-    fields = FIELDS.pack(envelope.attributes & ~CODEC_BITS, *envelope[6:])
+    codec = GZIP if envelope.codec and len(payload) > MAX_UNCOMPRESSED_BYTES else NONE
+    if codec:
+        payload = zlib.compress(payload, 1, GZIP_FORMAT)
+    fields = FIELDS.pack(envelope.attributes & ~CODEC_BITS | codec, *envelope[6:])
     length, checksum = LENGTH_OVERHEAD + len(payload), crc32c(fields, payload)
     return PREFIX.pack(base_offset, length, envelope.leader_epoch, MAGIC_V2, checksum) + fields + payload
 

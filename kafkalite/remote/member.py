@@ -30,6 +30,8 @@ from kafkalite.remote.refusal import refused
 from kafkalite.storage.catalogue import TopicState
 
 SERVE_SECONDS: Final = 1.0
+MAX_POLL_INTERVAL_MS: Final = 86_400_000
+"""The most that librdkafka accepts."""
 HEARTBEAT_MS: Final = 1000
 """How often a member asks whether the group has changed; with Kafka's 3000 a new member waits longer for partitions."""
 STRATEGIES: Final = ("range", "roundrobin", "cooperative-sticky")
@@ -89,6 +91,7 @@ class Member:
         }  # fmt: skip
         if settings["group_instance_id"] is not None:
             given["group_instance_id"] = settings["group_instance_id"]
+        poll_interval_ms = max(settings["max_poll_interval_ms"], settings["session_timeout_ms"])
         self._consumer: Any = cluster.client(
             Consumer,
             group_id=group_id,
@@ -96,7 +99,7 @@ class Member:
             enable_partition_eof=True,
             heartbeat_interval_ms=HEARTBEAT_MS,
             auto_offset_reset=self._reset,
-            max_poll_interval_ms=max(settings["max_poll_interval_ms"], settings["session_timeout_ms"]),
+            max_poll_interval_ms=min(poll_interval_ms, MAX_POLL_INTERVAL_MS),
             **given,
         )
 

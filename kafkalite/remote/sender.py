@@ -15,6 +15,7 @@ from confluent_kafka import KafkaError, KafkaException
 from kafkalite import clock, disk
 from kafkalite.clock import Deadline
 from kafkalite.errors import ConfigError, KafkaliteError, KafkaTimeoutError, SequenceError, TransactionStateError
+from kafkalite.log import Guard
 from kafkalite.model import Headers, RecordMetadata
 from kafkalite.processes.background import BackgroundThread
 from kafkalite.records.native import HeaderTuple
@@ -63,6 +64,7 @@ class Sender:
         self._cluster = cluster
         self._max_block = settings["max_block_ms"] / 1000
         self._serving = BackgroundThread("kafkalite-deliveries")
+        self._guard = Guard("receiving delivery reports")
         self._is_serving = False
         self._callbacks = Callbacks()
         self._in_flight: set[PendingBatch] = set()
@@ -133,7 +135,8 @@ class Sender:
 
     def _serve(self) -> None:
         """Settle what is done; again as long as records are on their way."""
-        self._work(self.client.poll, SERVE_SECONDS)
+        with self._guard:
+            self._work(self.client.poll, SERVE_SECONDS)
         if not len(self.client):
             self._is_serving = False
             if not len(self.client):

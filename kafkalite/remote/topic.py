@@ -92,7 +92,9 @@ class Topic(local.Topic[K, V]):
         self._store._use_to_write()
         for partition in before:
             check_partition(self._state, partition)
-        self._engine.delete_records(self._state, before)
+        if before:  # Kafka reads -1 as "everything", and fails each partition separately
+            local.check_deletion(self.name, before, self._engine.bounds(self._now(), list(before)))
+            self._engine.delete_records(self._state, before)
 
     def _batches(self, partition: int | None, key: K | None, start: Position, until: Until) -> Batches[K, V]:
         self._store._use()

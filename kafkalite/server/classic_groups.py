@@ -16,6 +16,7 @@ from kafkalite.groups import admin, classic_log
 from kafkalite.groups.classic_events import Answer, Code, Event, Join, Joined, State, Tick, refused
 from kafkalite.groups.classic_group import ClassicGroup
 from kafkalite.groups.member import beginning
+from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
 from kafkalite.schemas.internal_records import check_group_id
 from kafkalite.server.offsets import Offsets, Write, commit
@@ -36,6 +37,7 @@ class ClassicGroups:
 
     def __init__(self, engine: Engine, initial_delay_ms: int = 0) -> None:
         self._engine = engine
+        self._guard = Guard("checking the deadlines of a classic group")
         self._initial_delay_ms = initial_delay_ms
         with engine.reading, engine.snapshot() as transaction:
             recorded = classic_log.classic_groups(transaction)
@@ -84,7 +86,11 @@ class ClassicGroups:
         due = [
             group_id for group_id, deadline_ms in deadlines.items() if deadline_ms is not None and deadline_ms <= now
         ]
-        return [answer for group_id in due for answer in self.step(group_id, Tick())]
+        answers: list[Answer] = []
+        for group_id in due:
+            with self._guard:
+                answers += self.step(group_id, Tick())
+        return answers
 
     def commit(
         self,

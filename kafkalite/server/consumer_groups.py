@@ -32,6 +32,7 @@ from kafkalite.groups.heartbeat import LATE_MS, members_of_store
 from kafkalite.groups.member import Membership
 from kafkalite.groups.state_machine import LEAVE_EPOCH, NONE, STATIC_LEAVE_EPOCH, GroupError, Partitions
 from kafkalite.groups.step import matching
+from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
 from kafkalite.processes.member_file import HEARTBEAT, file_name
 from kafkalite.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
@@ -117,6 +118,7 @@ class ConsumerGroups:
     def __init__(self, engine: Engine, session_timeout_ms: int) -> None:
         self._engine = engine
         self._session_timeout_ms = session_timeout_ms
+        self._guard = Guard("removing a silent member of a consumer group")
         self._clients: dict[tuple[str, str], Client] = {}
         self._ticked_ms = clock.boot_ms()
 
@@ -311,13 +313,10 @@ class ConsumerGroups:
             if is_late:
                 client.beat_ms = now
             elif now - client.beat_ms > self._session_timeout_ms:
-                try:
-                    client.membership.remove(f"it sent no heartbeat for {self._session_timeout_ms} ms")
-                except FencedMemberError:  # another process has removed it
-                    pass
-                except KafkaliteError:  # the store is busy or full: the next tick tries again
-                    continue
-                self._forget(client)
+                with self._guard:
+                    with contextlib.suppress(FencedMemberError):  # another process has removed it
+                        client.membership.remove(f"it sent no heartbeat for {self._session_timeout_ms} ms")
+                    self._forget(client)
 
     def close(self) -> None:
         """Unlock the clients' files: other members may remove them now."""

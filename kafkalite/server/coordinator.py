@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from kafkalite.aio.threads import GROUPS, Threads, outcome, tell_loop
 from kafkalite.groups.classic_events import Answer, Event
+from kafkalite.log import Guard
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.consumer_groups import ConsumerGroups
 from kafkalite.server.transactions import Transactions
@@ -52,6 +53,7 @@ class Coordinator:
             self.groups.consumer.resume()
         self._transactions = transactions
         self._threads = threads
+        self._guard = Guard("checking the deadlines of groups and transactions")
         self._loop = asyncio.get_running_loop()
         self._ticking = self._loop.create_task(self._tick())
 
@@ -80,9 +82,12 @@ class Coordinator:
             self._begin(self._tick_all)
 
     def _tick_all(self) -> list[Answer]:
-        self._transactions.tick()
-        self.groups.consumer.tick()
-        return self.groups.classic.tick()
+        for tick in (self._transactions.tick, self.groups.consumer.tick):
+            with self._guard:
+                tick()
+        with self._guard:
+            return self.groups.classic.tick()
+        return []
 
     def _begin(self, work: Callable[[], list[Answer]], known: "asyncio.Future[Any] | None" = None) -> None:
         """Run this in the groups' thread, then pass the resulting answers to their requests."""

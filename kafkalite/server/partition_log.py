@@ -27,7 +27,6 @@ from kafkalite.errors import (
     OffsetOutOfRangeError,
     RecordTooLargeError,
 )
-from kafkalite.maintenance.cleaner import cleaner_of
 from kafkalite.model import TopicPartition
 from kafkalite.read import log_reader
 from kafkalite.read.log_reader import LogReader
@@ -123,7 +122,6 @@ class PartitionLogs:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._converted = ConvertedBatches()
-        self._cleaner = cleaner_of(engine)
         self.order = ProducerOrder()
         self.transactions = Transactions(engine)
 
@@ -149,7 +147,6 @@ class PartitionLogs:
         except KafkaliteError as error:
             is_refusal = isinstance(error, (NotLeaderError, NotEnoughReplicasError))  # what was done before it counts
             failures = {number: error for number, one in operations.items() if not (is_refusal and one.is_done)}
-        self._cleaner.keep_clean()  # it forgets idle producers
         outcomes = [
             batch if isinstance(batch, KafkaliteError) else failures.get(number) or _appended(operations[number], batch)
             for number, batch in enumerate(sealed)

@@ -14,7 +14,7 @@ from typing import Any, Final
 from kafkalite import clock
 from kafkalite.aio.host import Host
 from kafkalite.errors import KafkaliteError, UnknownTopicError
-from kafkalite.log import log
+from kafkalite.log import Guard
 from kafkalite.schemas.internal_records import check_group_id
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.partition_log import PartitionLogs
@@ -204,19 +204,18 @@ class ShareGroups:
 
     async def _tick(self) -> None:
         """Release the records of lost clients, and remove silent ones, a few times a second."""
+        guard = Guard("releasing the records of a share group's lost client")
         while self._sessions:
             await asyncio.sleep(TICK_SECONDS)
             for key, session in list(self._sessions.items()):
                 if self._sessions.get(key) is not session:  # it ended while this task waited for another one
                     continue
-                try:
+                with guard:  # its locks expire in any case
                     if session.stream is not None and session.stream.is_over:
                         await self.end(session, is_lost=True)
                     elif clock.monotonic() - session.seen_at > SESSION_TIMEOUT_S:
                         del self._sessions[key]
                         await self._threads.call(session.member.end)
-                except KafkaliteError as error:  # its locks end by themselves
-                    log().warning("share group %r cannot release a client's records yet: %s", key[0], str(error))
         self._ticking = None
 
     def close(self) -> None:

@@ -8,6 +8,7 @@ In the first version of the protocol a client adds partitions and groups to its 
 second one, KIP-890, it just uses them (`may_begin`), and every transaction has its own epoch.
 """
 
+import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
@@ -16,6 +17,7 @@ import lmdb
 from kafkalite import clock
 from kafkalite.errors import InvalidProducerEpochError, KafkaliteError, ProducerFencedError, TransactionStateError
 from kafkalite.groups.admin import Committed
+from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
 from kafkalite.schemas.internal_records import TransactionLog
 from kafkalite.storage import index, internal
@@ -51,6 +53,7 @@ class Transactions:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
+        self._guard = Guard("aborting a transaction after its timeout")
         with engine.reading, engine.snapshot() as transaction:
             found = [one.name for one in transactional_ids(transaction) if one.state is State.ONGOING]
         self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(found)
@@ -171,14 +174,18 @@ class Transactions:
         now_ms = clock.now_ms()
         with self._engine.reading, self._engine.snapshot() as transaction:
             found = {one.name: one.next_deadline() for one in self.open(transaction)}
-        try:
-            for name, deadline_ms in found.items():
-                if deadline_ms is not None and deadline_ms <= now_ms:
-                    self._apply(name, lambda _: Expire(now_ms))
-            if len(found) < len(self._open):
+        for name, deadline_ms in found.items():
+            if deadline_ms is not None and deadline_ms <= now_ms:
+                with self._guard:
+                    try:
+                        self._apply(name, lambda _: Expire(now_ms))
+                    except KafkaliteError as error:
+                        if error.retriable:  # the others would fail as well; the next tick tries again
+                            return
+                        raise
+        if len(found) < len(self._open):
+            with contextlib.suppress(KafkaliteError):  # as above
                 self._engine.decide(self._forget, waits=False)
-        except KafkaliteError:
-            return  # the next tick tries again
 
     def _forget(self, transaction: lmdb.Transaction) -> list[Append]:
         """Under WRITE, so that no other thread opens a transaction meanwhile."""

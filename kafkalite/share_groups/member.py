@@ -14,12 +14,12 @@ above, briefly. `_visiting` is taken before `_lock`. Both know their owner, so a
 import threading
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from kafkalite import clock
 from kafkalite.clock import Deadline
-from kafkalite.errors import ClosedError, CorruptRecordError, InvalidRecordStateError, KafkaliteError
+from kafkalite.errors import ClosedError, CorruptRecordError, InvalidRecordStateError
 from kafkalite.log import log
 from kafkalite.model import Record
 from kafkalite.processes import background
@@ -31,7 +31,7 @@ from kafkalite.share_groups.records import Item, SharePartitionReader
 from kafkalite.share_groups.state import Letters, SharePartitionKey, ShareState, Survey, Visit
 from kafkalite.share_groups.state_machine import MAX_OFFSET, Acknowledgement, Span, Verb
 from kafkalite.storage.catalogue import TopicState
-from kafkalite.storage.commit import Operation
+from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import SHARE_LOG
 from kafkalite.write.encoder import TopicEncoder
@@ -39,6 +39,8 @@ from kafkalite.write.encoder import TopicEncoder
 MAX_ACQUIRED: Final = 4096
 MAX_ACQUIRED_BYTES: Final = 4 << 20
 BATCH_SECONDS: Final = 0.1
+PREFETCH_SECONDS: Final = 0.5
+"""How long a pool's worker keeps records that it has not started. After that, other workers may take them."""
 WRITE_SECONDS: Final = 0.1
 RETRY_SECONDS: Final = 1.0
 LETTERS_AT_ONCE: Final = 500
@@ -85,6 +87,8 @@ class ShareMember:
         self.incarnation = engine.incarnation
         self.archived_count = 0
         self.is_stopped = self.is_closed = False
+        self.is_worker = False
+        """Whether this is a pool's worker, whose locks the supervisor renews."""
         self.hand = Hand()
         self.pace = Pace()
         self.wait: Wait = engine.wakeup.wait
@@ -119,6 +123,21 @@ class ShareMember:
     def is_here(self) -> bool:
         """Whether this is the process that entered the group, with the store still open."""
         return self.incarnation == self.engine.incarnation and self.engine.is_open
+
+    @property
+    def member_id(self) -> str:
+        """The name under which this member holds locks, once it has entered."""
+        return self._state.owner
+
+    def renew_for(self, member_ids: Container[str], timeout: float) -> None:
+        """Renew the locks of other members of this group. This member need not have entered."""
+        keys = self.keys()
+
+        def decide(transaction: Any) -> Sequence[Append]:
+            self._state.renew(transaction, keys, member_ids)
+            return ()
+
+        self.engine.decide(decide, timeout, waits=False)
 
     def is_interrupted(self) -> bool:
         """Whether a signal handler calls while it interrupts a call of the same thread that holds a lock."""
@@ -198,6 +217,8 @@ class ShareMember:
                     record = item.record
                     self.hand.held[record.topic, record.partition, record.offset] = item
                     return item
+                if self.is_worker:  # its lock was probably renewed
+                    self._note(item, Verb.RETURN)
         return None
 
     def put_back(self, item: Item) -> None:
@@ -238,7 +259,7 @@ class ShareMember:
             raise interrupted_call()
         with self._lock:
             item = self.hand.held.pop((record.topic, record.partition, record.offset), None)
-            if item is None or item.until_ms <= clock.boot_ms():
+            if item is None or (item.until_ms <= clock.boot_ms() and not self.is_worker):
                 why = "is not in hand" if item is None else "was in hand for so long that its lock has ended"
                 raise InvalidRecordStateError(
                     f"offset {record.offset} of topic {record.topic!r}, partition {record.partition}, {why}: it is "
@@ -271,17 +292,27 @@ class ShareMember:
         """Have the background thread write the acknowledgements, unless a visit does so first."""
         if not self._is_due:
             self._is_due = True
-            background.after(WRITE_SECONDS, self._task())
+            background.after(WRITE_SECONDS, self._task(self._write_now))
 
-    def _task(self) -> Callable[[], None]:
-        reference = weakref.WeakMethod(self._write_now)
+    @staticmethod
+    def _task(method: Callable[..., None], *arguments: object) -> Callable[[], None]:
+        """A background task that does not keep this member alive."""
+        reference = weakref.WeakMethod(method)
 
         def task() -> None:
-            write_now = reference()
-            if write_now is not None:
-                write_now()
+            alive = reference()
+            if alive is not None:
+                alive(*arguments)
 
         return task
+
+    def _end_prefetch(self, until_ms: int) -> None:
+        """Return the records of an acquisition that are still waiting, so that a slow job does not hold them up."""
+        with self._lock:
+            if not self._ready or self._ready[0].until_ms > until_ms:
+                return
+            self._give_back()
+        self._write_later()
 
     def _write_now(self) -> None:
         self._is_due = False
@@ -291,10 +322,10 @@ class ShareMember:
             self._visit()
         except ClosedError:
             return
-        except KafkaliteError as error:  # the acknowledgements stay noted; `commit` and `close` raise the error
+        except Exception as error:  # noqa: BLE001  (they stay noted; `commit` and `close` raise the error)
             log().warning("share group %r cannot acknowledge yet: %s", self.group_id, str(error))
             self._is_due = True
-            background.after(RETRY_SECONDS, self._task())
+            background.after(RETRY_SECONDS, self._task(self._write_now))
 
     # Acquiring
 
@@ -455,6 +486,8 @@ class ShareMember:
             self._ready.extend(items)
             for key, acknowledgement in noted:
                 _add(self._noted.setdefault(key, []), acknowledgement)
+        if self.is_worker and len(items) > 1:
+            background.after(PREFETCH_SECONDS, self._task(self._end_prefetch, items[-1].until_ms))
         if failure is not None:
             raise failure
 

@@ -278,7 +278,12 @@ class ShareGroup(Generic[K, V]):
     # Workers
 
     def run(
-        self, handler: Callable[[ShareRecord[K, V]], object], *, workers: int = 1, until: Literal["end"] | None = None
+        self,
+        handler: Callable[[ShareRecord[K, V]], object],
+        *,
+        workers: int = 1,
+        job_timeout: float | None = None,
+        until: Literal["end"] | None = None,
     ) -> None:
         """Handle the group's records in `workers` spawned processes, until SIGTERM, Ctrl-C or `stop()`. The group must
         not be entered.
@@ -290,10 +295,13 @@ class ShareGroup(Generic[K, V]):
         one. Crashed workers are replaced. A signal lets workers finish the records in hand; a second one ends them at
         once. `until="end"` ends when all records that existed at the call are finished.
 
+        The pool renews a record's lock for as long as its handler runs. With `job_timeout` (seconds), a worker whose
+        handler takes longer is killed: that is logged, and counts as a failed delivery.
+
         Raises `ConfigError`, `ConcurrentUseError`, `WorkerError` when no worker can start.
         """
         assert self._run_workers is not None, "a worker's own member has no pool"
-        self._run_workers(self, handler, workers=workers, until=until)
+        self._run_workers(self, handler, workers=workers, job_timeout=job_timeout, until=until)
 
     # Looking
 

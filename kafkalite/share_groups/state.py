@@ -16,7 +16,7 @@ An owner is a member's id (`membership`).
 """
 
 import struct
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from struct import Struct
 from typing import Final, NamedTuple
@@ -266,6 +266,20 @@ class ShareState:
             return [Append(SHARE_LOG, internal.batch_of(changed)), *appends] if changed else appends
 
         return decide
+
+    def renew(self, transaction: lmdb.Transaction, keys: Iterable[SharePartitionKey], owners: Container[str]) -> None:
+        """Extend the locks of these owners that have not expired. Locks are not in the journal."""
+        now_ms = clock.boot_ms()
+        for key in keys:
+            locks = _locks_of(index.get(transaction, key.row))
+            renewed = [
+                lock._replace(until_ms=now_ms + self._acquire_timeout_ms)
+                if lock.owner in owners and lock.until_ms > now_ms
+                else lock
+                for lock in locks
+            ]
+            if renewed != locks:
+                _put(transaction, key.row, _packed(renewed))
 
     def _step(
         self,

@@ -31,7 +31,6 @@ from kafkalite.sql.names import AnyTopic, handle
 from kafkalite.sql.statement import Parameters
 from kafkalite.sql.syntax import Node, quoted
 from kafkalite.storage.handle import StoreHandle
-from kafkalite.topic import keep_clean
 from kafkalite.transactions.transaction import Transaction
 from kafkalite.transactions.transactional_id import Identity
 
@@ -144,7 +143,7 @@ class Insertion:
         try:
             return handle(self._store, name, ())
         except UnknownTopicError:
-            keep_clean(self._engine, self._engine.create_topic(name, partitions, settings))
+            self._engine.create_topic(name, partitions, settings)
             return handle(self._store, name, ())
 
     def begin(self, *, has_groups: bool) -> tuple[dict[int, int], Groups]:

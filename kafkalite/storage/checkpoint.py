@@ -61,7 +61,7 @@ def take(environment: Index, place: Place, flush: Callable[[int], object]) -> No
     """
     unfinished = place.run / place.checkpoint.name
     with CleanerLock(place.file, shared=False, timeout=0):
-        fd = disk.open_file(unfinished, write=True, create=True)
+        fd = disk.open_file(unfinished, write=True, create=place.access())
         try:
             disk.truncate(fd, 0)
             tail = environment.copy(fd).tail

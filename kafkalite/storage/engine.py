@@ -32,7 +32,7 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.log import log
+from kafkalite.log import Guard, log
 from kafkalite.processes import background
 from kafkalite.processes.locks import FIRST_BYTE, SERVER, HeldForFork, interrupted_call, is_free_within
 from kafkalite.processes.member_file import MemberFiles
@@ -70,6 +70,8 @@ class Engine:
         """The `Cleaner` of this process. The engine only keeps it."""
         self.on_new_segment: Callable[[], object] = bool
         """Called when the journal needs one more segment."""
+        self.on_reopen: Callable[[], object] = bool
+        """Called when a forked child has opened the store again."""
         self.before_close: Callable[[], object] = bool
         """Called before the last handle is closed."""
         self.on_undecided: Callable[[Engine], bool] = lambda _: False
@@ -87,6 +89,7 @@ class Engine:
         self.wakeup = Wakeup(opened.run, opened.page)
         self.member_files = MemberFiles(opened.fd, opened.run)
         self._flush_is_due = False
+        self._flush_guard = Guard(f"flushing {self.place.path}")
         self._prepare_is_due = False
         self._owes_flush = False
         self._needs_reopening = False
@@ -236,8 +239,10 @@ class Engine:
 
     def _flush_now(self) -> None:
         self._flush_is_due = False
-        with contextlib.suppress(ClosedError):
+        with self._flush_guard, contextlib.suppress(ClosedError):
             self.flush()
+        if self._owes_flush and self.is_open and not self._flush_is_due:
+            self._flush_later()
 
     def _task(self, method: Callable[["Engine"], None]) -> Callable[[], None]:
         """A method as a task, which does nothing once the engine is closed or deleted."""
@@ -296,8 +301,10 @@ class Engine:
             self._prepare(0, Deadline(DEFAULT_TIMEOUT))
             if self.committer.settings["durability"] != "none" and checkpoint.is_due(self.index, self.here()):
                 self._checkpoints.after(0, self._task(Engine._take_checkpoint))
-        except (StoreFullError, StoreBusyError, StoreFailedError, StoreGoneError, ClosedError, OSError):
+        except Exception as error:
             background.after(RETRY_SECONDS, self._task(Engine._prepare_is_over))
+            if not isinstance(error, (KafkaliteError, OSError)):
+                raise
         else:
             self._prepare_is_over()
 
@@ -364,6 +371,7 @@ class Engine:
                         opening.let_go(opened)
                         raise
                     self._topics.clear()
+                    self.on_reopen()
 
     def _refuse_moved(self) -> None:
         """In a forked child, before it opens the store by its path: refuse a path that means another store now."""

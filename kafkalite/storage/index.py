@@ -18,7 +18,7 @@ pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is
                                                  has later flushes (`Index.seen`)
     8 state        log id (1), record key        record value: the last one of each key of internal logs 1 to 3
     9 locks        record key                    locks of share groups (`share_groups.state`); volatile, not derived
-   10 clean        log id (4)                    offset (8) up to which a log was compacted; volatile, not derived
+   10 clean        log id (4)                    `Cleaned`: how far a log was compacted; volatile, not derived
    11 keys         log id (4), a user's key      offset of the key's last record (8), of topics with `key_index`
                                                  (`key_index`)
    12 members      record key                    members of share groups (`share_groups.membership`); volatile, not
@@ -186,7 +186,7 @@ class Index:
         self.copying = threading.RLock()
         """Held during `copy`. Calls that must wait until no transaction is open take it after `reading`."""
         if not read_only:
-            _reserve_lock_file(path.with_name(path.name + "-lock"))
+            _reserve_lock_file(path)
         try:
             self.env = lmdb.open(
                 str(path),
@@ -197,7 +197,7 @@ class Index:
                 metasync=False,
                 writemap=False,
                 max_dbs=0,
-                mode=0o644,
+                mode=0o600,
                 max_spare_txns=0,
                 create=create,
                 readonly=read_only,
@@ -370,11 +370,12 @@ class Index:
         self.env.sync(True)
 
 
-def _reserve_lock_file(path: Path) -> None:
+def _reserve_lock_file(index: Path) -> None:
     """Write LMDB's lock file in full. LMDB would make it sparse and write it through a map, which kills the process
     when the disk is full.
     """
-    fd = disk.open_file(path, write=True, create=True)
+    path = index.with_name(index.name + "-lock")
+    fd = disk.open_file(path, write=True, create=disk.Access.of(index) if index.exists() else True)
     try:
         with disk.translated(f"cannot write {path}"):
             if disk.file_size(fd) < LOCK_FILE_SIZE:
@@ -554,13 +555,22 @@ def remembered_batches(transaction: lmdb.Transaction, log_id: int) -> set[int]:
     return {offset for state in states for _, _, offset in state.batches}
 
 
-def clean_end(transaction: lmdb.Transaction, log_id: int) -> int:
-    """The offset up to which a log is known to be compacted."""
-    return int.from_bytes(get(transaction, LOG_KEY.pack(CLEAN[0], log_id)) or b"")
+class Cleaned(NamedTuple):
+    """What the cleaner remembers of a log."""
+
+    end: int = 0
+    """The offset up to which the log is compacted."""
+    time_ms: int = 0
+    """When the first tombstone before `end` expires. For log 0, when the store was last cleaned. 0 for none."""
 
 
-def set_clean_end(transaction: lmdb.Transaction, log_id: int, end: int) -> None:
-    transaction.put(LOG_KEY.pack(CLEAN[0], log_id), end.to_bytes(8))
+def cleaned(transaction: lmdb.Transaction, log_id: int) -> Cleaned:
+    row = get(transaction, LOG_KEY.pack(CLEAN[0], log_id)) or b""
+    return Cleaned(int.from_bytes(row[:8]), int.from_bytes(row[8:]))
+
+
+def set_cleaned(transaction: lmdb.Transaction, log_id: int, value: Cleaned) -> None:
+    transaction.put(LOG_KEY.pack(CLEAN[0], log_id), value.end.to_bytes(8) + value.time_ms.to_bytes(8))
 
 
 def topic_key(name: str) -> bytes:

@@ -13,6 +13,7 @@ The last process to close the store flushes it, syncs the index and seals the su
 index, the superblock's state durably returns to open.
 """
 
+import contextlib
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from itertools import islice
@@ -34,7 +35,7 @@ from kafkalite.errors import (
     StorePermissionError,
 )
 from kafkalite.log import log
-from kafkalite.processes import member_file
+from kafkalite.processes import member_file, permissions
 from kafkalite.processes.locks import Locks
 from kafkalite.processes.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, left_behind
 from kafkalite.records.checksum import hash64
@@ -48,6 +49,8 @@ from kafkalite.storage.superblock import State, Superblock
 
 NO_BOOT_ID: Final = bytes(16)
 OPEN_TIMEOUT: Final = 60.0
+NEW_STORE_MODE: Final = 0o664
+"""Less the umask. All other files of a store get their access from this first one (`Place.access`)."""
 MOST_DIGESTED: Final = 64 * MIB
 """An index up to this size is compared with the seal's digest. That takes about 20 ms for some 800,000 batches."""
 
@@ -119,7 +122,7 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
         for one in new[1:]:  # `_create` flushes the first
             disk.flush_directory(one.parent)
     writable = not read_only or disk.may_write(place.file)
-    fd = disk.open_file(place.file, write=writable, create=create and writable)
+    fd = disk.open_file(place.file, write=writable, create=create and writable, mode=NEW_STORE_MODE)
     links = disk.link_count(fd)
     if links > 1:
         disk.close(fd)
@@ -137,6 +140,9 @@ def _check_is_store_file(place: Place) -> None:
 def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any] | None) -> Opened:
     """Under RECOVER: decide, and return with OPEN shared. Without `settings` no store is created."""
     found = superblock.read(fd, str(place.path))
+    access = place.access()
+    if found is not None:
+        place.correct_access(access)
     if not locks.open.try_alone():
         return _join(place, fd, locks, found)
     try:
@@ -144,6 +150,11 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
             if settings is None:
                 raise StoreNotFoundError(f"the store at {place.path} was never finished: open it with create=True")
             found = _create(place, fd, settings)
+            place.correct_access(access)
+        for derived in (place.index, place.index_lock, place.checkpoint):
+            if permissions.is_foreign(derived, access):  # only its owner could correct it
+                with contextlib.suppress(StorePermissionError):
+                    disk.unlink(derived)
         is_known = is_trusted(place, fd, found)
         page = _new_page(place, goes_on=is_known and found.state is not State.SEALED)
         locks.attach(page)
@@ -240,6 +251,7 @@ def _new_page(place: Place, *, goes_on: bool) -> SharedPage:
     disk.remove_files(place.run, but=member_file.DIRECTORY if goes_on else "")
     disk.make_directory(place.run, 0o700)
     disk.make_directory(place.run / member_file.DIRECTORY, 0o700)
+    permissions.correct(place.run, place.access())
     page = SharedPage(place.run, left or EMPTY)
     if goes_on and not left:
         page.set_flush_due(LONG_AGO)  # the last flush may have failed without a report
@@ -478,6 +490,7 @@ def _rebuild(place: Place, fd: int, found: Superblock) -> Superblock:
         raise
     finally:
         disk.unlink(place.new_index.with_name(place.new_index.name + "-lock"))
+    permissions.correct(place.new_index, place.access())
     disk.rename(place.new_index, place.index)
     disk.flush_directory(place.directory)
     return found._replace(era=recovered.positions.era, era_segment=recovered.era_segment)
@@ -571,7 +584,8 @@ def close_store(opened: Opened, flush: Callable[[], None], quiet: Callable[[], A
                     opened.journal.close()
                     locks.open.release()
             if here is not None and is_sealed:
-                disk.unlink(here.index_lock)
+                with contextlib.suppress(StorePermissionError):  # another user's, in a directory such as /tmp
+                    disk.unlink(here.index_lock)
     except BaseException:
         if not opened.is_read_only:
             with quiet():  # Ctrl-C may have come while this waited for a lock: other threads still use the descriptor

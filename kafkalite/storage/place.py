@@ -12,12 +12,16 @@ import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kafkalite.disk import Access
 from kafkalite.errors import ConfigError
+from kafkalite.processes import permissions
 from kafkalite.storage.segment import DirectorySegments, Segments, SingleFileSegments
 
 SUPERBLOCK_NAME: Final = "superblock"
 BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
 """What Kafka's clients take for `bootstrap.servers`."""
+URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):/|(file|kafka):")
+"""The beginning of a URL, also after a `Path` has made one slash of two."""
 
 
 class Place(NamedTuple):
@@ -47,6 +51,27 @@ class Place(NamedTuple):
     def checkpoint(self) -> Path:
         return self.index.with_name(self.index.name + "-checkpoint")
 
+    def access(self) -> Access:
+        """The mode, owner and group that all files of the store have. Raises `OSError` if there is no store."""
+        if not self.is_directory:
+            return Access.of(self.file)
+        directory = Access.of(self.path)
+        try:
+            return permissions.of_directory_store(directory, Access.of(self.file))
+        except FileNotFoundError:  # a damaged store: its segments had the superblock's access
+            return permissions.of_directory_store(directory, Access.of(min(self.path.iterdir(), default=self.path)))
+
+    def correct_access(self, access: Access) -> None:
+        """Give the store's existing files this access, as far as this user may."""
+        files = [self.index, self.index_lock, self.checkpoint, self.run]
+        if self.is_directory:
+            files += self.path.glob("*.segment")
+            own = Access.of(self.file)
+            if (own.mode ^ access.mode) & 0o066 or own[1:] != access[1:]:  # a read-only one stays read-only
+                files.append(self.file)
+        for path in files:
+            permissions.correct(path, access)
+
     def segments(self, store_id: bytes | None) -> Segments:
         """The segments of the store with this id, or of any store when the id is None. The store's file must exist."""
         return (DirectorySegments if self.is_directory else SingleFileSegments)(self.file, store_id)
@@ -56,21 +81,36 @@ def resolve(target: str | os.PathLike[str]) -> Place:
     """Find the store that a path means. A directory store: an existing directory, or a path that ends in a separator or
     has no suffix. Any other path is a single file. Links are followed, so two names of a store are one place.
 
-    Raises `ConfigError` for an empty path, and for the address of a Kafka cluster.
+    Raises `ConfigError` for an empty path, a URL, and the address of a Kafka cluster.
     """
     text = os.fspath(target)
     if not text:
         raise ConfigError("the path '' is empty: give a file, a directory, or ':memory:'")
     path = Path(os.path.realpath(text))
-    hosts = text.removeprefix("kafka:/").lstrip("/")  # a `Path` makes one slash of two
-    if (BOOTSTRAP.fullmatch(text) or text.startswith("kafka:/")) and not path.exists():
-        raise ConfigError(
-            f"{text!r} looks like the address of a Kafka cluster: write 'kafka://{hosts}', "
-            f"or './{text}' for a directory"
-        )
+    if "://" in text or not path.exists():
+        _refuse_non_path(text)
     # In this order, the answer stays the same if another process creates the store meanwhile.
     if path.is_dir() if path.exists() else text.endswith(os.sep) or not path.suffix:
         return Place(path, path / SUPERBLOCK_NAME, path / "index", path / "run", is_directory=True)
     return Place(
         path, path, path.with_name(path.name + "-index"), path.with_name(path.name + "-run"), is_directory=False
     )
+
+
+def _refuse_non_path(text: str) -> None:
+    """Refuse what would silently become a local directory with a strange name."""
+    if text.startswith("kafka://"):
+        raise ConfigError(f"{text!r} is a Kafka cluster, and this works only on a local store: give a path")
+    if BOOTSTRAP.fullmatch(text) or text.startswith("kafka:"):
+        hosts = text if BOOTSTRAP.fullmatch(text) else text.removeprefix("kafka:").lstrip("/")
+        raise ConfigError(
+            f"{text!r} looks like the address of a Kafka cluster: write 'kafka://{hosts}', "
+            f"or './{text}' for a directory"
+        )
+    if URL.match(text) or "://" in text:
+        raise ConfigError(
+            f"{text!r} is a URL with an unsupported scheme: give a local path, or 'kafka://HOST:PORT' for a cluster "
+            "(TLS and SASL are chosen by security_protocol)"
+        )
+    if text.startswith("~/"):
+        raise ConfigError(f"{text!r} would create a directory named '~': expand it with os.path.expanduser()")

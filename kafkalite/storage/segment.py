@@ -31,7 +31,9 @@ from typing import Final, Literal, NamedTuple, Protocol
 
 from kafkalite import disk
 from kafkalite.config import KIB
+from kafkalite.disk import Access
 from kafkalite.errors import ClosedError, CorruptRecordError, StoreGoneError
+from kafkalite.processes.permissions import of_directory_store
 from kafkalite.records.checksum import hash64
 from kafkalite.storage import superblock
 
@@ -229,6 +231,7 @@ class DirectorySegments:
 
     def __init__(self, file: Path, store_id: bytes | None) -> None:
         self._directory = file.parent
+        self._superblock = file.name
         self._store_id = store_id
         fd = disk.open_directory(self._directory)
         identity = disk.entry_identity(fd, file.name)
@@ -263,7 +266,8 @@ class DirectorySegments:
         """
         root = self.root.verified()
         try:
-            file = disk.OpenFile(disk.open_file(self.path(number), write=write, create=create, directory=root.fd))
+            access = create and of_directory_store(Access.of(root.fd), Access.of(self._superblock, root.fd))
+            file = disk.OpenFile(disk.open_file(self.path(number), write=write, create=access, directory=root.fd))
         finally:
             self.root.verified()
         return file.fd, 0, file

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from kafkalite import clock
 from kafkalite.errors import ConfigError
-from kafkalite.maintenance.cleaner import cleaner_of
 from kafkalite.schemas.internal_records import MAX_KEY_SIZE
 from kafkalite.storage.commit import Append, new_producer_id
 from kafkalite.storage.engine import Engine
@@ -55,7 +54,6 @@ class Identity:
             self._engine.decide(decide, timeout)
             self.producer_id, self.epoch = found[0].producer_id, found[0].epoch
             self._incarnation = self._engine.incarnation
-        cleaner_of(self._engine).keep_clean()  # it forgets unused ids
 
     def is_fenced(self) -> bool:
         """Whether another producer has claimed the id since."""

@@ -49,6 +49,7 @@ def test_a_new_store_has_the_defaults_and_no_topics(store: Store) -> None:
         "segment_bytes": 64 * MIB,
         "max_commit_bytes": 1024 * MIB,
         "log_retention_check_interval_ms": 300_000,
+        "offsets_retention_minutes": -1,
         "cleaner_min_live_ratio": 0.5,
         "producer_id_expiration_ms": 86_400_000,
         "transactional_id_expiration_ms": 604_800_000,

@@ -43,7 +43,7 @@ LAYERS: Final = (
     "producer",
     "sql metrics",
     "store",
-    "aio remote",
+    "aio remote copying",
     "server",
     "cluster",
     "kafkalite",
@@ -108,6 +108,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "pytest": {"pytest_plugin": "its fixtures"},
     "os": {
         "disk": "the only module that calls the system for files, maps and locks",
+        "processes.permissions": "sets modes and owners without following links",
         "cli.user": "reads KAFKALITE_PASSWORD, since a password must not be an argument",
         "cluster.etcd": "reads the variables of etcdctl, of which one has a password",
         "cluster.etcd_process": "as `signal`",

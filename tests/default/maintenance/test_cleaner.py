@@ -12,11 +12,11 @@ import pytest
 import kafkalite
 from kafkalite import OffsetOutOfRangeError, clock, disk
 from kafkalite.errors import StoreBusyError, StoreFullError
-from kafkalite.maintenance import cleaner, segment_space
+from kafkalite.maintenance import cleaner, compaction, published, segment_space
 from kafkalite.maintenance.cleaner import cleaner_of, exceeding, expired
 from kafkalite.maintenance.log_start import remove_before
 from kafkalite.processes.locks import CleanerLock
-from kafkalite.storage import segment
+from kafkalite.storage import index, segment
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.place import resolve
 from kafkalite.transactions.transaction_log import transactional_ids
@@ -50,6 +50,10 @@ def cleans_when_told(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyP
 
 def clean(store: kafkalite.Store) -> None:
     cleaner_of(store._engine).clean()
+
+
+def knows_producers(store: kafkalite.Store) -> bool:
+    return any(published.table(store._engine, index.PRODUCERS))
 
 
 def used(path: Path) -> int:
@@ -404,18 +408,18 @@ def test_idle_producers_of_kafka_clients_are_forgotten(
     send(2, 1)
     manual_clock.jump(0.9)
     clean(store)
-    assert cleaner_of(store._engine).has_more
+    assert knows_producers(store)
     assert send(1, 0) == 0, "it was forgotten too early"
     manual_clock.jump(0.2)
     clean(store)
-    assert cleaner_of(store._engine).has_more
+    assert knows_producers(store)
     assert store.check().ok
     assert send(2, 1) == 10
     assert send(1, 5) == 11, "it is still known"
     fill(filler, 8)
     manual_clock.jump(1.001)
     clean(store)
-    assert not cleaner_of(store._engine).has_more
+    assert not knows_producers(store)
 
 
 def test_idle_producers_are_forgotten_when_no_batch_of_their_log_is_left(
@@ -430,10 +434,10 @@ def test_idle_producers_are_forgotten_when_no_batch_of_their_log_is_left(
     fill(filler, 8)
     manual_clock.jump(0.9)
     clean(store)
-    assert cleaner_of(store._engine).has_more
+    assert knows_producers(store)
     manual_clock.jump(0.2)
     clean(store)
-    assert not cleaner_of(store._engine).has_more
+    assert not knows_producers(store)
 
 
 def test_a_transactional_id_that_nobody_uses_is_forgotten_after_a_week(
@@ -458,12 +462,12 @@ def test_a_transactional_id_that_nobody_uses_is_forgotten_after_a_week(
     assert known() == ["idle", "used"]
     manual_clock.jump(2 * day)
     clean(store)
-    assert (known(), cleaner_of(store._engine).has_more) == (["used"], True)
+    assert known() == ["used"]
     commit(idle, b"2")
     assert known() == ["idle", "used"]
     manual_clock.jump(8 * day)
     clean(store)
-    assert (known(), cleaner_of(store._engine).has_more) == ([], False)
+    assert known() == []
     assert values(store) == [b"1", b"2"]
     newer = store.producer(transactional_id="idle")
     commit(newer, b"3")
@@ -473,20 +477,84 @@ def test_a_transactional_id_that_nobody_uses_is_forgotten_after_a_week(
 
 def test_the_background_thread_cleans(open_store: Open, tmp_path: Path, manual_clock: ManualClock) -> None:
     store = open_store(tmp_path / "s.klite", log_retention_check_interval_ms=7000, durability="none")
-    topic = store.topic("t")
+    topic = store.topic("t", retention_bytes=0)
     topic.append(b"a")
-    manual_clock.advance(1)
-    assert not cleaner_of(store._engine)._is_due
-    topic.alter(retention_bytes=0)
-    manual_clock.advance(0)
-    store.topic("t")
     with patch.object(cleaner.Cleaner, "_run_once", autospec=True, side_effect=cleaner.Cleaner._run_once) as runs:
         for count in (1, 2):
             manual_clock.advance(6.999)
+            kafkalite.connect(store.path).close()  # another handle does not postpone the cleaning
             assert topic.beginning_offsets() == {0: count - 1}
             manual_clock.advance(0.001)
             assert (topic.beginning_offsets(), runs.call_count) == ({0: count}, count)
             topic.append(b"b")
+
+
+def start_of(store: kafkalite.Store) -> int:
+    """Where topic `t` starts, without opening a handle for it."""
+    with store._engine.reading, store._engine.snapshot() as transaction:
+        return index.log_bounds(transaction, LOG)[0]
+
+
+@pytest.mark.parametrize("read_only", [False, True])
+def test_every_process_that_may_write_cleans(tmp_path: Path, manual_clock: ManualClock, read_only: bool) -> None:
+    with kafkalite.connect(tmp_path / "s.klite") as store:
+        store.topic("t", retention_ms=1000).append(b"a")
+    with kafkalite.connect(tmp_path / "s.klite", read_only=read_only) as store:
+        manual_clock.advance(301)
+        assert start_of(store) == (0 if read_only else 1)
+
+
+def test_a_new_interval_takes_effect_at_once(open_store: Open, tmp_path: Path, manual_clock: ManualClock) -> None:
+    store = open_store(tmp_path / "s.klite", log_retention_check_interval_ms=2**63 - 1)
+    store.topic("t", retention_ms=0).append(b"a")
+    manual_clock.advance(100)
+    assert start_of(store) == 0
+    store.alter(log_retention_check_interval_ms=1000)
+    manual_clock.advance(1)
+    assert start_of(store) == 1
+
+
+def test_short_lived_writers_clean_when_they_close(tmp_path: Path, manual_clock: ManualClock) -> None:
+    def run(*, appends: bool) -> int:
+        with kafkalite.connect(tmp_path / "s.klite") as store:
+            topic = store.topic("t", retention_ms=1000)
+            if appends:
+                topic.append(b"a")
+        with kafkalite.connect(tmp_path / "s.klite", read_only=True) as store:
+            return start_of(store)
+
+    assert run(appends=True) == 0
+    manual_clock.jump(299)
+    assert run(appends=True) == 0
+    manual_clock.jump(2)
+    assert run(appends=False) == 0, "looking at a store removes nothing"
+    assert run(appends=True) == 2
+    manual_clock.jump(2)
+    assert run(appends=True) == 2
+
+
+@pytest.mark.parametrize("step", ["_retain", "_forget_transactional_ids", "free_segments"])
+def test_a_cleaning_that_fails_is_logged_and_runs_again(
+    open_store: Open, tmp_path: Path, manual_clock: ManualClock, caplog: pytest.LogCaptureFixture, step: str
+) -> None:
+    store = open_store(tmp_path / "s.klite", log_retention_check_interval_ms=1000)
+    topic = store.topic("t", retention_ms=0)
+    with patch.object(cleaner, step, side_effect=ZeroDivisionError("a bug")):
+        manual_clock.advance(1)
+    assert "ZeroDivisionError: a bug" in caplog.text
+    topic.append(b"a")
+    manual_clock.advance(1)
+    assert start_of(store) == 1
+
+
+def test_a_partition_that_cannot_be_compacted_does_not_keep_space_in_use(open_store: Open, tmp_path: Path) -> None:
+    store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES)
+    store.topic("a", cleanup_policy="compact")
+    fill(store.topic("b", retention_bytes=0), 20)
+    with patch.object(compaction, "compact", side_effect=OverflowError("a bug")):
+        report = store.compact()
+    assert report.problems == ("topic 'a', partition 0 is not compacted further: a bug",)
+    assert report.freed_bytes > 0
 
 
 def test_a_store_that_grows_is_cleaned_before_it_is_time(

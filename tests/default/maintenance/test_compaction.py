@@ -10,17 +10,20 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.maintenance import compaction
+from kafkalite import clock
+from kafkalite.maintenance import compaction, published
 from kafkalite.maintenance.cleaner import cleaner_of
 from kafkalite.maintenance.compaction import Batch, Latest, compacted, rest_of
 from kafkalite.read.log_reader import LogReader
 from kafkalite.records import batch as batches
-from kafkalite.records import control, kafka_v2, native
+from kafkalite.records import compression, control, kafka_v2, native
+from kafkalite.records.conversion import to_v2
 from kafkalite.records.envelope import HEADER_SIZE, MAGIC_V2, TRANSACTIONAL, SealedBatch, parse, seal
 from kafkalite.storage import frame, index
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.index import BatchRow
 from tests.default.storage.kit import LOG, Fault, Killed, abandon, append, copied, flip, frames_of, reboot
+from tests.kit.manual_clock import ManualClock
 
 Open = Callable[..., kafkalite.Store]
 Kept = dict[bytes | None, bytes | None]
@@ -391,7 +394,7 @@ def test_a_compacted_topic_can_be_copied(path: Path, open_store: Open, tmp_path:
 def forget(store: kafkalite.Store) -> None:
     """That a topic was compacted, so that it is again."""
     with store._engine.index.writing() as transaction:
-        index.set_clean_end(transaction, LOG, 0)
+        index.set_cleaned(transaction, LOG, index.Cleaned())
 
 
 def test_a_reader_that_knew_a_transaction_finds_its_records_after_compaction(open_store: Open, tmp_path: Path) -> None:
@@ -483,3 +486,88 @@ def test_a_marker_behind_an_open_transaction_counts(open_store: Open, tmp_path: 
     assert [one.value for one in topic.read()] == [b"committed"]
     end(9, control.COMMIT)
     assert [one.value for one in topic.read()] == [b"committed", b"open"]
+
+
+# Compaction changes only which records exist
+
+
+def for_clients(store: kafkalite.Store) -> list[bytes | memoryview]:
+    """The batches of the first topic, as Kafka clients get them."""
+    engine = store._engine
+    return [to_v2(published.read(engine, LOG, row)) for row in published.forward(engine, LOG)]
+
+
+@pytest.mark.parametrize("max_message_bytes", [5000, 2**20])
+@pytest.mark.parametrize("part", ["value", "key", "headers"])
+def test_joined_batches_stay_within_the_limits_when_decompressed(
+    open_store: Open, tmp_path: Path, part: str, max_message_bytes: int
+) -> None:
+    store = open_store(tmp_path / "s.klite", durability="none")
+    topic = store.topic("t", cleanup_policy="compact", compression_type="zstd", max_message_bytes=max_message_bytes)
+    for number in range(300):
+        filling = {part: bytes(2000)}
+        key, headers = b"%d" % number + filling.get("key", b""), {"h": filling.get("headers", b"")}
+        topic.append(filling.get("value", b"v"), key=key, headers=headers)
+    before = list(topic.read())
+    store.compact()
+    assert list(topic.read()) == before
+    sizes = [len(one) for one in for_clients(store)]
+    assert len(sizes) <= 150
+    assert max(sizes) <= min(max_message_bytes, compaction.COPY_BYTES)
+
+
+def test_a_large_compressed_batch_stays_compressed_for_clients(open_store: Open, tmp_path: Path) -> None:
+    store = open_store(tmp_path / "s.klite", durability="none")
+    topic = store.topic("t", cleanup_policy="compact")
+    keys: list[bytes | None] = [b"a", b"b", b"c", b"c"]
+    sent = kafka_v2.encode([bytes(900_000)] * 4, keys=keys, base_timestamp=NOW, codec=compression.ZSTD)
+    store._engine.append([Append(LOG, sent)])
+    assert store.compact().superseded == 1
+    (fetched,) = for_clients(store)
+    assert len(fetched) <= topic.settings["max_message_bytes"]
+    assert batches.decode(fetched)[1].values == [bytes(900_000)] * 3
+
+
+def test_the_extreme_timestamps_survive_being_joined(open_store: Open, tmp_path: Path) -> None:
+    store = open_store(tmp_path / "s.klite", durability="none")
+    topic = store.topic("t", cleanup_policy="compact", delete_retention_ms=2**63 - 1)
+    timestamps = [2**63 - 1, -(2**61), -1, 0]
+    for value in (b"v", None):
+        for number, timestamp in enumerate(timestamps):
+            sent = kafka_v2.encode([value], keys=[b"%d %r" % (number, value)], base_timestamp=timestamp)
+            store._engine.append([Append(LOG, sent)])
+    assert store.compact().problems == ()
+    assert [record.timestamp_ms for record in topic.read()] == timestamps * 2
+    assert [list(batches.decode(one)[1].timestamps_ms) for one in for_clients(store)] == [timestamps] * 2
+
+
+@pytest.mark.parametrize("policy", ["compact,delete", "delete"])
+def test_joined_records_expire_one_by_one(
+    open_store: Open, tmp_path: Path, manual_clock: ManualClock, policy: str
+) -> None:
+    store = open_store(tmp_path / "s.klite", durability="none")
+    topic = store.topic("t", cleanup_policy="compact")
+    for key in (b"a", b"b", b"c", b"d"):
+        topic.append(b"v", key=key)
+        manual_clock.jump(1)
+    topic.append(b"superseded", key=b"e", timestamp_ms=clock.now_ms() + 10**9)
+    topic.append(b"v", key=b"e")
+    store.compact()
+    assert len(for_clients(store)) == 1
+    topic.alter(cleanup_policy=policy, retention_ms=4500)  # type: ignore[arg-type]
+    for left in (b"abcde", b"bcde", b"cde", b"de", b"e", b""):
+        store.compact()
+        assert b"".join(record.key for record in topic.read()) == left
+        manual_clock.jump(1)
+
+
+def test_a_tombstone_expires_although_nothing_is_appended(
+    open_store: Open, tmp_path: Path, manual_clock: ManualClock
+) -> None:
+    store = open_store(tmp_path / "s.klite", durability="none", log_retention_check_interval_ms=1000)
+    topic = store.topic("t", cleanup_policy="compact", delete_retention_ms=5000)
+    topic.append_many([b"v", None, b"v"], keys=[b"a", b"a", b"b"])
+    manual_clock.advance(5.5)
+    assert [record.key for record in topic.read()] == [b"a", b"b"]
+    manual_clock.advance(1)
+    assert [record.key for record in topic.read()] == [b"b"]

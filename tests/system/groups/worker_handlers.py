@@ -4,6 +4,7 @@ One line per event, appended to a file: "began VALUE PID", "handled VALUE PID".
 """
 
 import atexit
+import ctypes
 import os
 import signal
 import time
@@ -105,3 +106,28 @@ def reset_at_bad(record: Any) -> None:
     """Of numbers: handle those that can be decoded at all."""
     with (directory() / "events").open("ab", buffering=0) as file:
         file.write(f"handled {record.value} {os.getpid()}\n".encode())
+
+
+def take_long_at_slow(record: Any) -> None:
+    """Longer than any lock or session in these tests, and without letting another thread run."""
+    note("began", record)
+    if record.value == b"slow":
+        ctypes.PyDLL(None).sleep(4)
+    note("handled", record)
+
+
+def hang_at_bad(record: Any) -> None:
+    note("began", record)
+    if record.value == b"bad":
+        time.sleep(PATIENCE_S)
+    note("handled", record)
+
+
+def wait_for_the_last(record: Any) -> None:
+    """The record `slow` is not finished before the record `last`."""
+    note("began", record)
+    patience = time.monotonic() + PATIENCE_S
+    while record.value == b"slow" and "last" not in values("handled"):
+        assert time.monotonic() < patience
+        time.sleep(0.005)
+    note("handled", record)

@@ -1,0 +1,77 @@
+"""A background task that fails logs it, and runs again. `test_cleaner.py` has the cleaner's cases."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.errors import StoreBusyError
+from kafkalite.log import Guard
+from kafkalite.server.server import serve
+from tests.kit.manual_clock import ManualClock, until
+
+Open = Callable[..., kafkalite.Store]
+
+
+@contextlib.contextmanager
+def failing_once(owner: object, name: str, error: Exception) -> Iterator[list[object]]:
+    """Make the first call of a method fail. The list gets the result of each later call."""
+    real, errors, results = getattr(owner, name), [error], list[object]()
+
+    def call(*arguments: Any) -> Any:
+        if errors:
+            raise errors.pop()
+        results.append(real(*arguments))
+        return results[-1]
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner, name, call)
+        yield results
+
+
+@pytest.mark.parametrize("error", [StoreBusyError("not now"), ValueError("not now")])
+@pytest.mark.parametrize("task", ["flush", "linger", "heartbeat", "acknowledge"])
+def test_a_task_of_the_library(
+    open_store: Open, tmp_path: Path, manual_clock: ManualClock, caplog: pytest.LogCaptureFixture, task: str,
+    error: Exception,
+) -> None:  # fmt: skip
+    store = open_store(tmp_path / "s.klite", durability="interval")
+    topic = store.topic("t")
+    topic.append(b"a")
+    with store.producer() as producer, store.consumer_group("g", topic), store.share_group("q", topic) as queue:
+        queue.accept(*queue.poll())
+        producer.send(topic, b"b")
+        owner, name = {
+            "flush": (store._engine, "flush"),
+            "linger": (producer, "_seal_all"),
+            "heartbeat": (store._engine.member_files, "beat"),
+            "acknowledge": (queue._member, "_visit"),
+        }[task]
+        with failing_once(owner, name, error) as results:
+            manual_clock.advance(3)
+    assert results
+    assert "not now" in caplog.text
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("failing", range(3))
+def test_the_deadlines_of_a_server(open_store: Open, caplog: pytest.LogCaptureFixture, failing: int) -> None:
+    pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
+    with serve(open_store(":memory:"), port=0) as server, pytest.MonkeyPatch.context() as patch:
+        broker = server._broker
+        owners, ticked = [broker.transactions, *broker.coordinator.groups], set[int]()
+        for number, owner in enumerate(owners):
+            patch.setattr(owner, "tick", lambda n=number: [1 // 0] if n == failing else ticked.add(n) or [])  # type: ignore[func-returns-value]
+        until(lambda: len(ticked) == 2 and "failure 2" in caplog.text)
+    assert "ZeroDivisionError" in caplog.text
+
+
+def test_repeated_failures_do_not_flood_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    guard = Guard("a task")
+    for _ in range(1000):
+        with guard:
+            raise StoreBusyError("not now")
+    assert len(caplog.records) == 10
