@@ -100,13 +100,13 @@ class StoreCollector(Collector):
 
 def _of_topics(partitions: Sequence[PartitionStats]) -> Iterator[_Sample]:
     counts, records, appended = Counter[str](), Counter[str](), Counter[str]()
-    for topic, partition, start, end, size, appended_bytes in partitions:
+    for topic, partition, start, end, size, appended_bytes, base in partitions:
         place = topic, str(partition)
         yield "kafka_topic_partition_current_offset", place, end
         yield "kafka_topic_partition_oldest_offset", place, start
         yield "kafka_log_log_size", place, size
         counts[topic] += 1
-        records[topic] += end
+        records[topic] += end - base
         appended[topic] += appended_bytes
     for topic, count in counts.items():
         yield "kafka_topic_partitions", [topic], count

@@ -26,6 +26,8 @@ Until = Position | Literal["end"] | None
 Durability = Literal["commit", "interval", "none"]
 """What an acknowledgement guarantees; see `kafkalite.connect`."""
 
+REPARTITION_GAP: Final = 500_000_000
+"""After a repartition, every partition starts at least this many offsets above the end of every old partition."""
 INTERNAL_TOPICS: Final = ("__cluster_metadata", "__consumer_offsets", "__transaction_state", "__share_group_state")
 """The internal logs, by log id. Everything but users' records is a record in one of these."""
 

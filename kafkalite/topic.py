@@ -93,11 +93,12 @@ class Topic(Generic[K, V]):
         """Give the topic more partitions, `partitions` in all, and keep the order of each key, unlike `alter`.
 
         Copies the records, each to the partition where its key belongs then. Others go on writing and reading.
-        One commit at the end changes all: offsets are others, and each consumer group goes on at the first record that
-        it has not processed. Readers without a group get an `UnknownTopicError`, and have to begin again. Interrupted,
-        it has changed nothing, and the next call goes on. `progress` is called with the records copied, and those there
-        are. Stop the Kafka clients of a served store before: they learn of new partitions late, and until then put keys
-        where they belonged.
+        One final commit switches to the new partitions, whose offsets start far above all old ones. Each consumer group
+        resumes at the first record that it has not processed. Readers without a group get an `UnknownTopicError`, an
+        old offset raises `OffsetOutOfRangeError`, and Kafka clients with `assign()` follow their `auto.offset.reset`.
+        An interrupted call has changed nothing, and the next call resumes it. Calls `progress(copied, total)`, counted
+        in records. Stop the Kafka producers of a served store first: they learn of new partitions late, and until then
+        send keys to their old partitions.
 
         Raises `InvalidPartitionsError` for fewer partitions than there are, `UnsupportedError` for a topic of a share
         group, or for a Kafka client's transaction that does not end within 90 seconds, `GroupNotEmptyError` while Kafka
@@ -333,6 +334,11 @@ class Topic(Generic[K, V]):
 
     def _bounds(self) -> dict[int, tuple[int, int]]:
         return log_reader.stable_bounds(self._engine, self._state, range(self.partition_count))
+
+    def _high_watermarks(self) -> dict[int, int]:
+        """As `end_offsets`, including open transactions and the records after them."""
+        found = log_reader.bounds(self._engine, self._state, range(self.partition_count))
+        return {partition: end for partition, (_, end) in found.items()}
 
 
 def keep_clean(engine: Engine, topic: TopicState) -> None:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import kafkalite
 from kafkalite.maintenance.stats import PartitionStats, PartitionWatch
+from kafkalite.model import REPARTITION_GAP
 
 
 class Look(NamedTuple):
@@ -67,25 +68,29 @@ def compare(before: Look, now: Look) -> dict[str, Any]:
     def rate(later: float, earlier: float) -> float:
         return round((later - earlier) / seconds, 1)
 
+    def advance(later: int, earlier: int) -> float:
+        """The rate of offsets; 0 for the jump of a repartition."""
+        return rate(later, earlier) if later - earlier < REPARTITION_GAP else 0.0
+
     has_sizes = now.stats is not None
     topics = [
         {
             "topic": name, "partitions": now.partitions[name], "records": now.ends[name] - now.starts[name],
             "bytes": now.sizes[name] if has_sizes else None,
-            "records_per_s": rate(now.ends[name], before.ends[name]),
+            "records_per_s": advance(now.ends[name], before.ends[name]),
             "bytes_per_s": rate(now.appended[name], before.appended[name]) if has_sizes else None,
         } for name in now.partitions
     ]  # fmt: skip
     groups = [
         {
             "group": name, "state": one.state, "members": len(one.members), "lag": one.lag,
-            "records_per_s": rate(_done(one), _done(before.groups.get(name))),
+            "records_per_s": advance(_done(one), _done(before.groups.get(name))),
         } for name, one in now.groups.items()
     ]  # fmt: skip
     return {
         "records_per_s": sum(one["records_per_s"] for one in topics),
         "bytes_per_s": sum(one["bytes_per_s"] for one in topics) if has_sizes else None,
-        "removed_per_s": rate(sum(now.starts.values()), sum(before.starts[name] for name in now.starts)),
+        "removed_per_s": advance(sum(now.starts.values()), sum(before.starts[name] for name in now.starts)),
         **(_compare_stats(before.stats, now.stats, seconds) if before.stats and now.stats else {}),
         "topics": sorted(topics, key=lambda one: (-one["records_per_s"], -(one["bytes"] or 0), one["topic"])),
         "groups": sorted(groups, key=lambda one: (-one["lag"], one["group"])),

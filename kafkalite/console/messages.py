@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import kafkalite
 from kafkalite.console.shown import shown
+from kafkalite.model import REPARTITION_GAP
 
 SEARCH_SECONDS: Final = 1.0
 FIRST_WINDOW: Final = 500
@@ -86,7 +87,13 @@ def search(topic: Raw, cursor: Cursor, wanted: Filter, most: int, *, backwards: 
     """Find up to `most` records from a cursor on."""
     deadline = monotonic() + SEARCH_SECONDS
     firsts, ends = topic.beginning_offsets(), topic.end_offsets()
-    cursor = {number: min(max(at, firsts[number]), ends[number]) for number, at in cursor.items() if number in ends}
+    for number, at in cursor.items():
+        if not (number in ends and firsts[number] - REPARTITION_GAP < at <= ends[number]):
+            raise kafkalite.OffsetOutOfRangeError(
+                f"topic {topic.name!r} has no offset {at} in partition {number}: it was repartitioned, created again "
+                "or restored. Start the search again"
+            )
+    cursor = {number: max(at, firsts[number]) for number, at in cursor.items()}
     window = max(1, FIRST_WINDOW // max(1, len(cursor)))
     records: list[Row] = []
     searched = 0

@@ -60,7 +60,8 @@ class GroupPartition(NamedTuple):
     """A partition that a group reads, or has an offset of. `lag` counts offsets; it is None without a committed offset,
     and 0 if there is no record from that offset on.
 
-    `committed` is the next offset to be read, `end` is the end offset for readers; `owner` is a member's id.
+    `committed` is the next offset to be read, `start` is the log start offset, `end` is the end offset for readers;
+    `owner` is a member's id.
 
     In a share group `committed` is the start offset: all records before it are done. `lag` counts the records that are
     not done, and `in_flight` those among them that members have acquired. No member owns a partition.
@@ -73,6 +74,7 @@ class GroupPartition(NamedTuple):
     end: int
     lag: int | None
     in_flight: int | None = None
+    start: int = 0
 
 
 class Committed(NamedTuple):
@@ -104,7 +106,7 @@ class GroupInfo(NamedTuple):
     @property
     def lag(self) -> int:
         """Number of offsets that are not confirmed yet. A partition without an offset counts with all that it has."""
-        return sum(one.end if one.lag is None else one.lag for one in self.partitions)
+        return sum(one.end - one.start if one.lag is None else one.lag for one in self.partitions)
 
 
 def list_groups(store: StoreHandle) -> list[GroupInfo]:
@@ -240,13 +242,16 @@ def remove_dead(engine: Engine) -> None:
 def offset_records(
     transaction: lmdb.Transaction, group_id: str, offsets: Mapping[TopicPartition, Committed]
 ) -> list[KeyedRecord]:
-    """The records that commit offsets; raises `UnknownTopicError`, `UnknownPartitionError`."""
+    """The records that commit offsets; raises `UnknownTopicError`, `UnknownPartitionError`, and
+    `OffsetOutOfRangeError` for an offset from before a repartition.
+    """
     encoder, topics = OffsetCommits(group_id), Topics(transaction, read_positions(transaction).catalogue)
     stamp = clock.now_ms()
     records: list[KeyedRecord] = []
     for (name, number), (offset, metadata, leader_epoch) in offsets.items():
         topic = _topic(topics, name)
         topic.log_id(number)  # raises UnknownPartitionError
+        topic.refuse_stale(number, offset)
         value = encoder.value(offset, stamp, metadata, leader_epoch, topic.topic_id)
         records.append((encoder.key(name, number), value))
     return records
@@ -272,10 +277,14 @@ def _share_info(engine: Engine, group_id: str) -> GroupInfo:
         found = {topics.identified(topic_id) for topic_id in share_groups.topic_ids(transaction, group_id)}
         found |= {topics.named(name) for member in members for name in member.subscribed_topic_names}
     states = sorted(filter(None, found), key=lambda topic: topic.name)
+    bounds = {topic: log_reader.bounds(engine, topic, range(topic.partition_count)) for topic in states}
     partitions = [
-        GroupPartition(key.topic.name, key.partition, None, one.start_offset, one.end, one.unfinished, one.in_flight)
+        GroupPartition(
+            key.topic.name, key.partition, None, one.start_offset, one.end, one.unfinished, one.in_flight,
+            bounds[key.topic].get(key.partition, (0, 0))[0],
+        )
         for key, one in share_groups.progress(engine, group_id, states)
-    ]
+    ]  # fmt: skip
     shown = []
     for member in members:
         names = member.subscribed_topic_names
@@ -300,12 +309,12 @@ def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
     partitions = []
     for state in states:
         bounds = log_reader.bounds(engine, state, range(state.partition_count))
-        for number, (_, end) in bounds.items():
+        for number, (start, end) in bounds.items():
             found = offsets.get((state.name, number))
             at = found.offset if found is not None and is_of(found, state) else None
             lag = None if at is None else log_reader.lag(engine, state, number, at, end)
             owner = owners.get(TopicPartition(state.name, number))
-            partitions.append(GroupPartition(state.name, number, owner, at, end, lag))
+            partitions.append(GroupPartition(state.name, number, owner, at, end, lag, start=start))
     return info._replace(partitions=tuple(partitions))
 
 

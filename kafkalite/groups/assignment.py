@@ -9,7 +9,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.errors import FencedMemberError, KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.groups.group_log import Owner
 from kafkalite.groups.member import Membership
 from kafkalite.groups.subscription import Subscription
@@ -50,8 +50,11 @@ class Assignment:
         none is begun.
         """
         starts: dict[int, int] = {}
+        logs = frozenset(topic.log_ids[number] for topic, number in owners)
         try:
             offsets, bounds = member.committed_offsets(owners), self._bounds_of(owners)
+            if bounds.keys() != logs:
+                raise FencedMemberError("a topic was repartitioned while its partitions were assigned")
             for topic, number in owners:
                 log_id = topic.log_ids[number]
                 self._add(log_id, (topic, number))
@@ -67,9 +70,8 @@ class Assignment:
             if starts:
                 member.commit_starts(starts, offsets)
         except KafkaliteError:
-            logs = {topic.log_ids[number] for topic, number in owners}
             self.drop(logs)
-            member.release(frozenset(logs))
+            member.release(logs)
             raise
 
     def reset(self, member: Membership, log_id: int) -> None:
@@ -95,9 +97,26 @@ class Assignment:
         reader.log.seek(offset)
 
     def bounds(self, log_id: int) -> tuple[int, int]:
-        """A partition's first offset, and its end offset for readers."""
+        """A partition's first offset, and its end offset for readers; raises `FencedMemberError` if it is replaced."""
         reader = self.readers[log_id]
-        return self._bounds_of([(reader.source.topic, reader.log.partition)])[log_id]
+        found = self._bounds_of([(reader.source.topic, reader.log.partition)])
+        if log_id not in found:
+            raise FencedMemberError(
+                f"topic {reader.source.topic.name!r} was repartitioned, and has other offsets: ask for records, which "
+                "resumes in the new partitions"
+            )
+        return found[log_id]
+
+    def extend(self, ends: dict[int, int]) -> bool:
+        """Add the present ends of partitions that have replaced ones in `ends`; return whether there were any."""
+        owners = [
+            (reader.source.topic, reader.log.partition)
+            for log_id, reader in self.readers.items()
+            if log_id not in ends and any(extents[0][0] in ends for extents in reader.source.topic.former)
+        ]
+        added = {log_id: end for log_id, (_, end) in self._bounds_of(owners).items() if log_id not in ends}
+        ends |= added
+        return bool(added)
 
     def lag(self, log_id: int, position: int) -> int:
         """How many offsets of a partition this member has still to read, from its position on."""
@@ -196,7 +215,10 @@ class Assignment:
             reader.has_rest = False
             most = PART_RECORDS if most is None else most
         else:
-            fetched = reader.log.next_batch()
+            try:
+                fetched = reader.log.next_batch()
+            except (OffsetOutOfRangeError, UnknownTopicError):  # gone since the look-up: the next `ready` finds that
+                return None
             if fetched is None or fetched.envelope.is_control:
                 self.positions[log_id] = reader.log.offset
                 return None

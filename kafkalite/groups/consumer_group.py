@@ -264,7 +264,7 @@ class ConsumerGroup(Generic[K, V]):
         return [] if batch is None else list(batch)
 
     def _next_batch(
-        self, asker: object, ends: Mapping[int, int] | None, most: int | None, deadline: Deadline
+        self, asker: object, ends: dict[int, int] | None, most: int | None, deadline: Deadline
     ) -> RecordBatch[K, V] | None:
         with self._use():
             self._ask(asker)
@@ -275,7 +275,7 @@ class ConsumerGroup(Generic[K, V]):
                     return batch
             return None
 
-    def _next_run(self, asker: object, ends: Mapping[int, int] | None, timeout: float | None) -> Iterator[Record[K, V]]:
+    def _next_run(self, asker: object, ends: dict[int, int] | None, timeout: float | None) -> Iterator[Record[K, V]]:
         """The next run of records; raises StopIteration at the end."""
         with self._use():
             self._ask(asker)
@@ -405,7 +405,7 @@ class ConsumerGroup(Generic[K, V]):
 
     # Turns
 
-    def _next_partition(self, ends: Mapping[int, int] | None, deadline: Deadline) -> int | None:
+    def _next_partition(self, ends: dict[int, int] | None, deadline: Deadline) -> int | None:
         """The partition whose turn it is; waits for one. None at the end, or when the deadline passes."""
         asker = self._asker
         self._entered().works()  # the next record may have the last one's offset, and so show no progress
@@ -426,6 +426,8 @@ class ConsumerGroup(Generic[K, V]):
                 continue
             if log_id is not None:
                 return log_id
+            if ends is not None and self._assignment.extend(ends):
+                continue
             if (ends is not None and self._is_at(ends)) or deadline.passed():
                 if self._commit_confirmed() or not self._entered().has_changed():  # the latter: a callback is asking
                     return None
@@ -545,7 +547,7 @@ class ConsumerGroup(Generic[K, V]):
 
         `metadata` is kept with the given offsets. Raises `FencedMemberError`, committing nothing, unless this member
         owns all these partitions, and has owned them since it got its last record. Raises `TransactionStateError` while
-        a transaction holds them.
+        a transaction holds them, and `OffsetOutOfRangeError` for an offset from before a repartition.
         """
         with self._use() as member:
             self._refuse_transaction("commit()")

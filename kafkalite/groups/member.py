@@ -424,6 +424,9 @@ class Membership:
             given = self._ahead(transaction, offsets) if is_handed_out else offsets
             self._refuse_foreign(transaction, given)
             if is_given:
+                for log_id, offset in given.items():
+                    topic, number = self.owned[log_id]
+                    topic.refuse_stale(number, offset)
                 self._refuse_outdated(transaction, given)
             return given
 

@@ -4,6 +4,12 @@ The records are copied into new logs, in the order in which they were appended, 
 belongs now. Other programs go on writing and reading. The last commit copies what is left, gives the topic the new logs
 in place of the old ones, and writes for each consumer group the offsets of the first records that it has not processed.
 
+The new logs start at a *base offset*, far above the ends of all old ones. So an offset from before the repartition is
+never valid after it: a fetch is out of range, and a commit is refused (`TopicState.refuse_stale`).
+
+One offset for each new partition cannot express every position in the old ones. A group that is behind may get some
+records again. Then its offsets have the metadata `REPEATS`, and a warning is logged.
+
 Before the last commit nothing changes for other programs. The new logs belong to a topic of their own, named
 `unfinished-copy.ID.N`. Its last partition has a `Step` for each commit, so an interrupted copy can go on.
 
@@ -18,8 +24,9 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import merge
+from itertools import chain, islice
 from operator import gt
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple
 
 import lmdb
 import msgpack
@@ -33,10 +40,12 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
+from kafkalite.log import log
 from kafkalite.maintenance import transfer
 from kafkalite.maintenance.copy_topics import Progress, commit_size
+from kafkalite.model import REPARTITION_GAP
 from kafkalite.processes.locks import CleanerLock
-from kafkalite.processes.shared_page import ARMED_MASK
+from kafkalite.processes.shared_page import ARMED_MASK, epoch_place
 from kafkalite.records import native
 from kafkalite.records.batch import opened
 from kafkalite.records.envelope import DELETE_HORIZON
@@ -61,6 +70,12 @@ from kafkalite.storage.catalogue import CATALOGUE_LOG, UNFINISHED, TopicState
 from kafkalite.storage.commit import Append, next_sequence
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG, TRANSACTION_LOG, KeyedRecord
+
+BASE_UNIT: Final = 2 * REPARTITION_GAP
+"""Base offsets are multiples of this. Millions of repartitions stay below 2^53, the limit of JavaScript's integers."""
+REPEATS: Final = "repartitioned: processed records may follow"
+MAX_SEARCHED_STEPS: Final = 4
+"""Steps that are decoded to translate a group's offsets, while all writers wait."""
 
 
 class Run(NamedTuple):
@@ -91,6 +106,13 @@ Cut = Mapping[int, int]
 """For each partition, the offset of the first record that a group has not processed."""
 
 
+class _Group(NamedTuple):
+    """A group's position in the old partitions, and the metadata of its offsets."""
+
+    cut: dict[int, int]
+    metadata: set[str]
+
+
 def repartition(engine: Engine, topic: TopicState, partitions: int, progress: Progress | None = None) -> None:
     """Give a topic `partitions` in all, and move records to the partition of their key; see `Topic.repartition`."""
     if engine.current(topic).partition_count == partitions:  # an earlier call was killed after its last commit
@@ -106,6 +128,11 @@ def repartition(engine: Engine, topic: TopicState, partitions: int, progress: Pr
             deadline = Deadline(transfer.PATIENCE)
             while not copy.finish(is_last_try=deadline.passed()):
                 transfer.pause(engine)
+            for group_id in copy.repeating:
+                log().warning(
+                    "group %r was behind when topic %r was repartitioned, and may get some records again",
+                    group_id, topic.name,
+                )  # fmt: skip
         except (_ChangedError, OffsetConflictError, UnknownTopicError) as error:
             if engine.current(topic).partition_count != partitions:
                 raise TopicSettingsError(
@@ -139,11 +166,27 @@ class _Copy:
             f"{self._prefix}{partitions}", partitions + 1, {"key_index": topic.settings["key_index"]}
         )
         self._reached = list(self._firsts)
-        self._ends: Sequence[int] = [0] * partitions
+        engine.decide(self._start_logs)
+        self._base = self._base_of(self._target)
+        self._ends: Sequence[int] = [self._base] * partitions
+        self.repeating: list[str] = []
+        """The groups that may get records again."""
         self._history: list[Sequence[int]] = []
         """For each step, the offsets up to which the topic's partitions were copied by then."""
         for step in self._steps():
             self._note(step)
+
+    def _start_logs(self, transaction: lmdb.Transaction) -> list[Append]:
+        """Under WRITE: start the new logs at their base offset, unless another call has done so."""
+        log_ids = self._target.log_ids[:-1]
+        if index.log_end(transaction, log_ids[0])[0]:
+            return []
+        base = (max(self._ends_before) // BASE_UNIT + 2) * BASE_UNIT
+        return [Append(CATALOGUE_LOG, catalogue.batch_of([catalogue.start_fact(one, base) for one in log_ids]))]
+
+    def _base_of(self, target: TopicState) -> int:
+        with self._engine.reading, self._engine.snapshot() as transaction:
+            return index.log_bounds(transaction, target.log_ids[0])[0]
 
     def _begun(self) -> TopicState | None:
         """The unfinished copy, if it still matches the topic; other copies are deleted.
@@ -160,6 +203,7 @@ class _Copy:
                     and name == f"{self._prefix}{self._partitions.partition_count}"
                     and self._target.settings["key_index"] == self._topic.settings["key_index"]
                     and (step is None or step.firsts == self._firsts)
+                    and (step is None or self._base_of(self._target) >= max(self._ends_before) + REPARTITION_GAP)
                 )
                 if is_same:
                     found = self._target
@@ -221,7 +265,10 @@ class _Copy:
             found = transfer.batches(self._engine, self._topic, partition, start, end, patience=patience)
             return ((partition, taken) for taken in found)
 
-        return merge(*(of(*one) for one in enumerate(ends)), key=lambda one: one[1].order)
+        def order(one: tuple[int, transfer.Taken]) -> tuple[int, transfer.Order]:
+            return _generation(self._topic, one[0], one[1].base_offset), one[1].order
+
+        return merge(*(of(*one) for one in enumerate(ends)), key=order)
 
     def _commit(self, found: Sequence[tuple[int, transfer.Taken]], total: int) -> None:
         step, appends = self._step(found)
@@ -269,21 +316,24 @@ class _Copy:
         _refuse_groups(transaction, topic)
         _refuse_transactions(transaction, topic)
         ends = [index.log_end(transaction, log_id)[0] for log_id in topic.log_ids]
+        if max(ends) + REPARTITION_GAP > self._base:
+            raise _ChangedError
         step, appends = self._step(self._batches(ends, patience=0))
         known = self._known_batches(transaction, appends)
         behind = Counter(dict(enumerate(step.ends)))
         for append in known:
             behind[target.log_ids.index(append.log_id)] += append.batch.last_offset_delta + 1
+        self.repeating = []
         moved = [
             record
-            for group in _cuts(transaction, topic, self._engine).items()
+            for group in _groups(transaction, topic, self._engine).items()
             for record in self._moved(*group, step, behind)
         ]
         first, count = target.log_ids[0], self._partitions.partition_count
-        former = [*topic.former, topic.extents]
+        history: dict[str, Any] = {"former": [*topic.former, topic.extents], "base": [self._base, count], "grown": []}
         facts = [
             (("topic", target.name), None),
-            catalogue.topic_fact(topic.name, [[first, count]], topic.settings, topic, former=former),
+            catalogue.topic_fact(topic.name, [[first, count]], topic.settings, topic, **history),
         ]
         if moved:
             appends.append(Append(OFFSETS_LOG, internal.batch_of(moved)))
@@ -323,58 +373,96 @@ class _Copy:
         if not is_same or firsts != self._firsts:
             raise _ChangedError
 
-    def _moved(self, group_id: str, cut: Cut, last: Step, behind: Mapping[int, int]) -> list[KeyedRecord]:
+    def _moved(self, group_id: str, group: _Group, last: Step, behind: Mapping[int, int]) -> list[KeyedRecord]:
         """A group's offsets in the new partitions, replacing those in the old ones. `behind` has the partitions' ends:
-        the last batches have no records.
+        the last batches have no records. Metadata that is the same for all partitions is kept.
         """
         topic, encoder, stamp = self._topic, OffsetCommits(group_id), clock.now_ms()
+        offsets, is_exact = self._translated(group.cut, last)
+        metadata = next(iter(group.metadata)) if len(group.metadata) == 1 else ""
+        if not is_exact:
+            self.repeating.append(group_id)
+            metadata = REPEATS
         return [
             (
                 encoder.key(topic.name, partition),
-                encoder.value(behind[partition] if offset == end else offset, stamp, topic_id=topic.topic_id),
+                encoder.value(behind[partition] if offset == end else offset, stamp, metadata, topic_id=topic.topic_id),
             )
-            for partition, (offset, end) in enumerate(zip(self._first_unread(cut, last), last.ends, strict=True))
+            for partition, (offset, end) in enumerate(zip(offsets, last.ends, strict=True))
         ]
 
-    def _first_unread(self, cut: Cut, last: Step) -> Sequence[int]:
-        """For each new partition, the offset of the first record that the group has not processed."""
-        read = [max(first, cut.get(partition, 0)) for partition, first in enumerate(self._firsts)]
-        number = bisect_left(self._history, True, key=lambda reached: any(map(gt, reached, read)))
-        if number == len(self._history):
-            return self._first_of(last, self._ends, cut)
-        ends = next(self._steps(number - 1)).ends if number else [0] * len(self._ends)
-        return self._first_of(next(self._steps(number)), ends, cut)
+    def _translated(self, cut: Cut, last: Step) -> tuple[Sequence[int], bool]:
+        """For each new partition, the offset of the first record that the group has not processed; and whether it is
+        certain that no processed record follows.
+        """
+        copied = {run.partition: run.end for run in last.runs}
+        history = [*self._history, [copied.get(one, end) for one, end in enumerate(self._reached)]]
+        read = [self._next_record(one, cut.get(one, 0), end) for one, end in enumerate(history[-1])]
+        number = bisect_left(history, True, key=lambda reached: any(map(gt, reached, read)))
+        if number == len(history):
+            return last.ends, True
+        steps = chain(islice(self._steps(max(0, number - 1)), len(self._history) - max(0, number - 1)), [last])
+        ends = list(next(steps).ends) if number else [self._base] * len(last.ends)
+        found: dict[int, int] = {}
+        is_exact = False
+        for reached, step in zip(history[number : number + MAX_SEARCHED_STEPS], steps, strict=False):
+            repeats = self._search(step, read, ends, found)
+            is_exact = not repeats and not any(map(gt, read, reached))
+            if is_exact or repeats:
+                break
+        return [found.get(partition, end) for partition, end in enumerate(ends)], is_exact
 
-    def _first_of(self, step: Step, ends: Sequence[int], cut: Cut) -> Sequence[int]:
-        """The same, if all records before this step are processed. `ends` are the new partitions' ends before it."""
-        ends, found = list(ends), dict[int, int]()
+    def _next_record(self, partition: int, offset: int, end: int) -> int:
+        """An offset of an old partition, moved past transaction markers and other offsets that have no record."""
+        offset = max(offset, self._firsts[partition])
+        for taken in transfer.batches(self._engine, self._topic, partition, offset, end, patience=0):
+            is_full = taken.batch.count > taken.batch.last_offset_delta and not self._superseded[partition]
+            if is_full or any(part.offsets[-1] >= offset for part in self._parts(partition, taken)):
+                return max(offset, taken.base_offset)
+        return end
+
+    def _search(self, step: Step, read: Sequence[int], ends: list[int], found: dict[int, int]) -> bool:
+        """Advance `ends`, those of the new partitions, through a step, and add the offsets of the first records that
+        are not `read` to `found`. Return whether a record that was read follows one of them.
+        """
+        repeats = False
         for run in step.runs:
             for taken in transfer.batches(self._engine, self._topic, run.partition, run.start, run.end, patience=0):
                 for part in self._parts(run.partition, taken):
-                    read = bisect_left(part.offsets, cut.get(run.partition, 0))
-                    if read < len(part.offsets):
-                        found.setdefault(part.partition, ends[part.partition] + read)
+                    count = bisect_left(part.offsets, read[run.partition])
+                    repeats |= count > 0 and part.partition in found
+                    if count < len(part.offsets):
+                        found.setdefault(part.partition, ends[part.partition] + count)
                     ends[part.partition] += len(part.offsets)
-        return [found.get(partition, end) for partition, end in enumerate(ends)]
+        return repeats
+
+
+def _generation(topic: TopicState, partition: int, offset: int) -> int:
+    """How often partitions were added before a record was appended. A key changes its partition only then, and this
+    order is exact even for batches that the cleaner has moved.
+    """
+    return sum(partition >= len(ends) or offset >= ends[partition] for ends in topic.grown)
 
 
 def _superseded(engine: Engine, topic: TopicState, bounds: Sequence[tuple[int, int]]) -> list[set[bytes]]:
     """For each partition of a compacted topic, the keys that have their last record in another one.
 
     There are such keys if partitions were added, or a sender chose one. Compaction joins batches of different times. So
-    the order of batches does not tell which record of such a key is the last; the records' timestamps do.
+    the order of batches does not tell which record of such a key is the last; their generations and timestamps do.
     """
     home = KeyPartitions(len(bounds))
 
-    def records() -> Iterator[tuple[int, bytes, int]]:
+    def records() -> Iterator[tuple[int, bytes, tuple[int, int]]]:
         for partition, (first, end) in enumerate(bounds):
             for taken in transfer.batches(engine, topic, partition, first, end):
                 _, columns = opened(taken.batch, taken.base_offset)
                 for offset, key, stamp in zip(columns.offsets, columns.keys, columns.timestamps_ms, strict=True):
                     if key is not None and offset >= first:
-                        yield partition, key, stamp
+                        yield partition, key, (_generation(topic, partition, offset), stamp)
 
-    strays: dict[bytes, dict[int, int]] = {key: {} for partition, key, _ in records() if home[key] != partition}
+    strays: dict[bytes, dict[int, tuple[int, int]]] = {
+        key: {} for partition, key, _ in records() if home[key] != partition
+    }
     for partition, key, stamp in records() if strays else ():
         if key in strays:
             strays[key][partition] = stamp
@@ -386,23 +474,31 @@ def _superseded(engine: Engine, topic: TopicState, bounds: Sequence[tuple[int, i
     return superseded
 
 
-def _cuts(transaction: lmdb.Transaction, topic: TopicState, engine: Engine) -> dict[str, dict[int, int]]:
-    """How far each group has come: its committed offsets, and what its members have confirmed since."""
-    cuts: dict[str, dict[int, int]] = {}
-    for kind in (OffsetCommit, ConsumerGroupCurrentMemberAssignment):
-        for key, value in internal.states(transaction, OFFSETS_LOG, kind.KIND.to_bytes(2)):
-            match decode(OFFSETS_LOG, key, value):
-                case OffsetCommit() as found if found.topic == topic.name:
-                    if found.topic_id in (NO_TOPIC_ID, topic.topic_id):
-                        cuts.setdefault(found.group_id, {})[found.partition] = found.offset
-                case ConsumerGroupCurrentMemberAssignment() as member if member.group_id in cuts:
-                    file, cut = engine.member_files.find(member.member_id), cuts[member.group_id]
-                    confirmed = file.confirmed() if file is not None else {}
-                    for owned in (member.assigned_partitions, member.partitions_pending_revocation):
-                        for partition in owned.get(topic.topic_id, ()):
-                            offset = confirmed.get(topic.log_id(partition), 0)
-                            cut[partition] = max(offset, cut.get(partition, 0))
-    return cuts
+def _groups(transaction: lmdb.Transaction, topic: TopicState, engine: Engine) -> dict[str, _Group]:
+    """Under WRITE: how far each group has come, by its committed offsets and what its members have confirmed since.
+
+    Raises the groups' epochs, so that their members take no further batch from the old logs.
+    """
+    groups: dict[str, _Group] = {}
+    topic_ids = NO_TOPIC_ID, topic.topic_id
+    for key, value in internal.states(transaction, OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2)):
+        found = decode(OFFSETS_LOG, key, value)
+        if isinstance(found, OffsetCommit) and found.topic == topic.name and found.topic_id in topic_ids:
+            group = groups.setdefault(found.group_id, _Group({}, set()))
+            group.cut[found.partition] = found.offset
+            group.metadata.add(found.metadata)
+    epochs = engine.wakeup.page.epochs
+    for place in map(epoch_place, groups):
+        epochs[place] = max(epochs[place] + 1, transaction.id())
+    for key, value in internal.states(transaction, OFFSETS_LOG, ConsumerGroupCurrentMemberAssignment.KIND.to_bytes(2)):
+        member = decode(OFFSETS_LOG, key, value)
+        if isinstance(member, ConsumerGroupCurrentMemberAssignment) and member.group_id in groups:
+            file, cut = engine.member_files.find(member.member_id), groups[member.group_id].cut
+            confirmed = file.confirmed() if file is not None else {}
+            for owned in (member.assigned_partitions, member.partitions_pending_revocation):
+                for partition in owned.get(topic.topic_id, ()):
+                    cut[partition] = max(confirmed.get(topic.log_id(partition), 0), cut.get(partition, 0))
+    return groups
 
 
 def _refuse_transactions(transaction: lmdb.Transaction, topic: TopicState) -> None:
@@ -427,6 +523,11 @@ def _refuse_groups(transaction: lmdb.Transaction, topic: TopicState) -> None:
                 f"topic {topic.name!r} is read by the share group {found.group_id!r}, which knows its records by their "
                 f"offsets: let it finish, delete it with `kafkalite group delete`, then begin again"
             )
+    if any(topic.topic_id in key for key, _ in index.rows(transaction, index.LOCKS)):  # nothing acknowledged yet
+        raise UnsupportedError(
+            f"a share group has acquired records of topic {topic.name!r}: let it finish, delete it with `kafkalite "
+            "group delete`, then try again"
+        )
     for group_id in _read_by_clients(transaction, topic.name):
         raise GroupNotEmptyError(
             f"topic {topic.name!r} is read by Kafka clients of the group {group_id!r}, which would go on at their old "

@@ -498,7 +498,7 @@ class Salvage:
         expected = max(self._claimed.get(log_id, 0), self.ends.get(log_id, 0))
         if is_copy and envelope.last_offset < expected:
             return True
-        if envelope.base_offset != expected:
+        if envelope.base_offset not in (expected, max(expected, self._start_of(log_id))):
             return False
         self._claimed[log_id] = envelope.last_offset + 1
         return True
@@ -527,7 +527,10 @@ class Salvage:
         ]
         self.lost = [one for one in self.lost if not (self._is_before_start(one) or self._is_deleted(one.log_id))]
         facts = [*restored, *self._orphans(), *self._lost_facts(), *self._restriction()]
-        self.lost = [self._owners.named(one) for one in _merged(self.lost)]
+        self.lost = [
+            self._owners.named(one._replace(first=max(one.first, self._start_of(one.log_id))))
+            for one in _merged(self.lost)
+        ]
         for was_committed, ranges in self._decided.items():
             known = "was committed, and they stay" if was_committed else "is not known to be committed: it is aborted"
             self.problems += [
@@ -544,8 +547,12 @@ class Salvage:
 
     def _is_before_start(self, missing: Lost) -> bool:
         """Whether missing offsets are no loss, since they lie before their log's start."""
-        told = self.facts.get(("log_start", missing.log_id))
-        return bool(told) and missing.last < msgpack.unpackb(told)[0]
+        return missing.last < self._start_of(missing.log_id)
+
+    def _start_of(self, log_id: int) -> int:
+        """A log's start offset, as far as log 0 has been read. After a repartition, its first batch is there."""
+        fact = self.facts.get(("log_start", log_id))
+        return int(msgpack.unpackb(fact)[0]) if fact else 0
 
     def _is_deleted(self, log_id: int) -> bool:
         """Whether log 0 is undamaged, and no topic has this log."""

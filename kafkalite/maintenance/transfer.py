@@ -44,7 +44,8 @@ class OpenTransactionError(UnsupportedError):
 @dataclass(frozen=True, slots=True)
 class Order:
     """Compares when batches of different logs were appended. The position of the cleaner's copy does not tell that: its
-    timestamp does, as far as clocks are right.
+    timestamp does, as far as clocks are right. The order of a key's records does not depend on this: see
+    `repartition._generation`.
     """
 
     row: BatchRow

@@ -65,9 +65,11 @@ class GroupOffsets:
         topics: Mapping[str, MirroredTopic],
     ) -> None:
         given = self._given.setdefault(group_id, {})
-        wanted = {}
+        wanted, done = {}, {}
         for place, offset in offsets.items():
-            found = topics[place.topic].offset_in_copy(place.partition, offset)
+            found, is_final = topics[place.topic].offset_in_copy(place.partition, offset)
+            if is_final:
+                done[place] = offset
             now = there.get(place)
             if now is None or now < found or (now > found and now == given.get(place)):
                 wanted[place] = found
@@ -77,7 +79,7 @@ class GroupOffsets:
             except GroupNotEmptyError:
                 return
             given |= wanted
-        self._done.setdefault(group_id, {}).update(offsets)
+        self._done.setdefault(group_id, {}).update(done)
 
 
 def _committed(groups: Iterable[GroupInfo]) -> Committed:

@@ -7,11 +7,13 @@ error that may pass, such as a full disk or a broker that is away, the mirror cl
 import logging
 import os
 import threading
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack
 from fnmatch import fnmatchcase
+from itertools import accumulate
 from time import monotonic
-from typing import Any, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from kafkalite import (
     ConfigError,
@@ -26,9 +28,10 @@ from kafkalite import (
     UnknownTopicError,
     connect,
 )
+from kafkalite.mirror.destination import Part, is_cluster, sizes_of
 from kafkalite.mirror.group_offsets import GroupOffsets
 from kafkalite.mirror.mirrored_topic import MirroredTopic, RawBatch
-from kafkalite.mirror.progress import TOPIC, checksum, key_of, read_progress
+from kafkalite.mirror.progress import TOPIC, checksum, key_of, read_progress, read_settled
 
 log: Final = logging.getLogger("kafkalite.mirror")
 
@@ -45,15 +48,18 @@ RETRY_SECONDS: Final = 5.0
 """How long the mirror waits after an error that may pass."""
 GONE: Final = StoreGoneError | StoreNotFoundError | UnknownTopicError
 """A store may come back, and a topic that was deleted in the target is copied again."""
-RECORD_BYTES: Final = 32
-"""What a record counts for besides its key and value."""
+UNFINISHED: Final = "unfinished-copy.*"
+"""The topics that a repartition or a copy is still writing."""
 
 Target = str | os.PathLike[str]
 Config = Mapping[str, str | int | float | bool]
 
 
 class Status(NamedTuple):
-    """How many records this mirror has copied, and how many offsets of the source are not copied yet."""
+    """How many records this mirror has copied, and how many offsets of the source are not copied yet.
+
+    `lag` includes the offsets from an open transaction of the source on, which cannot be copied before it ends.
+    """
 
     records: int
     lag: int
@@ -81,7 +87,7 @@ class Mirror:
         self._source = source
         self._target = target
         self._configs = source_config, target_config
-        self._patterns = tuple(topics), (*exclude, TOPIC)
+        self._patterns = tuple(topics), (*exclude, TOPIC, UNFINISHED)
         self._progress = progress
         self._stop = threading.Event()
         self._status = Status(0, 0)
@@ -147,14 +153,20 @@ class Session:
         self._log = target.topic(TOPIC, cleanup_policy="compact")
         self._topics: dict[str, MirroredTopic] = {}
         self._groups = GroupOffsets(source, target)
+        self._commit_bytes = COMMIT_BYTES
+        if not is_cluster(target):
+            self._commit_bytes = min(COMMIT_BYTES, target.settings["max_commit_bytes"] // 2)
 
     def run(self, stop: threading.Event, until: Literal["end"] | None) -> None:
         """Copy until `stop` is set, or everything is copied."""
         topics_at = groups_at = monotonic()
         while True:
             now = monotonic()
+            for store in (self._source, self._target):
+                if not is_cluster(store):
+                    store._engine.refuse_replaced()
             if topics_at <= now:
-                self._look_at_topics()
+                self._look_at_topics(stop)
                 topics_at = now + TOPIC_SECONDS
             committed = None
             if groups_at <= now:
@@ -163,13 +175,13 @@ class Session:
             is_idle = not self._copy(stop)
             if committed is not None:
                 self._groups.follow(committed, self._topics)
+            self._tell(0, self._lag())
             if until == "end" or stop.is_set():
                 return
             if is_idle:
-                self._tell(0, 0)
                 stop.wait(max(POLL_SECONDS, POLL_SHARE * (monotonic() - now)))
 
-    def _look_at_topics(self) -> None:
+    def _look_at_topics(self, stop: threading.Event) -> None:
         """Begin new topics. Let the settings of the others follow."""
         names = [name for name in self._source.topics() if self._chooses(name)]
         new = [name for name in names if name not in self._topics]
@@ -177,7 +189,9 @@ class Session:
             self._topics[name].follow_settings()
         if new:
             self._refuse_loops(new)
-            known = read_progress(self._log)
+            known = read_settled(self._log, self._producer, stop)
+            if known is None:
+                return
             begun = [MirroredTopic.opened(self._source, self._target, name, known) for name in new]
             with self._producer.transaction() as transaction:
                 for topic in begun:
@@ -205,21 +219,22 @@ class Session:
         """Copy what is visible now; return how many records that were."""
         count = 0
         commit = Commit()
-        for topic, batch in self._new_batches():
-            commit.add(topic, batch)
-            if commit.size >= COMMIT_BYTES:
+        for topic, batch, copied in self._new_batches():
+            start = copied
+            while (start := commit.add(topic, batch, start, self._commit_bytes)) < len(batch):
                 count += self._commit(commit)
                 commit = Commit()
                 if stop.is_set():
-                    break
+                    return count
         return count + self._commit(commit)
 
-    def _new_batches(self) -> Iterator[tuple[MirroredTopic, RawBatch]]:
+    def _new_batches(self) -> Iterator[tuple[MirroredTopic, RawBatch, int]]:
         for topic in list(self._topics.values()):
             try:
-                for batch in topic.new_batches():
-                    yield topic, batch
+                for batch, copied in topic.new_batches():
+                    yield topic, batch, copied
             except UnknownTopicError:
+                topic.target._now()  # raises if it is the copy that was deleted
                 log.warning("topic %r was deleted in the source: its copy stays as it is", topic.name)
                 del self._topics[topic.name]
 
@@ -227,38 +242,27 @@ class Session:
         """Commit records together with the progress of their partitions."""
         if not commit.parts:
             return 0
-        deliveries = []
+        altered = {topic for (topic, _), part in commit.parts.items() if topic.destination.admit(part)}
+        sent = {}
         with self._producer.transaction() as transaction:
             for (topic, number), part in commit.parts.items():
-                progress = topic.partitions[number]
-                progress.last = (part.offsets[-1], checksum(part.timestamps_ms[-1], part.keys[-1], part.values[-1]))
-                delivery = transaction.send_many(
-                    topic.target, part.values, keys=part.keys, partition=number,
-                    timestamps_ms=part.timestamps_ms, headers=part.headers if any(part.headers) else None,
-                )  # fmt: skip
+                sent[topic, number] = topic.destination.send(transaction, number, part)
                 self._note(transaction, topic, number)
-                deliveries.append((progress, number, part.offsets, delivery))
-        for progress, number, offsets, delivery in deliveries:
-            copied = delivery.result()[number]
-            if len(copied) == len(offsets):  # or else a program wrote in between
-                progress.offsets.add(offsets, copied.start)
+        for (topic, number), deliveries in sent.items():
+            offsets = commit.parts[topic, number].offsets
+            ranges = [found[number] for one in deliveries if number in (found := one.result())]
+            if ranges:  # or else the copy was repartitioned just now
+                topic.check_copied(number, ranges[0].start)
+                if ranges[-1].stop - ranges[0].start == len(offsets):  # or else a program wrote in between
+                    topic.partitions[number].offsets.add(offsets, ranges[0].start)
+        for topic in altered:
+            topic.follow_settings()
         count = sum(len(part.offsets) for part in commit.parts.values())
         self._tell(count, self._lag())
         return count
 
     def _lag(self) -> int:
         return sum(topic.lag() for topic in self._topics.values())
-
-
-class Part:
-    """The records of one partition in a commit, as columns."""
-
-    def __init__(self) -> None:
-        self.offsets: list[int] = []
-        self.timestamps_ms: list[int] = []
-        self.keys: list[bytes | None] = []
-        self.values: list[bytes | None] = []
-        self.headers: list[Any] = []
 
 
 class Commit:
@@ -268,13 +272,26 @@ class Commit:
         self.parts: dict[tuple[MirroredTopic, int], Part] = {}
         self.size = 0
 
-    def add(self, topic: MirroredTopic, batch: RawBatch) -> None:
-        """Add a batch of a topic."""
+    def add(self, topic: MirroredTopic, batch: RawBatch, start: int, max_bytes: int) -> int:
+        """Add the records of a batch from index `start` on, as many as fit, and advance the partition's progress.
+
+        Return the index of the first record that is left. An empty commit takes at least one.
+        """
+        sizes = sizes_of(batch.keys[start:], batch.values[start:], batch.headers[start:])
+        if self.size + sum(sizes) > max_bytes:
+            del sizes[max(bisect_right(list(accumulate(sizes)), max_bytes - self.size), not self.parts) :]
+        if not sizes:
+            return start
+        end = start + len(sizes)
         part = self.parts.setdefault((topic, batch.partition), Part())
-        part.offsets += batch.offsets
-        part.timestamps_ms += batch.timestamps_ms
-        part.keys += batch.keys
-        part.values += batch.values
-        part.headers += batch.headers
-        self.size += sum(map(len, filter(None, batch.values))) + sum(map(len, filter(None, batch.keys)))
-        self.size += RECORD_BYTES * len(batch)
+        part.offsets += batch.offsets[start:end]
+        part.timestamps_ms += batch.timestamps_ms[start:end]
+        part.keys += batch.keys[start:end]
+        part.values += batch.values[start:end]
+        part.headers += batch.headers[start:end]
+        part.sizes += sizes
+        self.size += sum(sizes)
+        progress = topic.partitions[batch.partition]
+        progress.next_offset = part.offsets[-1] + 1
+        progress.last = part.offsets[-1], checksum(part.timestamps_ms[-1], part.keys[-1], part.values[-1])
+        return end

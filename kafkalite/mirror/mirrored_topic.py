@@ -6,9 +6,18 @@
     is missing or empty                          it begins anew, at the first record that the source still has
     has progress of this source                  it continues, if the source still has the last copied record
     has records, and no progress of this source  `TopicSettingsError`: it would have records twice
+
+An offset counts only in the log that it came from. So each read of the source checks that this is still the same log,
+and raises `OffsetConflictError` if not:
+
+    the topic was            what shows it
+    created again            its id
+    repartitioned            more partitions, which start `REPARTITION_GAP` above the old ends
+    restored from a backup   it ends too early, or has another record at the offset that was copied last
 """
 
 import logging
+from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Self
 
@@ -21,7 +30,9 @@ from kafkalite import (
     TopicSettingsError,
     UnknownTopicError,
 )
+from kafkalite.mirror.destination import Destination, is_cluster
 from kafkalite.mirror.progress import Progress, RawTopic, checksum
+from kafkalite.model import REPARTITION_GAP
 
 log: Final = logging.getLogger("kafkalite.mirror")
 
@@ -29,23 +40,25 @@ RawBatch = RecordBatch[bytes, bytes | None]
 
 OWN_SETTINGS: Final = ("compression_type",)
 """Settings that a copy does not take over: clusters know codecs that a store does not have."""
+RESTORED: Final = "it was created again, restored from an older backup, or lost records"
 
 
 class MirroredTopic:
     """A topic that is being copied. `partitions` has the progress of each partition."""
 
-    def __init__(self, source_id: str, source: RawTopic, target: RawTopic) -> None:
-        self.name = source.name
-        self.source = source
-        self.target = target
+    def __init__(self, source: Store, origin: RawTopic, destination: Destination) -> None:
+        self.name = origin.name
+        self.source = origin
+        self.target = destination.topic
+        self.destination = destination
         self.partitions: list[Progress] = []
-        self._source_id = source_id
-        self._ends: Mapping[int, int] = {}
-        """The end offsets of the source when it was last read."""
-        self._seen: Mapping[int, int] = {}
-        """The end offsets up to which everything visible was read. What follows the last record may be markers, or an
-        open transaction: its end raises the end offset, and then this is read again.
-        """
+        self._source_id = source.cluster_id
+        self._topic_ids = [one._state.topic_id.hex() for one in (self.source, self.target)]
+        self._has_cluster = destination.is_cluster or is_cluster(source)
+        self._high_watermarks: Mapping[int, int] = {}
+        """Those of the source when it was last read."""
+        self._seen: dict[int, int] = {}
+        """The offsets up to which everything visible was read. Transaction markers may follow the last record."""
 
     @classmethod
     def opened(cls, source: Store, target: Store, name: str, known: Mapping[TopicPartition, Progress]) -> Self:
@@ -55,114 +68,195 @@ class MirroredTopic:
             copy = target.topic(name, create=False)
         except UnknownTopicError:
             copy = target.topic(name, partitions=origin.partition_count)
-        found = cls(source.cluster_id, origin, copy)
-        earlier = {place.partition: one for place, one in known.items() if place.topic == name}
-        if any(copy.end_offsets().values()):
-            found._refuse_other(earlier)
-        else:
-            earlier = {}  # it is new, or was deleted and created again
+        found = cls(source, origin, Destination(target, copy))
+        if any(copy._high_watermarks().values()):  # or else it is new, or was deleted and created again
+            found._resume({place.partition: one for place, one in known.items() if place.topic == name})
         found.follow_settings()
-        for number, progress in earlier.items():
-            found.partitions[number] = progress
         return found
 
-    def _refuse_other(self, known: Mapping[int, Progress]) -> None:
-        """Raise unless the copy can be continued from this progress."""
-        if not known:
+    def _resume(self, known: Mapping[int, Progress]) -> None:
+        """Take over the progress of an earlier run; raise unless the copy can be continued from it."""
+        while (one := known.get(len(self.partitions))) and one.topic_ids[1:] in ([], self._topic_ids[1:]):
+            self.partitions.append(one)
+        if not self.partitions and self.target._high_watermarks() != self.target.beginning_offsets():
             raise TopicSettingsError(
                 f"topic {self.name!r} of the target has records that no mirror copied there: leave the topic out, "
                 "mirror into another target, or delete the topic there"
             )
-        ends = self.source.end_offsets()
-        for number, progress in known.items():
+        for number, progress in enumerate(self.partitions):
             if progress.source_id != self._source_id:
                 raise TopicSettingsError(
                     f"topic {self.name!r} of the target is mirrored from another source: leave the topic out, or "
                     "mirror it into another target"
                 )
-            if not (progress.next_offset <= ends.get(number, -1) and self._has(number, progress.last)):
-                raise OffsetConflictError(
-                    f"topic {self.name!r}, partition {number} no longer has the record before offset "
-                    f"{progress.next_offset}, which was copied: the topic was created again, or restored from an older "
-                    "backup. Delete the topic in the target to copy it anew, or leave it out",
-                    progress.next_offset,
-                    ends.get(number, -1),
-                )
+            if progress.topic_ids[:1] not in ([], self._topic_ids[:1]):
+                raise self._conflict(number, "it was deleted and created again")
+            progress.topic_ids = self._topic_ids
+        self._check_bounds(self.source._high_watermarks())
+        lasts = {number: one.last[0] for number, one in enumerate(self.partitions) if one.last is not None}
+        self._check_lasts(lasts)
 
-    def _has(self, partition: int, last: tuple[int, int] | None) -> bool:
-        """Whether the source still has the last copied record, as far as one can tell."""
-        if last is None or last[0] < self.source.beginning_offsets()[partition]:
-            return True
-        found = self.source.read(partition, start=last[0], until=last[0] + 1)
-        return all(checksum(one.timestamp_ms, one.key, one.value) == last[1] for one in found)
+    # Whether the positions are still valid
+
+    def _conflict(self, partition: int, why: str, end: int = -1) -> OffsetConflictError:
+        offset = self.partitions[partition].next_offset
+        return OffsetConflictError(
+            f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: {why}. "
+            "Delete the topic in the target to copy it again, or leave it out",
+            offset,
+            end,
+        )
+
+    def _check_bounds(self, high_watermarks: Mapping[int, int]) -> dict[int, int]:
+        """Raise `OffsetConflictError` if the source's offsets show another log; return its log start offsets."""
+        begins = self.source.beginning_offsets()
+        for number, progress in enumerate(self.partitions):
+            end = high_watermarks.get(number, -1)
+            if progress.next_offset > end or number not in begins:
+                raise self._conflict(number, RESTORED, end)
+            is_far = begins[number] >= progress.next_offset + REPARTITION_GAP
+            if is_far and self.source.partition_count > len(self.partitions):
+                raise self._conflict(number, "it was repartitioned in the source", end)
+        return begins
+
+    def _check_lasts(self, lasts: Mapping[int, int]) -> None:
+        """Raise `OffsetConflictError` unless the source has the records that were copied last, at these offsets."""
+        while True:
+            begins = self.source.beginning_offsets()
+            starts = {number: offset for number, offset in lasts.items() if offset >= begins[number]}
+            try:
+                for _ in self._read(starts, {number: offset + 1 for number, offset in starts.items()}):
+                    pass
+            except OffsetOutOfRangeError:  # removed just now, unless this raises
+                self._check_bounds(self.source._high_watermarks())
+            else:
+                return
+
+    def _check_last(self, partition: int, batch: RawBatch | None) -> None:
+        """The same for one partition, given the first batch that a read from that offset has returned."""
+        last = self.partitions[partition].last
+        assert last is not None
+        if batch is not None and batch.offsets[0] == last[0]:
+            is_same = checksum(batch.timestamps_ms[0], batch.keys[0], batch.values[0]) == last[1]
+        else:
+            is_same = self.source._state.is_compacted
+        if not is_same:
+            raise self._conflict(partition, RESTORED)
+
+    def check_copied(self, partition: int, offset: int) -> None:
+        """Raise `OffsetConflictError` if this offset of the copy shows that it was repartitioned."""
+        run = self.partitions[partition].offsets.runs[-1]
+        is_far = offset >= run.target + run.records + REPARTITION_GAP
+        if is_far and self.target.partition_count > len(self.partitions):
+            raise self._conflict(partition, "it was repartitioned in the target")
+
+    # Settings
 
     def follow_settings(self) -> None:
-        """Give the copy the source's settings, and as many partitions."""
-        count = self.source.partition_count
-        if self.target.partition_count < count:
+        """Give the copy the source's settings, and as many partitions. Raises `OffsetConflictError`."""
+        high_watermarks = self.source._high_watermarks()
+        count, begins = len(high_watermarks), self._check_bounds(high_watermarks)
+        starts = self.target.beginning_offsets()
+        for number in range(min(len(self.partitions), len(starts))):
+            self.check_copied(number, starts[number])
+        if len(starts) < count:
+            if self.target._state.settings["key_index"]:  # which allows no new partitions; it is switched on below
+                self.target.alter(key_index=False)
             self.target.alter(partitions=count)
         changed = _changed(self.source.settings, self.target.settings)
+        if self._has_cluster:
+            changed.pop("key_index", None)
         if changed:
             self.target.alter(**changed)
         new = range(len(self.partitions), count)
-        if new:
-            begins, ends = self.source.beginning_offsets(), self.target.end_offsets()
-            self.partitions += [Progress.begun(self._source_id, begins[number], ends[number]) for number in new]
+        ends = self.target._high_watermarks() if new else {}
+        for number in new:
+            self.partitions.append(Progress.begun(self._source_id, begins[number], ends[number]))
+            self.partitions[-1].topic_ids = self._topic_ids
+
+    # Records
 
     def lag(self) -> int:
-        """How many offsets were not copied yet when the source was last read."""
-        return sum(max(0, end - self._reached(number)) for number, end in self._ends.items())
+        """How many offsets were not copied when the source was last read, including those after open transactions."""
+        ends = self._high_watermarks
+        return sum(max(0, ends.get(number, 0) - self._reached(number)) for number in range(len(self.partitions)))
 
     def _reached(self, number: int) -> int:
         return max(self.partitions[number].next_offset, self._seen.get(number, 0))
 
-    def new_batches(self) -> Iterator[RawBatch]:
-        """What is visible now and not copied, while partitions take turns. The progress includes what was returned."""
+    def new_batches(self) -> Iterator[tuple[RawBatch, int]]:
+        """What is visible now and not copied: batches, each with the number of its records that were copied before.
+
+        The caller advances the progress. Raises `OffsetConflictError`, and `UnknownTopicError` for a deleted topic.
+        """
+        high_watermarks = self.source._high_watermarks()
+        if len(high_watermarks) > len(self.partitions):
+            self.follow_settings()
+        self._high_watermarks = high_watermarks
+        if high_watermarks == self._seen:
+            return
         ends = self.source.end_offsets()
-        self._ends = {number: ends[number] for number in range(len(self.partitions))}
-        while behind := self._behind():
+        while True:
+            starts = self._starts(self._check_bounds(self.source._high_watermarks()), ends)
             try:
-                for batch in self.source.batches(start=behind, until={number: ends[number] for number in behind}):
-                    self.partitions[batch.partition].next_offset = batch.offsets[-1] + 1
-                    yield batch
+                yield from self._read(starts, {number: ends[number] for number in starts})
             except OffsetOutOfRangeError:
-                continue  # removed while they were read
-            self._seen = self._ends
+                continue  # removed while they were read, unless the next check raises
+            except UnknownTopicError:
+                self._check_bounds(self.source._high_watermarks())  # tells a repartition from a deletion
+                raise
+            self._seen = {number: ends[number] for number in range(len(self.partitions))}
+            return
 
-    def _behind(self) -> dict[int, int]:
-        """The next offset of each partition that has more. Skips records that the source has removed."""
-        found = {
-            number: self.partitions[number].next_offset
-            for number, end in self._ends.items()
-            if self._reached(number) < end
-        }
-        begins = self.source.beginning_offsets() if found else {}
-        for number, offset in found.items():
-            if offset < begins[number]:
-                log.warning(
-                    "topic %r, partition %d: offsets %d to %d were removed from the source before they were copied",
-                    self.name, number, offset, begins[number] - 1,
-                )  # fmt: skip
-                self.partitions[number].next_offset = found[number] = begins[number]
-        return {number: offset for number, offset in found.items() if offset < self._ends[number]}
+    def _starts(self, begins: Mapping[int, int], ends: Mapping[int, int]) -> dict[int, int]:
+        """Where to read each partition that has changed: at the record that was copied last, if the source has it."""
+        starts = {}
+        for number, progress in enumerate(self.partitions):
+            if progress.next_offset < begins[number]:
+                if self._reached(number) < begins[number]:
+                    log.warning(
+                        "topic %r, partition %d: offsets %d to %d were removed from the source before they were copied",
+                        self.name, number, self._reached(number), begins[number] - 1,
+                    )  # fmt: skip
+                progress.next_offset = begins[number]
+            if progress.next_offset < ends.get(number, 0) != self._seen.get(number):
+                has_last = progress.last is not None and progress.last[0] >= begins[number]
+                starts[number] = progress.last[0] if progress.last and has_last else progress.next_offset
+        return starts
 
-    def offset_in_copy(self, partition: int, offset: int) -> int:
-        """Where a reader of the copy continues that would continue at `offset` in the source.
+    def _read(self, starts: Mapping[int, int], ends: Mapping[int, int]) -> Iterator[tuple[RawBatch, int]]:
+        """As `new_batches`, between these offsets. Where it starts at a record that was copied, it compares that."""
+        unchecked = {number for number, offset in starts.items() if offset < self.partitions[number].next_offset}
+        for batch in self.source.batches(start=starts, until=ends) if starts else ():
+            if batch.partition in unchecked:
+                self._check_last(batch.partition, batch)
+                unchecked.remove(batch.partition)
+            yield batch, bisect_left(batch.offsets, self.partitions[batch.partition].next_offset)
+        for number in unchecked:
+            self._check_last(number, None)
+
+    def offset_in_copy(self, partition: int, offset: int) -> tuple[int, bool]:
+        """Where a reader of the copy continues that would continue at `offset` in the source, and whether that is
+        final: an open transaction on either side can hide the record for now.
 
         If the map does not know the offset, this counts the records behind the nearest one that it knows. In a
         compacted topic they cannot be counted, and the reader gets some records again.
         """
         known, found = self.partitions[partition].offsets.find(offset)
-        begin, end = self.target.beginning_offsets()[partition], self.target.end_offsets()[partition]
+        begin, is_final = self.target.beginning_offsets()[partition], offset <= self._reached(partition)
         if known < offset and found >= begin and "compact" not in self.source.settings["cleanup_policy"]:
             start = max(known, self.source.beginning_offsets()[partition])
-            passed = sum(map(len, self.source.batches(partition, start=start, until=max(start, offset))))
-            for batch in self.target.batches(partition, start=found):
+            until = max(start, min(offset, self.partitions[partition].next_offset))
+            passed = sum(map(len, self.source.batches(partition, start=start, until=until)))
+            if passed and found > self.target.end_offsets()[partition]:
+                return found, False
+            for batch in self.target.batches(partition, start=found) if passed else ():
                 if passed < len(batch):
-                    return batch.offsets[passed]
+                    return batch.offsets[passed], is_final
                 passed -= len(batch)
                 found = batch.offsets[-1] + 1
-        return min(max(found, begin), end)
+            is_final = is_final and not passed
+        return max(found, begin), is_final
 
 
 def _changed(source: Mapping[str, Any], target: Mapping[str, Any]) -> dict[str, Any]:

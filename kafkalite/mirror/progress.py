@@ -3,21 +3,31 @@
 The key is the topic and the partition, `orders/3`. The value is JSON:
 
     {"source": "iY1wSg…",             the cluster id of the source
+     "topics": ["9f3c…", "04be…"],    the ids of the topic and of its copy; missing in records of earlier versions
      "next": 1500,                    the next offset to copy
      "last": [1499, 2774650413],      the last copied record: its offset and its checksum
      "runs": [[0, 0, 1400], …]}       see `OffsetMap`; those of the last transaction may be missing
 
-The topic is compacted. The checksum shows whether the source still has the record that was copied.
+The topic is compacted. The checksum shows whether the source still has the record that was copied. A record
+without a value is a barrier: see `read_settled`.
 """
 
 import json
+import threading
+from collections.abc import Mapping
+from time import monotonic
 from typing import Any, Final, Self
 from zlib import crc32
 
-from kafkalite import CorruptRecordError, Topic, TopicPartition
+from kafkalite import CorruptRecordError, KafkaTimeoutError, Producer, Topic, TopicPartition
+from kafkalite.mirror.destination import is_cluster
 from kafkalite.mirror.offset_map import OffsetMap, Run
 
 TOPIC: Final = "kafkalite-mirror"
+BARRIER: Final = b"barrier"
+SETTLE_SECONDS: Final = 90.0
+"""How long to wait for another mirror's transaction. That of a killed one is aborted after 60 seconds."""
+SETTLE_POLL_SECONDS: Final = 0.2
 
 RawTopic = Topic[bytes, bytes | None]
 
@@ -32,6 +42,7 @@ class Progress:
         self.next_offset = next_offset
         self.offsets = offsets
         self.last = last
+        self.topic_ids: list[str] = []
 
     @classmethod
     def begun(cls, source_id: str, source: int, target: int) -> Self:
@@ -40,7 +51,13 @@ class Progress:
 
     def encode(self) -> bytes:
         """The value of the record."""
-        value = {"source": self.source_id, "next": self.next_offset, "last": self.last, "runs": self.offsets.runs}
+        value = {
+            "source": self.source_id,
+            "topics": self.topic_ids,
+            "next": self.next_offset,
+            "last": self.last,
+            "runs": self.offsets.runs,
+        }
         return json.dumps(value, separators=(",", ":")).encode()
 
     @classmethod
@@ -49,12 +66,14 @@ class Progress:
         found: dict[str, Any] = json.loads(value)
         runs = [Run(*map(int, run)) for run in found["runs"]]
         last = found["last"]
-        return cls(
+        progress = cls(
             str(found["source"]),
             int(found["next"]),
             OffsetMap(runs or [Run(0, 0, 0)]),
             None if last is None else (int(last[0]), int(last[1])),
         )
+        progress.topic_ids = list(map(str, found.get("topics", ())))
+        return progress
 
 
 def key_of(place: TopicPartition) -> bytes:
@@ -62,9 +81,33 @@ def key_of(place: TopicPartition) -> bytes:
     return f"{place.topic}/{place.partition}".encode()
 
 
-def read_progress(topic: RawTopic) -> dict[TopicPartition, Progress]:
+def read_settled(topic: RawTopic, producer: Producer, stop: threading.Event) -> dict[TopicPartition, Progress] | None:
+    """As `read_progress`, with everything that was committed before the call; None if `stop` is set first.
+
+    Mirrors of several sources share the topic, and an open transaction of one hides all later records. So this commits
+    a barrier, and waits until that is visible. Raises `KafkaTimeoutError`.
+    """
+    with producer.transaction() as transaction:
+        sent = [transaction.send(topic, None, key=BARRIER, partition=one) for one in range(topic.partition_count)]
+    deadline = monotonic() + SETTLE_SECONDS
+    ends = {barrier.partition: barrier.offset + 1 for barrier in (one.result() for one in sent)}
+    for partition, end in ends.items():
+        while topic.end_offsets()[partition] < end:
+            if monotonic() > deadline:
+                raise KafkaTimeoutError(
+                    f"an open transaction in topic {TOPIC!r} of the target has hidden this mirror's progress for "
+                    f"{SETTLE_SECONDS:g} s: end that transaction, or wait for its timeout"
+                )
+            if stop.wait(SETTLE_POLL_SECONDS):
+                return None
+            if not is_cluster(topic._store):  # without a server, nothing else aborts a transaction that has timed out
+                topic._engine.on_undecided(topic._engine)
+    return read_progress(topic, ends)
+
+
+def read_progress(topic: RawTopic, ends: Mapping[int, int] | None = None) -> dict[TopicPartition, Progress]:
     """The latest progress of all partitions; raises `CorruptRecordError`."""
-    latest = {record.key: record for record in topic.read()}
+    latest = {record.key: record for record in topic.read(until=ends or "end") if record.key != BARRIER}
     found = {}
     for key, record in latest.items():
         try:

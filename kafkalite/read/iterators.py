@@ -255,8 +255,14 @@ class BatchIterator(Iterator[RecordBatch[K, V]], Generic[K, V]):
             self._growing[number] = (source, count)
 
     def has_more(self) -> bool:
-        """Whether there is now a batch to read, or a new partition to follow."""
-        return any(reader.log.has_next() for reader in self._readers) or self._has_grown()
+        """Whether there is now a batch to read, or a new partition to follow.
+
+        Raises `StoreGoneError` if there will never be one: the store was deleted, or replaced by a backup.
+        """
+        if any(reader.log.has_next() for reader in self._readers) or self._has_grown():
+            return True
+        self._engine.journal.segments.root.look()
+        return False
 
 
 def decoded(reader: PartitionReader, fetched: FetchedBatch, columns: Columns) -> RecordBatch[Any, Any]:
@@ -417,6 +423,7 @@ def resolve_range(
     for partition, offset in starts.items():
         first, end = bounds[partition]
         if not first <= offset <= end:
+            topic.refuse_stale(partition, offset)
             raise OffsetOutOfRangeError(
                 f"start={offset} is outside of topic {topic.name!r}, partition {partition}, which has "
                 f"offsets {first} to {end}: "

@@ -286,6 +286,7 @@ class LogReader:
                 if offset < self._end <= row.last_offset + 1:
                     break
         if offset < start:
+            self._topic.refuse_stale(self.partition, offset)
             raise OffsetOutOfRangeError(
                 f"offset {offset} of topic {self._topic.name!r}, partition {self.partition} was removed: "
                 f"the first one left is {start}"

@@ -4,7 +4,14 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
-from kafkalite import KafkaTimeoutError, OffsetConflictError, OffsetOutOfRangeError, Store, UnknownTopicError
+from kafkalite import (
+    KafkaTimeoutError,
+    OffsetConflictError,
+    OffsetOutOfRangeError,
+    Store,
+    TopicSettingsError,
+    UnknownTopicError,
+)
 from kafkalite.registry.subjects import Change, Subjects
 
 TOPIC: Final = "_schemas"
@@ -51,10 +58,16 @@ class SchemaLog:
 
     def _catch_up(self) -> None:
         try:
-            end = self._topic.end_offsets()[0]
+            ends = self._topic.end_offsets()
         except UnknownTopicError:  # somebody has deleted it
             self._begin()
-            end = self._topic.end_offsets()[0]
+            ends = self._topic.end_offsets()
+        if len(ends) > 1:
+            raise TopicSettingsError(
+                f"topic {TOPIC!r} has {len(ends)} partitions, and the registry needs its records in one: restore the "
+                "topic from a backup"
+            )
+        end = ends[0]
         if end == self._subjects.end:
             return
         try:

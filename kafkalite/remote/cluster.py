@@ -7,6 +7,7 @@ state was looked up, in seconds.
 
 import ctypes
 import re
+import struct
 import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
@@ -143,10 +144,18 @@ class Cluster:
 
     # Clients
 
-    def client(self, kind: Callable[[dict[str, Any]], T], **settings: Any) -> T:
-        """A client of the cluster, with Kafka's settings, `_` for `.`; raises `ConfigError`."""
+    def client(
+        self,
+        kind: Callable[[dict[str, Any]], T],
+        on_error: Callable[[KafkaError], object] | None = None,
+        **settings: Any,
+    ) -> T:
+        """A client of the cluster, with Kafka's settings, `_` for `.`; raises `ConfigError`.
+
+        `on_error` is called with the errors of its connections.
+        """
         self.use()
-        own = {"logger": log(), "error_cb": self._note}
+        own = {"logger": log(), "error_cb": on_error or self._note}
         given = {name.replace("_", "."): value for name, value in settings.items()}
         try:
             client = kind(self._settings | own | given)
@@ -296,7 +305,7 @@ class Cluster:
         except StorePermissionError:  # this user may write and read all the same
             entries = {}
         value = {
-            "id": str(found.topic_id),
+            "id": _id_of(found),
             "created_ms": 0,
             "logs": [[0, len(found.partitions)]],
             "settings": _known_settings({entry.name: entry.value for entry in entries.values()}),
@@ -313,6 +322,12 @@ class Cluster:
         topic.extents, topic.log_ids, topic.epoch = now.extents, now.log_ids, now.epoch
         topic.settings, topic.is_compacted = now.settings, now.is_compacted
         return topic
+
+    def refuse_replaced(self, topic: TopicState) -> None:
+        """Raise `UnknownTopicError` if a topic was deleted, even if a new one has its name. One request."""
+        found = self.ask(f"topic {topic.name!r}", "describe_topics", TopicCollection([topic.name]))[topic.name]
+        if _id_of(found) != topic.topic_id:
+            raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again while it was read")
 
     def refresh(self, topic: TopicState) -> None:
         """Update a topic's state if it is old, as a producer does."""
@@ -413,12 +428,18 @@ class Cluster:
 
         self.retried(delete)
 
-    def _offsets(self, topic: TopicState, partitions: Iterable[int], wanted: OffsetSpec) -> dict[int, int]:
+    def _offsets(
+        self,
+        topic: TopicState,
+        partitions: Iterable[int],
+        wanted: OffsetSpec,
+        isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
+    ) -> dict[int, int]:
         asked = {TopicPartition(topic.name, topic.log_id(number)): wanted for number in partitions}
         if not asked:
             return {}
         what = f"offsets of topic {topic.name!r}"
-        found = self.ask(what, "list_offsets", asked, isolation_level=IsolationLevel.READ_COMMITTED)
+        found = self.ask(what, "list_offsets", asked, isolation_level=isolation)
         return {place.partition: one.offset for place, one in found.items()}
 
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
@@ -426,6 +447,10 @@ class Cluster:
         ends = self._offsets(topic, partitions, OffsetSpec.latest())
         starts = self._offsets(topic, partitions, OffsetSpec.earliest())
         return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
+
+    def high_watermarks(self, topic: TopicState) -> dict[int, int]:
+        """The end of each partition, including open transactions and the records after them."""
+        return self._offsets(topic, range(topic.partition_count), OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)
 
     def since(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
         """For each partition the offset of the first record since then; its end when there is none."""
@@ -444,6 +469,12 @@ class Cluster:
             if all(ends[partition] > offset for partition, offset in offsets.items()):
                 return
             clock.sleep(0.001)
+
+
+def _id_of(description: Any) -> bytes:
+    """A topic's id, as the bytes that a store has for it."""
+    found = description.topic_id
+    return struct.pack(">qq", found.get_most_significant_bits(), found.get_least_significant_bits())
 
 
 def _code(error: BaseException) -> int | None:

@@ -69,8 +69,8 @@ def _partitions(cluster: Cluster, name: str, owners: dict[Any, str], offsets: di
     except UnknownTopicError:
         return []
     found = []
-    for number, (_, end) in cluster.bounds(topic, range(topic.partition_count)).items():
+    for number, (start, end) in cluster.bounds(topic, range(topic.partition_count)).items():
         at = offsets.get((name, number))
         lag = None if at is None else max(0, end - at)
-        found.append(GroupPartition(name, number, owners.get((name, number)), at, end, lag))
+        found.append(GroupPartition(name, number, owners.get((name, number)), at, end, lag, start=start))
     return found

@@ -18,14 +18,21 @@ from typing import Any, Final, Self
 from confluent_kafka import ConsumerGroupState, KafkaError, KafkaException, TopicPartition
 
 from kafkalite import clock, model
-from kafkalite.errors import FencedMemberError, KafkaliteError, KafkaTimeoutError, OffsetOutOfRangeError
+from kafkalite.errors import (
+    CorruptRecordError,
+    FencedMemberError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    OffsetOutOfRangeError,
+    UnknownTopicError,
+)
 from kafkalite.groups.step import resolved
 from kafkalite.groups.subscription import Subscription
 from kafkalite.log import log
 from kafkalite.read.iterators import Source
 from kafkalite.remote.cluster import CALL_SECONDS, Cluster, Consumer
 from kafkalite.remote.failure import failure
-from kafkalite.remote.reading import GROWTH_SECONDS, Place, Run, fetched, place_of, run_of
+from kafkalite.remote.reading import GROWTH_SECONDS, IDENTITY_SECONDS, Place, Run, fetched, place_of, run_of
 from kafkalite.remote.refusal import refused
 from kafkalite.storage.catalogue import TopicState
 
@@ -75,11 +82,13 @@ class Member:
         self._names: tuple[str, ...] = ()
         self._held_back: set[Place] = set()
         self._error: BaseException | None = None
+        self._corrupt: CorruptRecordError | None = None
+        """Why fetched records were dropped. No later ones may be handed out."""
         self._unbegun: list[TopicPartition] = []
         """Partitions of which the cluster did not say where to begin: the next `fetch` asks again."""
         self.epoch = 0
         """How many assignments the cluster has sent."""
-        self._served = self._looked = clock.monotonic()
+        self._served = self._looked = self._identified = clock.monotonic()
         given = {
             name: settings[name]
             for name in (
@@ -210,6 +219,8 @@ class Member:
     def fetch(self, seconds: float) -> None:
         """Take what the library has, or gets within that time."""
         self._cluster.use()
+        if self._corrupt is not None:
+            raise self._corrupt
         self._hold_back()
         if self._unbegun:
             again, self._unbegun = self._unbegun, []
@@ -221,13 +232,40 @@ class Member:
         for place, some in groupby(messages, place_of):
             for is_record, found in groupby(some, lambda message: message.error() is None):
                 if is_record and place in self.positions:
-                    self._runs.append(run_of(self._source(place[0]), place[1], list(found)))
+                    try:
+                        self._runs.append(run_of(self._source(place[0]), place[1], list(found)))
+                    except CorruptRecordError as corrupt:
+                        self._corrupt = corrupt
+                        raise
                 elif not is_record:
                     self._note(place, list(found))
+        if messages and self._served - self._identified > IDENTITY_SECONDS:
+            self._restart_replaced({message.topic() for message in messages} & self._topics.keys())
         self._pass_control_records()
         if self._error is not None:  # last, so that no record is lost
             error, self._error = self._error, None
             raise error
+
+    def _restart_replaced(self, names: Iterable[str]) -> None:
+        """Start at the beginning of topics that were created again: the library would keep its old offsets."""
+        for name in names:
+            try:
+                self._cluster.refuse_replaced(self._topics[name])
+            except UnknownTopicError:
+                with suppress(UnknownTopicError):  # only deleted
+                    self._restart(self._cluster.topic(name))
+        self._identified = clock.monotonic()
+
+    def _restart(self, topic: TopicState) -> None:
+        numbers = [number for name, number in self.owned if name == topic.name and number < topic.partition_count]
+        for number, (first, _) in self._cluster.bounds(topic, numbers).items():
+            place = topic.name, number
+            self.owned[place] = topic, number
+            self._given.pop(place, None)
+            self.go_to(place, first)
+            self.moved(place, first)
+            self.move(place, first)
+        self._topics[topic.name] = topic
 
     def _note(self, place: Place, events: Collection[Any]) -> None:
         for event in events:

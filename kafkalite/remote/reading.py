@@ -3,20 +3,32 @@
 It has a consumer of its own, which is assigned the partitions and joins no group. What the consumer has fetched comes
 in runs of one partition, each a `RecordBatch`. A partition is finished with its last record, or with the first one
 behind its end, or when the cluster has nothing more: the last offsets may be those of control records.
+
+The client library would continue at its offset in whatever log the topic's name means now. So the reader compares the
+topic's id before it hands out records. After a lost connection it also fetches the last record of each partition
+again, and compares it: a restored backup has the same id, and reuses offsets.
 """
 
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import groupby
+from operator import methodcaller
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, KafkaError, TopicPartition
 
 from kafkalite import clock
-from kafkalite.errors import DeserializationError, ForkedError, KafkaliteError, KafkaTimeoutError
+from kafkalite.errors import (
+    CorruptRecordError,
+    DeserializationError,
+    ForkedError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    OffsetOutOfRangeError,
+)
 from kafkalite.model import Record
 from kafkalite.read.iterators import OneByOne, RecordBatch, Source, TimestampType, batch_of
-from kafkalite.records.native import NO_HEADERS, Columns
+from kafkalite.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.remote.cluster import CALL_SECONDS, Cluster, Consumer
 from kafkalite.remote.failure import failure
 
@@ -30,6 +42,9 @@ FOLLOW_MS: Final = 500
 """How long the cluster holds a request for records that are not there yet."""
 GROWTH_SECONDS: Final = 5.0
 """How often a reader of whole topics without an end looks for new partitions."""
+IDENTITY_SECONDS: Final = 0.1
+"""How long a comparison of topic ids is valid: less than the client takes to find a topic that was created again."""
+DISCONNECTED: Final = frozenset({KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN})
 
 Place = tuple[str, int]
 """A topic's name and a partition."""
@@ -68,10 +83,24 @@ def run_of(source: Source, partition: int, messages: Sequence[Any]) -> Run:
         [stamp for _, stamp in stamps],
         [message.key() for message in messages],
         [message.value() for message in messages],
-        [tuple(message.headers() or NO_HEADERS) for message in messages],
+        _headers(messages),
     )
     epoch = messages[0].leader_epoch()
     return Run(source, partition, columns, -1 if epoch is None else epoch, stamps[0][0] == TIMESTAMP_LOG_APPEND_TIME)
+
+
+def _headers(messages: Sequence[Any]) -> list[HeaderTuple]:
+    found: list[HeaderTuple] = []
+    try:
+        # The library returns a result together with its error. Only a call from C is sure to raise that at once.
+        found.extend(tuple(headers or NO_HEADERS) for headers in map(methodcaller("headers"), messages))
+    except (UnicodeDecodeError, SystemError) as error:
+        message = messages[len(found)]
+        raise CorruptRecordError(
+            f"topic {message.topic()!r}, partition {message.partition()}, offset {message.offset()} has a header whose "
+            "name is not UTF-8, which Kafka's protocol requires: read from the next offset, and fix its producer"
+        ) from error
+    return found
 
 
 def fetched(consumer: Consumer, most: int, seconds: float) -> list[Any]:
@@ -108,7 +137,17 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
         """The partitions that are not finished: where each begins and ends."""
         self._consumer: Consumer | None = None
         self._runs: deque[Run] = deque()
-        self._heard = self._looked = clock.monotonic()
+        self._heard = self._looked = self._identified = clock.monotonic()
+        self._is_unidentified = False
+        """Whether records were fetched since the last one was handed out."""
+        self._last: dict[Place, Any] = {}
+        """The last message that was fetched of each partition."""
+        self._unverified: set[Place] = set()
+        """Partitions whose last message is being fetched again."""
+        self._failure: KafkaliteError | None = None
+        """Why the reader cannot continue."""
+        self._codes: set[int] = set()
+        """The errors of the consumer's connections since the last message."""
 
     def __next__(self) -> RecordBatch[K, V]:
         return self._next_run().decoded()
@@ -128,20 +167,30 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
             if not self._left:
                 self._close()
                 raise StopIteration
+            if self._failure is not None:
+                raise self._failure
             self._cluster.use()
             self._fetch(self._consumer or self._begin())
+        if self._is_unidentified and clock.monotonic() - self._identified > IDENTITY_SECONDS:
+            for source in self._sources.values():
+                self._cluster.refuse_replaced(source.topic)
+            self._identified = clock.monotonic()
+        self._is_unidentified = False
         return self._runs.popleft()
 
     def _begin(self) -> Consumer:
+        starts = self._starts()
+        codes = self._codes = set()
         self._consumer = consumer = self._cluster.client(
             Consumer,
             group_id="kafkalite",  # the client wants one; it joins no group
             enable_auto_commit=False,
             enable_partition_eof=True,
             auto_offset_reset="error",
+            on_error=lambda error: codes.add(error.code()),
             fetch_wait_max_ms=FOLLOW_MS if self._follow else 1,  # the end is known when a request finds nothing
         )
-        consumer.assign([TopicPartition(*place, start) for place, (start, _) in self._left.items()])
+        consumer.assign(starts)
         return consumer
 
     def _close(self) -> None:
@@ -155,11 +204,45 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
             self._heard = clock.monotonic()
         elif not self._follow and clock.monotonic() - self._heard > CALL_SECONDS:
             raise KafkaTimeoutError(f"{self._cluster.name} has sent nothing for {CALL_SECONDS:g} s: is it reachable?")
+        if messages and self._codes & DISCONNECTED and self._last:  # it is back: start again at the last messages
+            self._close()
+            return
+        if messages:
+            self._codes.clear()
         if self._follow and clock.monotonic() - self._looked > GROWTH_SECONDS:
             self._grow(consumer)
-        errors = [self._take(consumer, place, list(some)) for place, some in groupby(messages, place_of)]
+        try:
+            errors = [self._take(consumer, place, list(some)) for place, some in groupby(messages, place_of)]
+        except CorruptRecordError as corrupt:  # the other messages are dropped, so no later call may continue
+            self._failure = corrupt
+            raise
         for error in filter(None, errors):  # last, so that no record is lost
             raise error
+
+    def _starts(self) -> list[TopicPartition]:
+        """Where a new consumer starts: at the last message of a partition, unless retention has removed that."""
+        starts = {place: start for place, (start, _) in self._left.items()}
+        self._unverified.clear()
+        for name, source in self._sources.items():
+            numbers = [number for topic, number in self._last.keys() & starts.keys() if topic == name]
+            for number, (first, _) in self._cluster.bounds(source.topic, numbers).items():
+                offset = self._last[name, number].offset()
+                starts[name, number] = offset if offset >= first else offset + 1
+                if offset >= first:
+                    self._unverified.add((name, number))
+        return [TopicPartition(*place, start) for place, start in starts.items()]
+
+    def _verified(self, place: Place, messages: list[Any]) -> list[Any] | None:
+        """These messages without the one that was fetched again; None if another record has its offset now."""
+        first, last = messages[0], self._last[place]
+        if first.offset() > last.offset():
+            is_same = self._sources[place[0]].topic.is_compacted
+        else:
+            is_same = (first.timestamp(), first.key(), first.value()) == (last.timestamp(), last.key(), last.value())
+        if not is_same:
+            return None
+        self._unverified.remove(place)
+        return messages[first.offset() == last.offset() :]
 
     def _take(self, consumer: Consumer, place: Place, messages: list[Any]) -> KafkaliteError | None:
         """Queue a partition's next records, up to its end; return what is wrong with the partition."""
@@ -169,6 +252,17 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
         errors = [error for message in messages if (error := message.error()) is not None]
         reached = [one.offset() for one in messages if one.error() and one.error().code() == KafkaError._PARTITION_EOF]
         messages = [message for message in messages if message.error() is None]
+        if messages and place in self._unverified:
+            if (verified := self._verified(place, messages)) is None:
+                self._failure = OffsetOutOfRangeError(
+                    f"{self._cluster.name}: topic {place[0]!r}, partition {place[1]} no longer has the record that was "
+                    f"read at offset {self._last[place].offset()}: it was restored from a backup, or lost records. "
+                    "Read it again"
+                )
+                return self._failure
+            messages = verified
+        if messages:
+            self._last[place], self._is_unidentified = messages[-1], True
         wanted = messages if end is None else [message for message in messages if message.offset() < end]
         if wanted:
             self._queue(place, wanted)

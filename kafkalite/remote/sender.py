@@ -34,6 +34,10 @@ MOST_MESSAGE: Final = 1_000_000_000
 MOST_LINGER: Final = 900_000.0
 TRANSACTION_MS: Final = 60_000
 """When the cluster aborts a transaction that was left open: Kafka's `transaction.timeout.ms`."""
+BATCH_OVERHEAD: Final = 61
+RECORD_OVERHEAD: Final = 32
+HEADER_OVERHEAD: Final = 10
+"""The most bytes that Kafka's format adds to a record batch, to a record, and to a header."""
 
 
 class Sender:
@@ -61,6 +65,12 @@ class Sender:
         """Whether the client sends nothing any more: the cluster has lost records of it, for instance."""
         self.failed: list[PendingBatch] = []
         self._cluster = cluster
+        self._batch_size: int = settings["batch_size"]
+        self._open_batches: dict[tuple[str, int], tuple[int, PendingBatch]] = {}
+        """For partitions with a small `max_message_bytes`: the bytes that may share a record batch, and their last
+        record.
+        """
+        self._limiting = threading.RLock()
         self._max_block = settings["max_block_ms"] / 1000
         self._serving = BackgroundThread("kafkalite-deliveries")
         self._is_serving = False
@@ -80,6 +90,8 @@ class Sender:
         if partition is not None:
             encoder.check_partition(partition)
         sent = []
+        limit = encoder.state.settings["max_message_bytes"]
+        produce = partial(self._produce_within, limit) if limit < self._batch_size + BATCH_OVERHEAD else self._produce
         if columns.values:
             for number, part in encoder.by_partition(columns, partition):
                 for stamp, key, value, headers in part.rows():
@@ -89,13 +101,37 @@ class Sender:
                     batch.seal()
                     self._in_flight.add(batch)
                     try:
-                        self._produce(batch, key, value, headers)
+                        produce(batch, key, value, headers)
                     except KafkaliteError as error:
                         self._in_flight.discard(batch)
                         self.missing = error
                         raise
                     sent.append(batch)
         return sent
+
+    def _produce_within(
+        self, limit: int, batch: PendingBatch, key: bytes | None, value: bytes | None, headers: HeaderTuple
+    ) -> None:
+        """Send a record, but not in a record batch of more than `limit` bytes.
+
+        A broker applies `max.message.bytes` to the batch, and the client has one `batch.size` for all topics. So a
+        record that might not fit waits until the earlier ones of its partition are delivered.
+        """
+        size = RECORD_OVERHEAD + len(key or b"") + len(value or b"")
+        size += sum(HEADER_OVERHEAD + len(name.encode()) + len(data or b"") for name, data in headers)
+        place, deadline = (batch.topic.name, batch.partition), Deadline(self._max_block)
+        with self._limiting:
+            queued, last = self._open_batches.get(place, (0, None))
+            while last in self._in_flight and BATCH_OVERHEAD + queued + size > limit:
+                if deadline.passed():
+                    raise KafkaTimeoutError(
+                        f"{self._cluster.name} did not take records for max_block_ms: allow more, or check why the "
+                        "cluster is slow"
+                    )
+                self._work(self.client.flush, PATIENCE)
+            queued = queued if last in self._in_flight else 0
+            self._produce(batch, key, value, headers)
+            self._open_batches[place] = queued + size, batch
 
     def _produce(self, batch: PendingBatch, key: bytes | None, value: bytes | None, headers: HeaderTuple) -> None:
         deadline = Deadline(self._max_block)

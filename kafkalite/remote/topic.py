@@ -109,3 +109,6 @@ class Topic(local.Topic[K, V]):
 
     def _bounds(self) -> dict[int, tuple[int, int]]:
         return dict(self._engine.bounds(self._now(), range(self._state.partition_count)))
+
+    def _high_watermarks(self) -> dict[int, int]:
+        return dict(self._engine.high_watermarks(self._now()))

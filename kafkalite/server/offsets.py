@@ -13,6 +13,7 @@ from kafkalite.errors import (
     FencedMemberError,
     GroupNotEmptyError,
     KafkaliteError,
+    OffsetOutOfRangeError,
     ProducerFencedError,
     StaleMemberEpochError,
     TransactionStateError,
@@ -48,15 +49,16 @@ def commit(
 
     def decide(transaction: lmdb.Transaction) -> list[Append]:
         check(transaction)
-        if write is not None:
-            return write(transaction, accepted)
-        return [Append(OFFSETS_LOG, internal.batch_of(admin.offset_records(transaction, group_id, accepted)))]
+        records = admin.offset_records(transaction, group_id, accepted)  # also refuses stale offsets of a transaction
+        return [Append(OFFSETS_LOG, internal.batch_of(records))] if write is None else write(transaction, accepted)
 
     try:
         if accepted:
             engine.decide(decide, waits=write is not None)
     except (ProducerFencedError, TransactionStateError, UnknownTransactionalIdError):
         raise
+    except OffsetOutOfRangeError:  # repartitioned just now
+        codes |= dict.fromkeys(accepted, Code.OFFSET_OUT_OF_RANGE)
     except StaleMemberEpochError:
         codes |= dict.fromkeys(accepted, Code.STALE_MEMBER_EPOCH)
     except (GroupNotEmptyError, FencedMemberError):
@@ -68,7 +70,11 @@ def commit(
 
 def _refusal(engine: Engine, place: TopicPartition, committed: Committed) -> Code:
     try:
-        engine.topic(place.topic).log_id(place.partition)
+        topic = engine.topic(place.topic)
+        topic.log_id(place.partition)
+        topic.refuse_stale(place.partition, committed.offset)
+    except OffsetOutOfRangeError:
+        return Code.OFFSET_OUT_OF_RANGE
     except LookupError:
         return Code.UNKNOWN_TOPIC_OR_PARTITION
     return Code.OFFSET_METADATA_TOO_LARGE if len(committed.metadata) > MAX_METADATA else Code.NONE

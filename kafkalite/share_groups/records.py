@@ -124,17 +124,17 @@ class SharePartitionReader:
             return batch
         if self._reader is None or self._reader.offset != offset:
             self._reader = LogReader(self._engine, self.share_partition.topic, self.share_partition.partition, offset)
-        try:
-            batch = self._reader.next_batch()
-        except OffsetOutOfRangeError:  # removed after it was acquired: go on at the log's start
-            start = log_reader.bounds(self._engine, self.share_partition.topic, [self.share_partition.partition])[
-                self.share_partition.partition
-            ][0]
-            self._reader = LogReader(self._engine, self.share_partition.topic, self.share_partition.partition, start)
-            batch = self._reader.next_batch()
-        except CorruptRecordError:
-            self._reader = None
-            raise
+        topic, partition = self.share_partition.topic, self.share_partition.partition
+        while True:
+            try:
+                batch = self._reader.next_batch()
+                break
+            except OffsetOutOfRangeError:  # removed after it was acquired: continue at the log start offset
+                start, _ = log_reader.bounds(self._engine, topic, [partition])[partition]
+                self._reader = LogReader(self._engine, topic, partition, start)
+            except CorruptRecordError:
+                self._reader = None
+                raise
         self._batch = batch
         if batch is not None:
             self.average_size = batch.envelope.batch_length // max(1, batch.envelope.count)

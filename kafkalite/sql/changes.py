@@ -10,7 +10,8 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, NoReturn
 
-from kafkalite.errors import ConfigError, UnknownTopicError, UnsupportedError
+from kafkalite.errors import ConfigError, OffsetOutOfRangeError, UnknownTopicError, UnsupportedError
+from kafkalite.read.chunk import Chunk
 from kafkalite.sql.aggregation import Aggregation, Groups, is_aggregated
 from kafkalite.sql.database import Guard, add_table, connect
 from kafkalite.sql.insertion import NOTHING, Insertion, as_records, copied, is_copy, name_of, results
@@ -216,7 +217,7 @@ class Changes:
             insertion.metadata = self._state()
             insertion.commit(NOTHING, {}, self.stream.positions)  # keeps the time of this beginning
         yield make((read, written, self.stream.lag()))
-        for chunk in self.stream:
+        for chunk in self._chunks():
             rows = self._complete()
             found = copied(chunk, rows) if self._is_copy else results(rows)
             changed = {} if self._aggregation is None else self._guard(self._aggregation.changed)
@@ -224,3 +225,11 @@ class Changes:
             insertion.commit(found, changed, self.stream.positions)
             read, written = read + len(chunk.partitions), written + len(rows)
             yield make((read, written, self.stream.lag()))
+
+    def _chunks(self) -> Iterator[Chunk]:
+        """The stream's chunks. If retention overtakes it, it continues with the oldest records that are left."""
+        while True:
+            try:
+                yield next(self.stream)
+            except OffsetOutOfRangeError:
+                self.stream.begin(self.stream.positions)

@@ -20,8 +20,9 @@ from typing import Any, Final, NamedTuple, NoReturn
 import duckdb
 
 from kafkalite import clock, config
-from kafkalite.errors import QueryError, UnknownTopicError
+from kafkalite.errors import OffsetOutOfRangeError, QueryError, UnknownTopicError
 from kafkalite.groups.admin import read_offsets
+from kafkalite.maintenance.repartition import REPEATS
 from kafkalite.model import GroupMetadata, TopicPartition
 from kafkalite.read.arrow import OWN
 from kafkalite.read.chunk import Chunk, ChunkIterator, latest
@@ -152,12 +153,19 @@ class Insertion:
         self._identity.claim(self._settings["max_block_ms"] / 1000)
         found = read_offsets(self._engine, self._name)
         committed = {place.partition: one for place, one in found.items() if place.topic == self._topic.name}
+        if any(one.metadata == REPEATS for one in committed.values()):
+            raise OffsetOutOfRangeError(
+                f"topic {self._topic.name!r} was repartitioned while this statement was behind, so it would process "
+                f"some records twice. To start over, delete the group {self._name!r} and the topic "
+                f"{self._target.name!r}. To accept the duplicates, commit the group's offsets again with "
+                "store.alter_offsets()"
+            )
         self.metadata = next((one.metadata for one in committed.values() if one.metadata), "")
         offsets = {number: one.offset for number, one in committed.items()}
         if not has_groups:
             return offsets, {}
         if offsets and self._name not in self._engine.topic_names():  # somebody has deleted the groups
-            offsets = dict.fromkeys(offsets, 0)
+            offsets = self._topic.beginning_offsets()
             self.commit(NOTHING, {}, offsets)
         self._groups = self._opened(self._name, 1, {"cleanup_policy": "compact"})
         groups = self._kept(self._groups)
@@ -173,7 +181,8 @@ class Insertion:
 
     def commit(self, found: Results, groups: Groups, positions: Mapping[int, int]) -> None:
         """Commit results, changed groups and the next offsets to read. Raises `ProducerFencedError` when another
-        process has taken over.
+        process has taken over, `OffsetOutOfRangeError` or `UnknownTopicError` when the topic was repartitioned or
+        deleted since the records were read.
         """
         with Transaction(self._engine, _no_name, self._settings, identity=self._identity) as transaction:
             if found.values:
@@ -188,6 +197,7 @@ class Insertion:
                 transaction.send_many(self._groups, list(groups.values()), keys=list(groups))
             offsets = {TopicPartition(self._topic.name, number): offset for number, offset in positions.items()}
             transaction.send_offsets(offsets, GroupMetadata(self._name), metadata=dict.fromkeys(offsets, self.metadata))
+            self._engine.current(self._topic._state)  # the offsets name their topic, and a new one may have that name
 
 
 def _no_name(name: str) -> NoReturn:

@@ -8,6 +8,7 @@ from typing import Final
 
 import duckdb
 
+from kafkalite.errors import OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.read.chunk import latest
 from kafkalite.sql.database import add_table
 from kafkalite.sql.names import AnyTopic
@@ -47,8 +48,19 @@ class JoinedTopic:
         return table
 
     def update(self) -> None:
-        """Apply the records that the topic has got."""
+        """Apply the records that the topic has got. Load the table again if its positions are no longer valid."""
+        while True:
+            try:
+                return self._apply()
+            except (OffsetOutOfRangeError, UnknownTopicError):
+                if not self.stream.is_overtaken():  # raises if the topic was deleted
+                    raise
+
+    def _apply(self) -> None:
         stream, news = self.stream, quoted(self._news)
+        if stream.is_overtaken():
+            self._database.execute(f"DELETE FROM {self._table}")
+            stream.positions = {}
         stream.begin(stream.positions, follow=False)
         for chunk in stream:
             places = f"SELECT _partition, _key FROM {news}"

@@ -4,6 +4,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kafkalite.clock import Deadline
+from kafkalite.errors import OffsetOutOfRangeError
+from kafkalite.log import log
 from kafkalite.read import log_reader
 from kafkalite.read.arrow import layout
 from kafkalite.read.chunk import Chunk, ChunkIterator
@@ -60,17 +62,40 @@ class TopicStream(Iterator[Chunk]):
         return self._table
 
     def begin(self, offsets: Mapping[int, int], *, follow: bool = True) -> None:
-        """Begin at these offsets, or with the first records. Without `follow`, the stream ends where the topic does."""
+        """Begin at these offsets, or with the first records. Without `follow`, the stream ends where the topic does.
+
+        Where retention has removed an offset, it begins at the log start offset, as a consumer group does by default.
+        Raises `OffsetOutOfRangeError` for an offset from before a repartition, or beyond the end.
+        """
         whole = self._whole()
         ranges = []
         for one in whole.ranges:
-            found = one._replace(start=max(one.start, offsets.get(one.partition, 0)))
+            found = one._replace(start=self._valid(one, offsets.get(one.partition, one.start)))
             if self._condition is not None and self._may_skip:
                 found = narrowed(self._engine, whole, found, self._condition)
             ranges.append(Range(one.partition, found.start, None))
         self.positions = {one.partition: one.start for one in ranges}
         wanted = whole._replace(ranges=ranges, grows=follow)
         self._chunks = ChunkIterator(self._engine, [wanted], follow=follow, store=self._store)
+
+    def _valid(self, available: Range, offset: int) -> int:
+        partition, start, end = available
+        self.topic._state.refuse_stale(partition, offset)
+        if end is not None and offset > end:
+            raise OffsetOutOfRangeError(
+                f"the statement's offset {offset} is beyond topic {self.topic.name!r}, partition {partition}, which "
+                f"ends at {end}: set it with `kafkalite group reset`"
+            )
+        if offset < start:
+            log().warning(
+                "topic %r, partition %d: offsets %d to %d were removed before the statement read them",
+                self.topic.name, partition, offset, start - 1,
+            )  # fmt: skip
+        return max(offset, start)
+
+    def is_overtaken(self) -> bool:
+        """Whether a position lies before its log start offset: records were removed, or the topic was repartitioned."""
+        return any(self.positions.get(one.partition, one.start) < one.start for one in self._whole().ranges)
 
     def __next__(self) -> Chunk:
         """Wait for the next chunk, and put it into the table."""
@@ -82,8 +107,8 @@ class TopicStream(Iterator[Chunk]):
 
     def lag(self) -> int:
         """How many offsets are still to be read, apart from those of open transactions."""
-        state = self.topic._state
-        return sum(
-            log_reader.lag(self._engine, state, number, self.positions.get(number, 0), end, counts_undecided=False)
-            for number, (_, end) in log_reader.bounds(self._engine, state, range(self.topic.partition_count)).items()
-        )
+        state, lag = self.topic._state, 0
+        for number, (start, end) in log_reader.bounds(self._engine, state, range(self.topic.partition_count)).items():
+            offset = max(start, self.positions.get(number, 0))
+            lag += log_reader.lag(self._engine, state, number, offset, end, counts_undecided=False)
+        return lag

@@ -6,7 +6,9 @@ value removes the fact. Keys and values are msgpack:
     key                   value
     ["topic", name]       {"id": bin 16, "logs": [[first log id, count], …], "settings": {…}, "created_ms": int};
                           "unchosen": true as well until a caller has chosen a number of partitions;
-                          "former": the "logs" that it had before each repartition, if there was one
+                          "former": the "logs" that it had before each repartition, if there was one;
+                          "base": [offset, partitions], where the last repartition started its logs, and how many;
+                          "grown": the end offsets of its partitions each time that partitions were added since
     ["store"]             {setting: value, …}, all of them
     ["next_log"]          the first unused log id: ids are never used again
     ["log_start", id]     [log start offset, greatest timestamp before it]: records before it were removed
@@ -34,6 +36,7 @@ from kafkalite.errors import (
     CorruptRecordError,
     InvalidPartitionsError,
     InvalidTopicError,
+    OffsetOutOfRangeError,
     UnknownPartitionError,
     UnknownTopicError,
 )
@@ -48,6 +51,8 @@ FIRST_USER_LOG: Final = 16
 UNFINISHED: Final = "unfinished-copy."
 """Prefix of the names of unfinished copies. Patterns do not match these topics."""
 MAX_PARTITIONS: Final = 1_000_000
+MAX_GROWN: Final = 32
+"""A topic remembers its end offsets at this many additions of partitions, the latest ones."""
 LOG_ID_LIMIT: Final = 2**32
 _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
@@ -76,8 +81,8 @@ class TopicState:
     """A topic's state in the catalogue, one for a process. `epoch` is the catalogue that it was checked with."""
 
     __slots__ = (
-        "created_ms", "epoch", "extents", "former", "is_compacted", "is_unchosen", "log_ids", "name", "settings",
-        "topic_id",
+        "base", "created_ms", "epoch", "extents", "former", "grown", "is_compacted", "is_unchosen", "log_ids", "name",
+        "settings", "topic_id",
     )  # fmt: skip
 
     def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
@@ -91,6 +96,8 @@ class TopicState:
         """Update what may change while the topic exists."""
         self.extents: list[list[int]] = value["logs"]
         self.former: list[list[list[int]]] = value.get("former", [])
+        self.base: Sequence[int] = value.get("base", ())
+        self.grown: list[list[int]] = value.get("grown", [])
         self.is_unchosen: bool = value.get("unchosen", False)
         self.settings: dict[str, Any] = config.defaults("topic") | value["settings"]
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
@@ -110,6 +117,19 @@ class TopicState:
     def has_log(self, log_id: int) -> bool:
         """Whether one of the partitions is in this log."""
         return any(first <= log_id < first + count for first, count in self.extents)
+
+    def base_offset(self, partition: int) -> int:
+        """The first offset that a partition's log ever had. Lower offsets are from before a repartition."""
+        return self.base[0] if self.base and partition < self.base[1] else 0
+
+    def refuse_stale(self, partition: int, offset: int) -> None:
+        """Raise `OffsetOutOfRangeError` for an offset from before the topic was repartitioned."""
+        if 0 <= offset < self.base_offset(partition):
+            raise OffsetOutOfRangeError(
+                f"offset {offset} of topic {self.name!r}, partition {partition} is from before the topic was "
+                f"repartitioned, and its offsets now start at {self.base_offset(partition)}: read the topic again; a "
+                "consumer group resumes at its translated offsets"
+            )
 
     def former_partition(self, log_id: int) -> int:
         """The partition that was in a log before the topic was repartitioned; raises `UnknownPartitionError`."""
@@ -150,9 +170,12 @@ def topic_fact(
     topic: TopicState | None = None,
     *,
     is_unchosen: bool = False,
-    former: list[list[list[int]]] | None = None,
+    **history: Sequence[Any],
 ) -> Fact:
-    """The record that creates or changes a topic; raises `ConfigError` for settings that contradict each other."""
+    """The record that creates or changes a topic; raises `ConfigError` for settings that contradict each other.
+
+    `history` replaces the topic's `former`, `base` or `grown`.
+    """
     config.check_topic(settings)
     value = {
         "id": topic.topic_id if topic else disk.random_bytes(16),
@@ -162,9 +185,9 @@ def topic_fact(
     }
     if is_unchosen:
         value["unchosen"] = True
-    former = former or (topic.former if topic else None)
-    if former:
-        value["former"] = former
+    if topic is not None:
+        history = {"former": topic.former, "base": topic.base, "grown": topic.grown} | history
+    value |= {field: entries for field, entries in history.items() if entries}
     return ("topic", name), value
 
 

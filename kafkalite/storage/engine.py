@@ -20,8 +20,10 @@ from kafkalite import config, disk
 from kafkalite.clock import Deadline
 from kafkalite.errors import (
     ClosedError,
+    CorruptRecordError,
     InvalidPartitionsError,
     KafkaliteError,
+    NotAStoreError,
     OutcomeUnknownError,
     StoreBusyError,
     StoreFailedError,
@@ -382,6 +384,14 @@ class Engine:
         """The store's present place: it may have been moved since it was opened. Raises `StoreGoneError`."""
         return resolve(self.journal.segments.root.current_path())
 
+    def refuse_replaced(self) -> None:
+        """Raise `StoreGoneError` if the store's path has other contents now, as after a restore."""
+        with contextlib.suppress(CorruptRecordError, NotAStoreError):  # it is being overwritten
+            now = superblock.read(self._opened.fd, str(self.place.path)) if self.here() == self.place else None
+            if now is not None and now.index_inode == self._opened.superblock.index_inode:
+                return
+        raise StoreGoneError(f"the store {self.place.path} was moved or replaced while it was open: open it again")
+
     def is_served(self) -> bool:
         """Whether a server serves the store to Kafka clients, in this process or another."""
         is_ours = not self.is_read_only and self.locks.server.is_held
@@ -429,7 +439,7 @@ class Engine:
         if known is not None and known.topic_id == found.topic_id:
             known.settings, known.extents, known.log_ids = found.settings, found.extents, found.log_ids
             known.is_unchosen, known.is_compacted, known.epoch = found.is_unchosen, found.is_compacted, found.epoch
-            known.former = found.former
+            known.former, known.base, known.grown = found.former, found.base, found.grown
             return known
         self._topics[name] = found
         return found
@@ -506,7 +516,7 @@ class Engine:
 
     @staticmethod
     def _has_records(transaction: lmdb.Transaction, topic: TopicState) -> bool:
-        return any(index.log_end(transaction, log_id)[0] for log_id in topic.log_ids)
+        return any(index.log_end(transaction, one)[0] > index.log_bounds(transaction, one)[0] for one in topic.log_ids)
 
     def choose_partitions(self, topic: TopicState, partitions: int) -> None:
         """Give an empty topic this number of partitions, unless a caller has chosen one before.
@@ -536,12 +546,15 @@ class Engine:
         is_unchosen: bool = False,
     ) -> list[Append]:
         """The records that change a topic's settings, and add `partitions`."""
-        extents, next_log = topic.extents, []
+        extents, grown, next_log = topic.extents, topic.grown, []
         if added:
             first, fact = self._new_logs(transaction, topic.name, added)
             extents, next_log = catalogue.extended(extents, first, added), [fact]
+            if self._has_records(transaction, topic):  # a repartition orders the records of a key by these
+                grown = [*grown, [index.log_end(transaction, one)[0] for one in topic.log_ids]][-catalogue.MAX_GROWN :]
         settled = topic.settings | dict(settings)
-        return _facts(catalogue.topic_fact(topic.name, extents, settled, topic, is_unchosen=is_unchosen), *next_log)
+        fact = catalogue.topic_fact(topic.name, extents, settled, topic, is_unchosen=is_unchosen, grown=grown)
+        return _facts(fact, *next_log)
 
     def delete_topic(self, name: str, also: Decide | None = None) -> None:
         """Remove a topic and unfinished copies that a `repartition` has made of it; raises `UnknownTopicError`.

@@ -30,6 +30,7 @@ from kafkalite.groups.member import Membership, check_offsets
 from kafkalite.groups.state_machine import GroupError
 from kafkalite.model import GroupMetadata, TopicPartition
 from kafkalite.schemas.internal_records import check_group_id
+from kafkalite.storage.catalogue import TopicState, read_topic, revalidate
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import read_positions
 from kafkalite.storage.internal import KeyedRecord
@@ -116,6 +117,8 @@ class SentOffsets:
         self._engine = engine
         self._members: set[GroupMetadata] = set()
         self._offsets: dict[str, dict[TopicPartition, Committed]] = {}
+        self._topics: dict[str, TopicState] = {}
+        """The topics that the offsets belong to: a new topic may get the name of one before the commit."""
 
     def __bool__(self) -> bool:
         return bool(self._offsets)
@@ -127,12 +130,20 @@ class SentOffsets:
         with self._engine.reading, self._engine.snapshot() as transaction:
             self._refuse_stale(transaction, group)
             offset_records(transaction, group.group_id, offsets)
+            for name in {place.topic for place in offsets} - self._topics.keys():
+                if (topic := read_topic(transaction, name, -1)) is not None:
+                    self._topics[name] = topic
         if offsets:
             self._members.add(group)
             self._offsets[group.group_id] = self._offsets.get(group.group_id, {}) | dict(offsets)
 
     def records(self, transaction: lmdb.Transaction) -> list[KeyedRecord]:
-        """The records that commit the offsets; under WRITE. Raises `FencedMemberError`, `UnknownTopicError`."""
+        """The records that commit the offsets; under WRITE.
+
+        Raises `FencedMemberError`, `UnknownTopicError`, `OffsetOutOfRangeError`.
+        """
+        for topic in self._topics.values():
+            revalidate(transaction, topic, -1)
         for group in self._members:
             self._refuse_stale(transaction, group)
         return [

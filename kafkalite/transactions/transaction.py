@@ -434,7 +434,7 @@ class Transaction:
         This is for a consumer other than the transaction's `group`, whose offsets are committed anyway. `metadata` is
         stored with the offsets. Raises `FencedMemberError`, here or at the commit, when the member has left the group,
         or `StaleMemberEpochError` when its epoch has changed; `UnknownTopicError`, `UnknownPartitionError`,
-        `TransactionStateError`.
+        `TransactionStateError`; `OffsetOutOfRangeError` for an offset from before a repartition.
         """
         with self._lock:
             self._refuse_over()

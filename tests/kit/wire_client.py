@@ -5,6 +5,9 @@ from struct import Struct as Layout
 from types import TracebackType
 from typing import Any, Self
 
+from kafkalite import clock
+from kafkalite.records import envelope, kafka_v2
+from kafkalite.records.checksum import crc32c
 from kafkalite.schemas.api import API_VERSIONS, Api
 from kafkalite.schemas.fields import Struct
 from kafkalite.schemas.message import decode, encode
@@ -12,6 +15,16 @@ from kafkalite.schemas.request_header import RequestHeader
 
 TIMEOUT_S = 60.0
 SIZE = Layout(">i")
+
+
+def one_record_batch(
+    key: bytes | None, value: bytes | None, producer: tuple[int, int], sequence: int, *, is_transactional: bool
+) -> bytes:
+    """One record as a Kafka client sends it. `producer` is its id and epoch."""
+    payload, now = kafka_v2.pack([value], [key]), clock.now_ms()
+    fields = envelope.FIELDS.pack(envelope.TRANSACTIONAL * is_transactional, 0, now, now, *producer, sequence, 1)
+    length = envelope.LENGTH_OVERHEAD + len(payload)
+    return envelope.PREFIX.pack(0, length, -1, envelope.MAGIC_V2, crc32c(fields, payload)) + fields + payload
 
 
 class WireClient:

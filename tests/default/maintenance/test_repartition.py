@@ -31,7 +31,7 @@ from kafkalite.storage.commit import Append
 from kafkalite.storage.internal import OFFSETS_LOG
 from tests.default.read.test_log_reader_isolation import Wire
 from tests.default.storage.kit import Killed
-from tests.kit.manual_clock import ManualClock, until
+from tests.kit.manual_clock import until
 
 OpenStore = Callable[..., Store]
 Raw = kafkalite.Topic[bytes, bytes | None]
@@ -103,7 +103,7 @@ def test_keys_that_partitions_were_added_to_come_together_again(store: Store) ->
 
 
 def test_a_key_s_last_record_stays_the_last_though_the_cleaner_has_moved_it(
-    open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch, manual_clock: ManualClock
+    open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its earlier records are in another partition, and in a segment that stayed."""
     monkeypatch.setattr(Cleaner, "_clean_for_space", lambda _: None)
@@ -113,7 +113,6 @@ def test_a_key_s_last_record_stays_the_last_though_the_cleaner_has_moved_it(
     for number in range(9):
         (kept if number < 4 else gone).append(bytes(100_000))
     topic.alter(partitions=4)
-    manual_clock.jump(0.001)  # moved batches are ordered by their timestamps
     fill(topic, 50, first=50)
     for _ in range(9):
         gone.append(bytes(100_000))

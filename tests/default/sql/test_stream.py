@@ -1,0 +1,103 @@
+"""Statements whose topics are repartitioned, created again, or trimmed while they hold a position."""
+
+import json
+from typing import Any
+
+import pytest
+
+import kafkalite
+
+pytest.importorskip("duckdb")
+
+from kafkalite import OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.groups.admin import read_offsets
+from kafkalite.read import chunk
+from kafkalite.sql.insertion import Insertion
+from tests.conftest import OpenStore
+from tests.default.sql.test_insertion import catch_up
+
+COPY = "INSERT INTO out SELECT * FROM t EMIT CHANGES"
+
+
+@pytest.fixture
+def store(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> kafkalite.Store:
+    monkeypatch.setattr(chunk, "CHUNK_RECORDS", 2)
+    return open_store(":memory:")
+
+
+def add(store: kafkalite.Store, numbers: range, **options: Any) -> None:
+    for number in numbers:
+        store.topic("t").append(b'{"n":%d}' % number, key=b"%d" % number, **options)
+
+
+def copied(store: kafkalite.Store) -> list[int]:
+    return sorted(json.loads(record.value or b"")["n"] for record in store.topic("out").read())
+
+
+@pytest.mark.parametrize("event", ["repartition", "create again"])
+def test_the_commit_for_a_replaced_log_is_refused(
+    store: kafkalite.Store, event: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add(store, range(6))
+    running = iter(store.sql(COPY))
+    next(running), next(running)
+    (name,) = [group.group_id for group in store.groups()]
+    (before,) = read_offsets(store._engine, name).values()
+    commit = Insertion.commit
+
+    def late(*arguments: Any) -> None:
+        if event == "repartition":
+            store.topic("t").repartition(3)
+        else:
+            store.delete_topic("t")
+            add(store, range(2, 6))
+        commit(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Insertion, "commit", late)
+        with pytest.raises((OffsetOutOfRangeError, UnknownTopicError)):
+            next(running)
+    assert {one.metadata for one in read_offsets(store._engine, name).values()} <= {before.metadata}
+    assert catch_up(store, COPY)["read"] == 4
+    assert copied(store) == list(range(6))
+
+
+def test_a_statement_that_would_repeat_records_after_a_repartition_stops(store: kafkalite.Store) -> None:
+    store.topic("t", partitions=2)
+    add(store, range(10), partition=0)
+    add(store, range(10, 20), partition=1)
+    running = iter(store.sql(COPY))
+    for _ in range(4):
+        next(running)
+    store.topic("t").repartition(3)
+    with pytest.raises(OffsetOutOfRangeError, match="would process some records twice"):
+        catch_up(store, COPY)
+    assert len(copied(store)) == 6
+
+
+def test_a_statement_that_retention_overtakes_continues_and_logs_it(
+    store: kafkalite.Store, caplog: pytest.LogCaptureFixture
+) -> None:
+    add(store, range(2))
+    running = iter(store.sql(COPY))
+    next(running), next(running)
+    add(store, range(2, 8))
+    store.topic("t").delete_records({0: 6})
+    assert next(running)["lag"] == 0
+    assert copied(store) == [0, 1, 6, 7]
+    assert "offsets 2 to 5 were removed" in caplog.text
+
+
+def test_a_joined_topic_is_loaded_again_after_a_repartition(store: kafkalite.Store) -> None:
+    names = store.topic("names", cleanup_policy="compact")
+    names.append_many([b'{"name":"old"}'] * 8, keys=[b"%d" % number for number in range(8)])
+    add(store, range(1))
+    rows = iter(store.sql("SELECT n, name FROM t JOIN names ON t._key = names._key EMIT CHANGES"))
+    assert tuple(next(rows)) == (0, "old")
+    names.repartition(4)
+    names.append_many([b'{"name":"new"}'] * 4, keys=[b"%d" % number for number in range(4)])
+    add(store, range(8))
+    assert [tuple(next(rows)) for _ in range(8)] == [(n, "new" if n < 4 else "old") for n in range(8)]
+    store.topic("t").repartition(2)
+    with pytest.raises(UnknownTopicError, match="repartitioned"):
+        next(rows)

@@ -1,0 +1,48 @@
+"""The model of features together, round after round, for KAFKALITE_STRESS_SECONDS."""
+
+import gc
+import os
+import shutil
+import time
+from collections import Counter
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.system.stress.model import Round
+from tests.system.stress.test_model import small_chunks  # noqa: F401  (a fixture)
+
+SECONDS: Final = float(os.environ.get("KAFKALITE_STRESS_SECONDS", "30"))
+SPARE_DESCRIPTORS: Final = 8
+
+
+def resources(folder: Path) -> dict[str, int]:
+    gc.collect()
+    pages = int(Path("/proc/self/statm").read_text().split()[1])
+    return {
+        "RSS (MiB)": pages * os.sysconf("SC_PAGE_SIZE") >> 20,
+        "descriptors": len(list(Path("/proc/self/fd").iterdir())),
+        "disk (KiB)": sum(file.stat().st_blocks for file in folder.rglob("*")) // 2,
+    }
+
+
+@pytest.mark.timeout(SECONDS + 600)
+@pytest.mark.usefixtures("small_chunks")
+def test_no_reader_loses_or_repeats_a_record(seed: int, tmp_path: Path) -> None:
+    counts, folder = Counter[str](), tmp_path / "round"
+    end, first = time.monotonic() + SECONDS, None
+    while first is None or time.monotonic() < end:
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        try:
+            Round(seed + counts["rounds"], folder, counts).run()
+        except BaseException as error:
+            error.add_note(f"in Round({seed + counts['rounds']}, …)")
+            raise
+        if first is None:  # now that all libraries are loaded
+            first = resources(folder)
+            print(f"after the first round: {first}, {dict(counts)}")
+    last = resources(folder)
+    print(f"at the end: {last}, {dict(counts)}; lost: 0, duplicated: 0")
+    assert last["descriptors"] <= first["descriptors"] + SPARE_DESCRIPTORS

@@ -1,0 +1,391 @@
+"""Features together, compared with a model: one round of random writes and maintenance, in one process.
+
+Writers are embedded, idempotent (with repeated batches) and transactional. Maintenance is compaction, retention,
+repartition, backup, restore, vacuum and a rebuilt index. After each maintenance step, every kind of reader continues
+from its position: it must see each committed record once and in the order of its key, or get a justified error.
+"""
+
+import copy
+import json
+import random
+import shutil
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+
+import kafkalite
+from kafkalite import OffsetConflictError, OffsetOutOfRangeError
+from kafkalite.groups.admin import read_offsets
+from kafkalite.maintenance.repartition import REPEATS
+from kafkalite.maintenance.vacuum import vacuum
+from kafkalite.mirror import Mirror
+from kafkalite.records import batch as batches
+from kafkalite.records import envelope
+from kafkalite.records.partitioner import KeyPartitions
+from kafkalite.server.partition_log import Appended, Fetched, PartitionLogs, Produced, Wanted
+from kafkalite.server.share_member import ServedMember
+from kafkalite.server.transactions import ProducerOf
+from kafkalite.share_groups.membership import Client
+from kafkalite.share_groups.state_machine import Acknowledgement, Verb
+from tests.kit.wire_client import one_record_batch
+
+STEPS: Final = 220
+TOPICS: Final = ("log", "table")
+TRANSACTIONAL: Final = ("v1", "v2", "other")
+IDEMPOTENT: Final = (7, 0)
+STATEMENTS: Final = {
+    "routed": "INSERT INTO routed SELECT * FROM log EMIT CHANGES",
+    "totals": "INSERT INTO totals SELECT _key, count(*) AS size, sum(n) AS total FROM log GROUP BY _key EMIT CHANGES",
+}
+
+Pair = tuple[bytes | None, bytes | None]
+"""A record's key and value."""
+
+
+@dataclass
+class State:
+    """All that a restore takes back: the model of the store, and its clients."""
+
+    history: list[tuple[str, Pair, int]] = field(default_factory=list)
+    outcomes: dict[int, bool | None] = field(default_factory=dict)
+    """Whether each record is committed, by its serial number; None in an open transaction."""
+    sequences: Counter[Any] = field(default_factory=Counter)
+    last_batches: dict[tuple[str, int], bytes] = field(default_factory=dict)
+    producers: dict[str, ProducerOf] = field(default_factory=dict)
+    pending: dict[str, list[int]] = field(default_factory=dict)
+    accepted: set[bytes] = field(default_factory=set)
+    """What the share group has accepted."""
+    positions: dict[int, int] = field(default_factory=dict)
+    fetched: list[Pair] = field(default_factory=list)
+    is_stale: bool = False
+    """The assigned consumer's positions, its records, and whether `log` was repartitioned since."""
+    consumed: Counter[Pair] = field(default_factory=Counter)
+    may_repeat: set[Pair] = field(default_factory=set)
+    """What the consumer group has got, and what a repartition has announced that it may get again."""
+
+
+def by_key(pairs: Iterable[Pair]) -> dict[bytes | None, list[bytes | None]]:
+    found = defaultdict(list)
+    for key, value in pairs:
+        found[key].append(value)
+    return dict(found)
+
+
+def pairs_of(store: kafkalite.Store, name: str) -> list[Pair]:
+    return [(record.key, record.value) for record in store.topic(name).read()]
+
+
+class Round:
+    """One store, from empty to its final comparison."""
+
+    def __init__(self, seed: int, folder: Path, counts: Counter[str]) -> None:
+        self.random, self.folder, self.counts = random.Random(seed), folder, counts
+        self.has_share_group = seed % 3 == 0
+        """A share group rules out repartitions."""
+        self.state, self.serial = State(), 0
+        self.backup: tuple[Path, State] | None = None
+        self.may_conflict: set[str] = set()
+        """Topics whose logs were replaced since the mirror last ran."""
+        self.path = folder / "store.klite"
+        self.open(durability="none", segment_bytes=1 << 19)
+
+    def open(self, **settings: Any) -> None:
+        self.store = kafkalite.connect(self.path, **settings)
+        self.logs = PartitionLogs(self.store._engine)
+
+    def run(self) -> None:
+        try:
+            self.store.topic("log")
+            self.store.topic("junk", retention_bytes=1)
+            self.store.topic("table", cleanup_policy="compact", delete_retention_ms=self.random.choice([0, 10**8]))
+            self.write("embedded", "log")  # SQL learns the columns from it
+            for _ in range(STEPS):
+                self.step()
+            for name in list(self.state.pending):
+                self.end(name, is_commit=True)
+            self.compare()
+            self.store.compact()
+            self.compare(is_last=True)
+            assert not self.store.check().problems
+        finally:
+            self.store.close()
+        self.counts["rounds"] += 1
+
+    def step(self) -> None:
+        draw, who = self.random.random(), self.random.choice([*TRANSACTIONAL, "idempotent", "embedded"])
+        if draw < 0.62:
+            self.write(who, self.random.choice(TOPICS))
+        elif draw < 0.80:
+            self.end(who, is_commit=self.random.random() < 0.6)
+        elif draw < 0.82 and who in TRANSACTIONAL:
+            self.claim(who)
+        elif draw < 0.88 and self.state.last_batches:
+            (name, number), raw = self.random.choice(list(self.state.last_batches.items()))
+            self.logs.append([Produced(self.store._engine.topic(name), number, raw)])
+            self.counts["repeated batches"] += 1
+        elif draw < 0.93:
+            self.store.topic("junk").append(self.random.randbytes(300_000))
+        else:
+            kind = self.random.choice(
+                ["compact"] * 3 + ["repartition"] * 2 + ["back_up", "restore", "vacuum", "rebuild"]
+            )
+            getattr(self, kind)()
+            if kind != "restore" or self.random.random() < 0.3:  # mostly it is written past the mirror's position first
+                self.compare()
+
+    # Writers
+
+    def write(self, who: str, name: str) -> None:
+        state, key = self.state, b"k%d" % self.random.randrange(5)
+        self.serial += 1
+        value = None if name == "table" and self.random.random() < 0.2 else b'{"n":%d}' % self.serial
+        if who == "embedded":
+            self.store.topic(name).append(value, key=key)
+        else:
+            self.produce(who, name, (key, value))
+        state.history.append((name, (key, value), self.serial))
+        state.outcomes[self.serial] = None if who in TRANSACTIONAL else True
+        self.counts["records"] += 1
+
+    def produce(self, who: str, name: str, pair: Pair) -> None:
+        state, topic, is_transactional = self.state, self.store._engine.topic(name), who in TRANSACTIONAL
+        if is_transactional and who not in state.producers:
+            self.claim(who)
+        producer = state.producers[who][1:] if is_transactional else IDEMPOTENT
+        number = KeyPartitions(topic.partition_count)[pair[0] or b""]
+        place = (producer, name, number)
+        raw = one_record_batch(*pair, producer, state.sequences[place], is_transactional=is_transactional)
+        (outcome,) = self.logs.append([Produced(topic, number, raw, who if is_transactional else None, may_begin=True)])
+        assert isinstance(outcome, Appended), (outcome, who)
+        state.sequences[place] += 1
+        if is_transactional:
+            state.pending.setdefault(who, []).append(self.serial)
+        else:
+            state.last_batches[name, number] = raw
+
+    def claim(self, who: str) -> None:
+        found = self.logs.transactions.claim(who, 900_000, None)
+        self.state.producers[who] = ProducerOf(who, found.producer_id, found.epoch)
+        self.state.outcomes |= dict.fromkeys(self.state.pending.pop(who, ()), False)
+
+    def end(self, who: str, *, is_commit: bool) -> None:
+        if who in self.state.pending:
+            found = self.logs.transactions.end(self.state.producers[who], is_commit=is_commit, gets_epoch=who == "v2")
+            self.state.producers[who] = ProducerOf(who, found.producer_id, found.epoch)
+            self.state.outcomes |= dict.fromkeys(self.state.pending.pop(who), is_commit)
+
+    # Maintenance
+
+    def compact(self) -> None:
+        self.store.compact()
+        self.counts["compactions"] += 1
+
+    def repartition(self) -> None:
+        if self.has_share_group:
+            return
+        for who in list(self.state.pending):
+            self.end(who, is_commit=self.random.random() < 0.6)
+        topic = self.store.topic(self.random.choice(TOPICS))
+        topic.repartition(topic.partition_count + 1)
+        self.may_conflict.add(topic.name)
+        if topic.name == "log":
+            self.state.is_stale = bool(self.state.positions)
+            if any(one.metadata == REPEATS for one in read_offsets(self.store._engine, "group").values()):
+                self.state.may_repeat |= set(self.state.consumed)
+        self.counts["repartitions"] += 1
+
+    def back_up(self) -> None:
+        self.store.flush()
+        self.counts["backups"] += 1
+        path = self.store.backup(self.folder / f"backup-{self.counts['backups']}.klite").path
+        self.backup = path, copy.deepcopy(self.state)
+        if self.random.random() < 0.5:
+            self.restore()
+
+    def restore(self) -> None:
+        if self.backup is None:
+            return self.back_up()
+        self.store.close()
+        self.path.unlink()
+        shutil.copyfile(self.backup[0], self.path)
+        self.state = copy.deepcopy(self.backup[1])
+        self.open()
+        self.may_conflict.add("log")
+        self.delete_copy("table")  # compaction can remove the record by which a mirror would notice the restore
+        self.counts["restores"] += 1
+        return None
+
+    def vacuum(self) -> None:
+        self.store.close()
+        vacuum(self.path)
+        self.open()
+        self.counts["vacuums"] += 1
+
+    def rebuild(self) -> None:
+        self.store.close()
+        for file in self.folder.glob(f"{self.path.name}-index*"):
+            file.unlink()
+        self.open()
+        self.counts["rebuilds"] += 1
+
+    # Readers
+
+    def committed(self, name: str) -> list[Pair]:
+        return [pair for topic, pair, serial in self.state.history if topic == name and self.state.outcomes[serial]]
+
+    def check(self, name: str, pairs: list[Pair], *, is_whole: bool) -> None:
+        """Compare what a reader has got with the model. Unless `is_whole`, the last records may be missing."""
+        found, wanted = by_key(pairs), by_key(self.committed(name))
+        assert {pair for pair in pairs if pair[1]} <= set(self.committed(name)), "a record is not committed"
+        for key, values in wanted.items():
+            has = found.get(key, [])
+            if name == "log":
+                assert has == (values if is_whole else values[: len(has)]), key
+            elif is_whole:
+                assert (has or [None])[-1] == values[-1], key
+
+    def compare(self, *, is_last: bool = False) -> None:
+        for name in TOPICS:
+            starts = self.store.topic(name).beginning_offsets()
+            fetched = [pair for number in starts for pair in self.fetch(name, number, starts)]
+            self.check(name, fetched, is_whole=not self.state.pending)
+            self.check(name, pairs_of(self.store, name), is_whole=not self.state.pending)
+            self.mirror(name)
+        self.read_assigned()
+        self.consume(is_last=is_last)
+        for target in STATEMENTS if is_last else [self.random.choice(list(STATEMENTS))]:
+            self.insert(target, is_last=is_last)
+        if self.has_share_group:
+            self.share(1000 if is_last else 4)
+            assert not is_last or {value for _, value in self.committed("log")} <= self.state.accepted
+        self.counts["comparisons"] += 1
+
+    def fetch(self, name: str, number: int, positions: dict[int, int]) -> list[Pair]:
+        """Fetch committed records as a Kafka client does, and advance the position."""
+        topic, found = self.store._engine.topic(name), list[Pair]()
+        while True:
+            wanted = Wanted(topic, number, positions[number], self.random.choice([1, 400, 10**6]))
+            (got,) = self.logs.fetch([wanted], 10**7, reads_committed=True)
+            if not isinstance(got, Fetched):
+                raise got
+            if not got.batches:
+                return found
+            aborted, hidden = sorted(got.aborted, key=lambda one: one.first_offset), set()
+            for raw in got.batches:
+                header = envelope.parse(raw)
+                while aborted and aborted[0].first_offset <= header.last_offset:
+                    hidden.add(aborted.pop(0).producer_id)
+                if header.is_control:
+                    hidden.discard(header.producer_id)
+                elif not (header.is_transactional and header.producer_id in hidden):
+                    columns = batches.decode(memoryview(raw))[1]
+                    rows = zip(columns.offsets, columns.keys, columns.values, strict=True)
+                    found += [(key, value) for offset, key, value in rows if offset >= positions[number]]
+                positions[number] = header.last_offset + 1
+            if self.random.random() < 0.02:
+                self.store.compact()
+
+    def read_assigned(self) -> None:
+        """A Kafka client with `assign()` and `auto.offset.reset=earliest`."""
+        state = self.state
+        if state.is_stale:
+            topic = self.store._engine.topic("log")
+            outcomes = self.logs.fetch([Wanted(topic, *place, 1) for place in state.positions.items()], 1)
+            assert all(isinstance(one, OffsetOutOfRangeError) for one in outcomes), outcomes
+            state.positions, state.fetched, state.is_stale = {}, [], False
+            self.counts["resets of the assigned consumer"] += 1
+        state.positions = state.positions or self.store.topic("log").beginning_offsets()
+        for number in state.positions:
+            state.fetched += self.fetch("log", number, state.positions)
+        self.check("log", state.fetched, is_whole=not state.pending)
+
+    def consume(self, *, is_last: bool) -> None:
+        state = self.state
+        with self.store.consumer_group("group", "log") as group:
+            records = group.records(max_records=None if is_last else self.random.randrange(1, 12))
+            state.consumed.update((record.key, record.value) for record in records)
+        assert {pair for pair, count in state.consumed.items() if count > 1} <= state.may_repeat
+        assert set(state.consumed) <= set(self.committed("log"))
+        assert not is_last or set(state.consumed) == set(self.committed("log"))
+
+    def mirror(self, name: str) -> None:
+        target = self.folder / "copy.klite"
+        try:
+            status = Mirror(self.path, target, [name]).run(until="end")
+        except OffsetConflictError:
+            assert name in self.may_conflict
+            self.delete_copy(name)
+            status = Mirror(self.path, target, [name]).run(until="end")
+            self.counts["mirror conflicts"] += 1
+        self.may_conflict.discard(name)
+        open_here = {serial for serials in self.state.pending.values() for serial in serials}
+        is_open = any(topic == name and serial in open_here for topic, _, serial in self.state.history)
+        assert (status.lag > 0) == is_open
+        with kafkalite.connect(target) as mirrored:
+            if name == "log":
+                assert by_key(pairs_of(mirrored, name)) == by_key(pairs_of(self.store, name))
+            elif self.store.topic(name).settings["delete_retention_ms"]:  # or else it can miss a tombstone
+                self.check(name, pairs_of(mirrored, name), is_whole=not is_open)
+        self.counts["mirror runs"] += 1
+
+    def delete_copy(self, name: str) -> None:
+        with kafkalite.connect(self.folder / "copy.klite") as mirrored:
+            if name in mirrored.topics():
+                mirrored.delete_topic(name)
+
+    def insert(self, target: str, *, is_last: bool) -> None:
+        """Restart a statement, and stop it after a few commits."""
+        try:
+            for progress in islice(
+                self.store.sql(STATEMENTS[target]), None if is_last else self.random.randrange(1, 5)
+            ):
+                if not progress["lag"]:
+                    break
+        except OffsetOutOfRangeError:
+            (name,) = [one.group_id for one in self.store.groups() if one.group_id.startswith(f"sql-{target}-")]
+            assert {one.metadata for one in read_offsets(self.store._engine, name).values()} == {REPEATS}
+            self.store.delete_group(name)
+            self.store.delete_topic(target)
+            self.counts["refused statements"] += 1
+            return self.insert(target, is_last=is_last)
+        if target == "routed":
+            pairs = pairs_of(self.store, target)
+            self.check("log", pairs, is_whole=is_last)
+        elif is_last:
+            totals = {key: json.loads(value or b"") for key, value in pairs_of(self.store, target)}
+            assert totals == {
+                key: {"size": len(values), "total": sum(json.loads(value or b"")["n"] for value in values)}
+                for key, values in by_key(self.committed("log")).items()
+            }
+        self.counts["statement runs"] += 1
+        return None
+
+    def share(self, fetches: int) -> None:
+        """A Kafka client of a share group takes records, accepts most, and leaves."""
+        engine, idle = self.store._engine, 0
+        settings = {"group_share_record_lock_duration_ms": 600_000, "group_share_delivery_count_limit": 1000}
+        member = ServedMember(engine, self.logs, ("workers", "m"), Client("c", "/h"), settings)
+        topics = {one.topic_id: one for one in map(engine.topic, TOPICS)}
+        member.enter(TOPICS)
+
+        def find(_: str | None, topic_id: bytes) -> Any:
+            return topics[topic_id]
+
+        while fetches and idle < 12:
+            sizes = self.random.choice([3, 50]), self.random.choice([200, 10**6])
+            taken = member.take(find, [(one, 0) for one in topics], *sizes).taken
+            fetches, idle = fetches - 1, 0 if taken else idle + 1
+            for place, one in taken.items():
+                verb = Verb.ACCEPT if self.random.random() < 0.8 else Verb.RELEASE
+                for columns in (batches.decode(memoryview(raw))[1] for raw in one.batches):
+                    for offset, value in zip(columns.offsets, columns.values, strict=True):
+                        if value and any(run.first <= offset <= run.last for run in one.acquired):
+                            assert self.state.outcomes[json.loads(value)["n"]]
+                            assert value not in self.state.accepted
+                            self.state.accepted.update([value] if verb is Verb.ACCEPT else [])
+                said = [Acknowledgement(run.first, run.last, verb) for run in one.acquired]
+                assert member.acknowledge(find, {place: said}) == {place: 0}
+        member.end()

@@ -1,0 +1,24 @@
+"""A few rounds of the model of features together. `tests/soak/stress` runs it for minutes."""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from kafkalite.read import chunk
+from tests.system.stress.model import Round
+
+
+@pytest.fixture
+def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a statement commit every few records, so that it can be stopped while it is behind."""
+    monkeypatch.setattr(chunk, "CHUNK_RECORDS", 5)
+
+
+@pytest.mark.usefixtures("small_chunks")
+@pytest.mark.parametrize("number", [0, 1], ids=["share group", "repartitions"])
+def test_no_reader_loses_or_repeats_a_record(number: int, tmp_path: Path) -> None:
+    counts = Counter[str]()
+    Round(number, tmp_path, counts).run()
+    assert counts["restores"]
+    assert counts["repartitions"] or not number
