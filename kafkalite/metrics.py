@@ -90,27 +90,28 @@ class StoreCollector(Collector):
         """The figures of this moment; raises `ClosedError`."""
         with self._one_at_a_time:
             partitions = self._partitions.look()
+            skipped = self._partitions.skipped_offsets()
             groups = list_groups(self._store)
             stats = gather(self._store._engine)
         found = {name: kind(name, meaning, labels=labels.split()) for name, (kind, meaning, labels) in FAMILIES.items()}
-        for name, labels, *values in (*_of_topics(partitions), *_of_groups(groups), *_of_store(stats)):
+        for name, labels, *values in (*_of_topics(partitions, skipped), *_of_groups(groups), *_of_store(stats)):
             found[name].add_metric(labels, *values)
         return found.values()
 
 
-def _of_topics(partitions: Sequence[PartitionStats]) -> Iterator[_Sample]:
+def _of_topics(partitions: Sequence[PartitionStats], skipped: dict[str, int]) -> Iterator[_Sample]:
     counts, records, appended = Counter[str](), Counter[str](), Counter[str]()
-    for topic, partition, start, end, size, appended_bytes, base in partitions:
+    for topic, partition, start, end, size, appended_bytes in partitions:
         place = topic, str(partition)
         yield "kafka_topic_partition_current_offset", place, end
         yield "kafka_topic_partition_oldest_offset", place, start
         yield "kafka_log_log_size", place, size
         counts[topic] += 1
-        records[topic] += end - base
+        records[topic] += end
         appended[topic] += appended_bytes
     for topic, count in counts.items():
         yield "kafka_topic_partitions", [topic], count
-        yield "kafka_server_brokertopicmetrics_messagesin_total", [topic], records[topic]
+        yield "kafka_server_brokertopicmetrics_messagesin_total", [topic], records[topic] - skipped.get(topic, 0)
         yield "kafka_server_brokertopicmetrics_bytesin_total", [topic], appended[topic]
 
 

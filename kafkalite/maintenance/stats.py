@@ -113,8 +113,6 @@ class PartitionStats(NamedTuple):
     """Bytes of its batches in the journal: compressed, without their frames."""
     appended_bytes: int
     """As `size_bytes`, but never falling: it includes what was removed since the first look."""
-    base_offset: int = 0
-    """The first offset that its log ever had: 0 unless the topic was repartitioned."""
 
 
 class _Counted(NamedTuple):
@@ -146,10 +144,14 @@ class PartitionWatch:
         self._read_topics(engine)
         self._count(engine, [log_id for topic in self._topics for log_id in topic.log_ids])
         return [
-            PartitionStats(topic.name, number, one.start, one.end, one.size, one.appended, topic.base_offset(number))
+            PartitionStats(topic.name, partition, counted.start, counted.end, counted.size, counted.appended)
             for topic in self._topics
-            for number, one in enumerate(map(self._logs.__getitem__, topic.log_ids))
+            for partition, counted in enumerate(map(self._logs.__getitem__, topic.log_ids))
         ]
+
+    def skipped_offsets(self) -> dict[str, int]:
+        """For each topic of the last look, the offsets that its partitions never had because of a repartition."""
+        return {topic.name: topic.base[0] * topic.base[1] for topic in self._topics if topic.base}
 
     def _read_topics(self, engine: Engine) -> None:
         with engine.reading, engine.snapshot() as transaction:

@@ -22,6 +22,7 @@ from kafkalite.groups.admin import Committed, read_offsets
 from kafkalite.groups.classic_events import Code
 from kafkalite.maintenance import copy_topics
 from kafkalite.maintenance.repartition import REPEATS
+from kafkalite.metrics import Collector
 from kafkalite.model import REPARTITION_GAP, GroupMetadata
 from kafkalite.records import control, native
 from kafkalite.registry.schema_log import SchemaLog
@@ -64,6 +65,8 @@ def test_new_logs_start_far_above_the_old_ends_and_count_only_their_records(stor
         assert {type(one) for one in PartitionLogs(store._engine).fetch(wanted, 1000)} == {OffsetOutOfRangeError}
     store.alter_offsets("g", {FIRST: starts[0]})
     assert store.groups("g")[0].lag == 70
+    samples = [sample for family in Collector(store).collect() for sample in family.samples]
+    assert [one.value for one in samples if "messagesin" in one.name and "t" in one.labels.values()] == [70]
 
 
 def test_a_repartitioned_topic_can_be_copied_and_backed_up(

@@ -424,7 +424,7 @@ def test_after_a_repartition_the_record_with_the_greatest_timestamp_is_found(
 ) -> None:
     append(logs, store, sent(b"0", b"1", producer_id=5, producer_epoch=0, base_sequence=0))
     store.topic("t").repartition(3)
-    assert logs.list_offset(state(store), 0, GREATEST_TIMESTAMP) == ListedOffset(0, 1000)
+    assert logs.list_offset(state(store), 0, GREATEST_TIMESTAMP) == ListedOffset(2_000_000_000, 1000)
 
 
 def test_the_first_batch_of_a_producer_is_not_lost_in_a_repartition(

@@ -83,6 +83,8 @@ class Round:
 
     def __init__(self, seed: int, folder: Path, counts: Counter[str]) -> None:
         self.random, self.folder, self.counts = random.Random(seed), folder, counts
+        self.pace = random.Random(seed)
+        """The readers' choices, whose number depends on how records are batched."""
         self.has_share_group = seed % 3 == 0
         """A share group rules out repartitions."""
         self.state, self.serial = State(), 0
@@ -256,7 +258,7 @@ class Round:
             self.mirror(name)
         self.read_assigned()
         self.consume(is_last=is_last)
-        for target in STATEMENTS if is_last else [self.random.choice(list(STATEMENTS))]:
+        for target in STATEMENTS if is_last else [self.pace.choice(list(STATEMENTS))]:
             self.insert(target, is_last=is_last)
         if self.has_share_group:
             self.share(1000 if is_last else 4)
@@ -267,7 +269,7 @@ class Round:
         """Fetch committed records as a Kafka client does, and advance the position."""
         topic, found = self.store._engine.topic(name), list[Pair]()
         while True:
-            wanted = Wanted(topic, number, positions[number], self.random.choice([1, 400, 10**6]))
+            wanted = Wanted(topic, number, positions[number], self.pace.choice([1, 400, 10**6]))
             (got,) = self.logs.fetch([wanted], 10**7, reads_committed=True)
             if not isinstance(got, Fetched):
                 raise got
@@ -285,7 +287,7 @@ class Round:
                     rows = zip(columns.offsets, columns.keys, columns.values, strict=True)
                     found += [(key, value) for offset, key, value in rows if offset >= positions[number]]
                 positions[number] = header.last_offset + 1
-            if self.random.random() < 0.02:
+            if self.pace.random() < 0.02:
                 self.store.compact()
 
     def read_assigned(self) -> None:
@@ -305,7 +307,7 @@ class Round:
     def consume(self, *, is_last: bool) -> None:
         state = self.state
         with self.store.consumer_group("group", "log") as group:
-            records = group.records(max_records=None if is_last else self.random.randrange(1, 12))
+            records = group.records(max_records=None if is_last else self.pace.randrange(1, 12))
             state.consumed.update((record.key, record.value) for record in records)
         assert {pair for pair, count in state.consumed.items() if count > 1} <= state.may_repeat
         assert set(state.consumed) <= set(self.committed("log"))
@@ -339,9 +341,7 @@ class Round:
     def insert(self, target: str, *, is_last: bool) -> None:
         """Restart a statement, and stop it after a few commits."""
         try:
-            for progress in islice(
-                self.store.sql(STATEMENTS[target]), None if is_last else self.random.randrange(1, 5)
-            ):
+            for progress in islice(self.store.sql(STATEMENTS[target]), None if is_last else self.pace.randrange(1, 5)):
                 if not progress["lag"]:
                     break
         except OffsetOutOfRangeError:
@@ -375,11 +375,11 @@ class Round:
             return topics[topic_id]
 
         while fetches and idle < 12:
-            sizes = self.random.choice([3, 50]), self.random.choice([200, 10**6])
+            sizes = self.pace.choice([3, 50]), self.pace.choice([200, 10**6])
             taken = member.take(find, [(one, 0) for one in topics], *sizes).taken
             fetches, idle = fetches - 1, 0 if taken else idle + 1
             for place, one in taken.items():
-                verb = Verb.ACCEPT if self.random.random() < 0.8 else Verb.RELEASE
+                verb = Verb.ACCEPT if self.pace.random() < 0.8 else Verb.RELEASE
                 for columns in (batches.decode(memoryview(raw))[1] for raw in one.batches):
                     for offset, value in zip(columns.offsets, columns.values, strict=True):
                         if value and any(run.first <= offset <= run.last for run in one.acquired):
