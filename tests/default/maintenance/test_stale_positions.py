@@ -22,7 +22,7 @@ from kafkalite.groups.admin import Committed, read_offsets
 from kafkalite.groups.classic_events import Code
 from kafkalite.maintenance import copy_topics
 from kafkalite.maintenance.repartition import REPEATS
-from kafkalite.metrics import Collector
+from kafkalite.metrics import StoreCollector
 from kafkalite.model import REPARTITION_GAP, GroupMetadata
 from kafkalite.records import control, native
 from kafkalite.registry.schema_log import SchemaLog
@@ -65,7 +65,7 @@ def test_new_logs_start_far_above_the_old_ends_and_count_only_their_records(stor
         assert {type(one) for one in PartitionLogs(store._engine).fetch(wanted, 1000)} == {OffsetOutOfRangeError}
     store.alter_offsets("g", {FIRST: starts[0]})
     assert store.groups("g")[0].lag == 70
-    samples = [sample for family in Collector(store).collect() for sample in family.samples]
+    samples = [sample for family in StoreCollector(store).collect() for sample in family.samples]
     assert [one.value for one in samples if "messagesin" in one.name and "t" in one.labels.values()] == [70]
 
 
@@ -241,7 +241,7 @@ def test_an_overtaken_group_follows_auto_offset_reset(long: Any, reset: Any) -> 
             with pytest.raises(OffsetOutOfRangeError, match="auto_offset_reset='error'"):
                 group.poll()
         else:
-            assert [one.offset for one in group.records()] == ([] if reset == "latest" else [95, 96, 97, 98, 99])
+            assert [one.offset for one in group.poll()] == ([] if reset == "latest" else [95])
 
 
 @pytest.mark.real_time

@@ -20,12 +20,17 @@ from tests.kit.manual_clock import until
 
 
 class Served:
-    """A served store with 30 records, and a backup that has 20 of them."""
+    """A served store with 30 records, and a backup that has 20 of them.
+
+    It was restored from that backup before. So the next restore has the same leader epoch, and clients see no change.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.store = kafkalite.connect(folder / "source.klite")
         add(self.store, range(20))
         self._backup = self.store.backup(folder / "backup.klite").path
+        self.store.close()
+        self.store = kafkalite.connect(shutil.copyfile(self._backup, self.store.path))
         add(self.store, range(20, 30))
         self.server = kafkalite.serve(self.store, port=0)
         self.url = f"kafka://{self.server.bootstrap}"
