@@ -149,6 +149,10 @@ class PartitionWatch:
             for partition, counted in enumerate(map(self._logs.__getitem__, topic.log_ids))
         ]
 
+    def skipped_offsets(self) -> dict[str, int]:
+        """For each topic of the last look, the offsets that its partitions never had because of a repartition."""
+        return {topic.name: topic.base[0] * topic.base[1] for topic in self._topics if topic.base}
+
     def _read_topics(self, engine: Engine) -> None:
         with engine.reading, engine.snapshot() as transaction:
             epoch = engine.positions(transaction).catalogue
