@@ -224,7 +224,14 @@ class Cleaner:
     def _clean_for_space(self) -> None:
         """Clean early, because the journal needs another segment. This takes at most a tenth of all time."""
         if clock.monotonic() >= self._rests_until:
-            self._thread.after(0, self._run_once)
+            self._thread.after(0, self._run_if_any_expires)
+
+    def _run_if_any_expires(self) -> None:
+        """A store that keeps all records gains too little to slow down its appends."""
+        engine = self._engine()
+        with contextlib.suppress(ClosedError):
+            if engine is not None and any(_cleanable(engine)):
+                self._run_once()
 
     def free_space(self) -> None:
         """Free the space of records that were just removed.
