@@ -3,18 +3,20 @@
 import contextlib
 import logging
 import signal
+import sys
 
 import rich_click as click
 
 from kafkalite.cli import output
-from kafkalite.cli.app import LazyGroup, examples
+from kafkalite.cli.app import FAILED, LazyGroup, examples
 from kafkalite.cli.options import json_option, settings_option, store_argument
 from kafkalite.cluster.etcd import existing_etcd
 from kafkalite.cluster.etcd_process import own_etcd
-from kafkalite.cluster.host import Host, ask
+from kafkalite.cluster.host import Host
 from kafkalite.cluster.member import parse_peers
 from kafkalite.cluster.recovery import recover as recover_cluster
 from kafkalite.cluster.secret import Secret, make_secret
+from kafkalite.cluster.status import ask, summarize
 
 PEERS = "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
 
@@ -58,7 +60,7 @@ def cluster() -> None:
 @etcd_option
 @click.option(
     "--insecure", is_flag=True,
-    help="Do without a secret or users, in a network where nobody can do harm.",
+    help="Run without users, in a trusted network. With `--etcd`, also without a secret.",
 )  # fmt: skip
 @settings_option
 def run(
@@ -107,24 +109,19 @@ def secret(file: str, *, peers: str) -> None:
 @secret_option
 @json_option
 def status(address: str, *, secret: Secret | None, as_json: bool) -> None:
-    """Show which host leads, which are in sync, and which do not answer. ADDRESS is that of any host."""
-    answers = ask(address, secret)
-    in_sync: list[str] = next((answer["in_sync"] for answer in answers.values() if answer.get("role") == "leader"), [])
-    rows = [
-        {
-            "host": name,
-            "role": answer.get("role", "does not answer"),
-            "in_sync": name in in_sync,
-            "epoch": answer.get("epoch"),
-            "published": answer.get("published"),
-        }
-        for name, answer in answers.items()
-    ]
+    """Show which host leads, which are in sync, and what is wrong with the others. ADDRESS is that of any host.
+
+    Exit status 0: a host leads, and all are in sync and have no problem. 1: the cluster is degraded.
+    """
+    rows = summarize(ask(address, secret))
     if as_json:
         for row in rows:
-            output.print_json(row)
+            output.print_json(row._asdict())
     else:
-        output.print_table(["host", "role", "in sync", "epoch", "published"], [list(row.values()) for row in rows])
+        output.print_table(["host", "role", "in sync", "epoch", "published", "problem"], rows)
+    if degraded := [row.host for row in rows if row.problem]:
+        output.note(f"the cluster is degraded: check {', '.join(degraded)}")
+        sys.exit(FAILED)
 
 
 @cluster.command(epilog=examples(f"kafkalite cluster recover --peers {PEERS} --secret cluster.pem"))

@@ -1,15 +1,19 @@
 """Messages between the hosts of a cluster. The leader connects to each of the others, and speaks first.
 
-    HELLO      leader    its name, and its epoch; the answer is REFUSED with a higher epoch, or TAIL
+    HELLO      leader    its name, its epoch, and whether it is damaged; the answer is REFUSED with a higher epoch,
+                         BUSY, or TAIL
+    BUSY       follower  it is still reading the store that it was sent
     TAIL       follower  its copy, the epoch of its last segment, and the boundaries at which it can be cut
+    AHEAD      leader    "you have published commits that I lack: stop, and keep them"
     START      leader    "cut your journal at this position"; the answer is ACK
     NEW        leader    "your disk lost what it had acknowledged: take part as a new copy"
-    COPY       leader    a whole store follows, as a tar archive; the follower installs it
+    COPY       leader    "your store must be replaced"; if the follower has closed it, a tar archive follows
     DATA       leader    commits from a position on; the answer is ACK, once they are on disk
     PING       leader    nothing new; the answer is ACK
     BLOCKED    leader    as PING, but it cannot reach etcd: this does not count as being heard
     ACK        follower  where its journal ends
     STATUS     anyone    asks a host what it knows; the answer is STATUS
+    FORWARD    follower  who sent a client's request; DATA follows with the request, and the answer is DATA
 
 Each message has an epoch, the position up to which the journal is published, a position, and a body. A connection
 belongs to one epoch. With a `Secret` both hosts prove with TLS that they have it, and all is encrypted.
@@ -25,6 +29,7 @@ from kafkalite.cluster.secret import Secret
 
 HELLO, REFUSED, TAIL, START, NEW, COPY = b"H", b"R", b"T", b"S", b"N", b"C"
 DATA, PING, BLOCKED, ACK, STATUS = b"D", b"P", b"B", b"A", b"Q"
+BUSY, AHEAD, FORWARD = b"W", b"X", b"F"
 
 HEAD: Final = Struct(">4scQQQI")
 MAGIC: Final = b"klrp"

@@ -3,6 +3,7 @@
 The leader sends its journal as a tar archive, straight from the segments in use. So even a large store begins to arrive
 at once, and takes no more space on the leader's disk. No segment is freed meanwhile. The host unpacks the archive
 beside its store, makes it a copy of its own, reads it from end to end, and only then removes what it had.
+If that was too damaged to compare it with the leader's journal, it is kept as NAME-damaged.
 """
 
 import io
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from kafkalite import disk
+from kafkalite.log import log
 from kafkalite.maintenance.backup import parts_of, superblock_of
 from kafkalite.processes.locks import CleanerLock
 from kafkalite.storage import opening, segment, superblock
@@ -63,10 +65,10 @@ class _Frames:
         return data
 
 
-def receive(connected: socket.socket, path: Path, epoch: int) -> None:
+def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool = False) -> None:
     """Receive a copy, and put it in the place of the store at `path`, which no process has open here."""
     connected.settimeout(TIMEOUT)
-    new, old = _beside(path, "received"), _beside(path, "replaced")
+    new, old = _beside(path, "received"), _beside(path, "damaged" if keeps_old else "replaced")
     shutil.rmtree(new, ignore_errors=True)
     disk.make_directory(new)
     try:
@@ -81,7 +83,10 @@ def receive(connected: socket.socket, path: Path, epoch: int) -> None:
         disk.rename(path, old)
     disk.rename(new, path)
     disk.flush_directory(path.parent)
-    shutil.rmtree(old, ignore_errors=True)
+    if keeps_old:
+        log().warning("the damaged store was moved to %s: delete it if you miss no records", old)
+    else:
+        shutil.rmtree(old, ignore_errors=True)
 
 
 def _unpack(connected: socket.socket, new: Path) -> None:

@@ -1,6 +1,11 @@
-"""Starts an `etcd` on this host, if none is given with `--etcd`. Each host of the cluster runs one."""
+"""Starts an `etcd` on this host, if none is given with `--etcd`. Each host of the cluster runs one.
+
+It listens only at the host's own address, and beyond loopback only with TLS client certificates. Its warnings and
+errors go to `etcd.log` in its directory.
+"""
 
 import contextlib
+import json
 import os
 import shutil
 import signal
@@ -21,6 +26,10 @@ from kafkalite.log import log
 
 END_SECONDS: Final = 5.0
 PAUSE: Final = 0.5
+MAX_LOG_BYTES: Final = 4 << 20
+"""A larger log is moved to `etcd.log.1`."""
+LOG_TAIL_BYTES: Final = 1 << 13
+SKIP_ADDRESS_CHECK: Final = "peer-skip-client-san-verification"
 
 
 class EtcdProcess:
@@ -37,6 +46,12 @@ class EtcdProcess:
         self._others = [one for one in members.values() if one is not me]
         self._is_new = is_new
         self._thread = threading.Thread(target=self._keep, name="kafkalite-etcd", daemon=True)
+        self.log_path = directory / "etcd.log"
+        self.ports = f"{me.port + 2} and {me.port + 3}"
+        self._failure = ""
+        """Why etcd last exited by itself."""
+        listening = me.resolved()  # etcd accepts no names here
+        _check_is_protected(listening, members)
         program = shutil.which("etcd")
         if program is None:
             raise ConfigError(
@@ -45,12 +60,13 @@ class EtcdProcess:
             )
         self.has_data = self._finds_data() or _answers(me)
         disk.make_directory(directory)
-        tls = [] if me.secret is None else _tls(me.secret, directory / "certificate.pem")
+        tls = [] if me.secret is None else _tls(program, me.secret, directory / "certificate.pem")
         self._command = [
-            program, "--name", name, "--data-dir", str(directory / "data"), "--log-level", "error", "--pre-vote",
-            "--listen-client-urls", _listening(me.etcd_client, me.host),
+            program, "--name", name, "--data-dir", str(directory / "data"), "--pre-vote",
+            "--logger", "zap", "--log-level", "warn", "--log-outputs", "stderr",
+            "--listen-client-urls", listening.etcd_client,
             "--advertise-client-urls", me.etcd_client,
-            "--listen-peer-urls", _listening(me.etcd_peer, me.host),
+            "--listen-peer-urls", listening.etcd_peer,
             "--initial-advertise-peer-urls", me.etcd_peer,
             "--initial-cluster", ",".join(f"{one.name}={one.etcd_peer}" for one in members.values()),
             "--auto-compaction-retention", "1h", *tls, "--initial-cluster-state",
@@ -66,14 +82,50 @@ class EtcdProcess:
         while _answers(self._me) and not self._ending.wait(END_SECONDS):
             pass
         while (state := self._state()) is not None:
+            try:
+                failure = f"etcd exited with status {self._run(state)}: {self.last_message()}"
+            except OSError as error:
+                failure = f"etcd could not be started: {error}"
+            previous, self._failure = self._failure, failure
+            if not self._ending.wait(PAUSE) and failure != previous:
+                log().error("%s. It is restarted; its log is %s", failure, self.log_path)
+
+    def _run(self, state: str) -> int:
+        """Run etcd until it exits, and return its exit status."""
+        with self.log_path.open("ab") as output:
             self._process = subprocess.Popen(  # noqa: S603  (its arguments are the user's own)
-                [*self._command, state], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True
+                [*self._command, state], stdout=output, stderr=output, start_new_session=True
             )
             if self._ending.is_set():  # `close` did not see it
                 self._process.kill()
-            self._process.wait()
-            if not self._ending.wait(PAUSE):
-                log().warning("etcd ended, and is started again: %s", " ".join(self._command))
+            while True:
+                with contextlib.suppress(OSError):  # a full disk must not start a second etcd
+                    if disk.file_size(output.fileno()) > MAX_LOG_BYTES:
+                        shutil.copyfile(self.log_path, self.log_path.with_suffix(".log.1"))
+                        output.truncate(0)
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    return self._process.wait(END_SECONDS)
+                self._failure = ""
+
+    def problem(self) -> str:
+        """Why this host's etcd is not running; empty if it is."""
+        if self._failure or _answers(self._me):
+            return self._failure
+        return "its etcd is not running"
+
+    def last_message(self) -> str:
+        """The last entry of etcd's log, without its time; empty if there is none."""
+        try:
+            with self.log_path.open("rb") as file:
+                file.seek(max(0, disk.file_size(file.fileno()) - LOG_TAIL_BYTES))
+                lines = file.read().decode(errors="replace").splitlines()
+        except OSError:
+            return ""
+        for line in reversed(lines):
+            with contextlib.suppress(ValueError, LookupError, TypeError):
+                entry = json.loads(line)
+                return f"{entry['msg']}: {entry['error']}" if "error" in entry else str(entry["msg"])
+        return lines[-1] if lines else ""
 
     def _state(self) -> str | None:
         """How it begins: in a new cluster, or in an existing one if this host lost its disk. None if the host ends.
@@ -125,12 +177,34 @@ def own_etcd(members: Sequence[Member]) -> Etcd:
     return Etcd([one.etcd_client for one in members], None if secret is None else secret.connecting)
 
 
-def _tls(secret: Secret, certificate: Path) -> list[str]:
-    """Options with which etcd answers only those who have the secret. It wants the certificate in a file of its own."""
+def _check_is_protected(listening: Member, members: Mapping[str, Member]) -> None:
+    """Raise `ConfigError` if etcd would be open to the network, or its members could not verify each other."""
+    secret = listening.secret
+    if secret is None and not ip_address(listening.host).is_loopback:
+        raise ConfigError(
+            f"etcd would listen at {listening.host} without authentication, which not even --insecure allows: create a "
+            "secret with `kafkalite cluster secret` and start all hosts with --secret FILE, or use --etcd URL"
+        )
+    unnamed = sorted({one.host for one in members.values() if secret and not secret.is_valid_for(one.host)})
+    if secret and unnamed:
+        raise ConfigError(
+            f"{secret.path} was not created for {', '.join(unnamed)}: run `kafkalite cluster secret` with the same "
+            "--peers as the hosts, and copy the new file to all of them"
+        )
+
+
+def _tls(program: str, secret: Secret, certificate: Path) -> list[str]:
+    """Options with which etcd answers only those who have the secret. It wants the certificate in a file of its own.
+
+    The key proves who connects, so the source address is not checked: NAT or a second interface changes it. That option
+    has the prefix `experimental` before etcd 3.6.
+    """
+    usage = subprocess.run([program, "--help"], capture_output=True, text=True, check=False)  # noqa: S603  (as above)
+    prefix = "--" if f"--{SKIP_ADDRESS_CHECK}" in usage.stdout + usage.stderr else "--experimental-"
     certificate.write_text(secret.certificate, encoding="ascii")
     files = ("cert-file", secret.path), ("key-file", secret.path), ("trusted-ca-file", certificate)
     options = [f"--{kind}{name}={path}" for kind in ("", "peer-") for name, path in files]
-    return [*options, "--client-cert-auth", "--peer-client-cert-auth"]
+    return [*options, "--client-cert-auth", "--peer-client-cert-auth", prefix + SKIP_ADDRESS_CHECK]
 
 
 def _joined(me: Member, others: Sequence[Member]) -> str | None:
@@ -157,12 +231,3 @@ def _answers(me: Member) -> bool:
     except OSError:
         return False
     return True
-
-
-def _listening(url: str, host: str) -> str:
-    """Where etcd listens: at the address itself, or everywhere if a name stands for it."""
-    try:
-        ip_address(host)
-    except ValueError:
-        return url.replace(host, "0.0.0.0")  # noqa: S104  (etcd takes no names here)
-    return url

@@ -1,7 +1,7 @@
 """Host: what `kafkalite cluster run` runs. A node, and a server for Kafka's clients, around one store.
 
-A host without a store, or with one that does not fit, waits for the leader to send a copy. Whenever this host begins or
-ends to lead, its server begins anew: clients connect again, and learn who leads.
+A host without a store, or with one that is damaged or too old, waits for the leader to send a copy. Whenever this host
+starts or stops leading, its server restarts: clients reconnect, and learn who leads.
 """
 
 import contextlib
@@ -9,15 +9,18 @@ import errno
 import os
 import socket
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from kafkalite import config as settings_table
+from kafkalite import disk
 from kafkalite.clock import Deadline
 from kafkalite.cluster import copying
 from kafkalite.cluster.connection import (
+    AHEAD,
+    BUSY,
     COPY,
     HELLO,
     MOST_GREETING_BYTES,
@@ -26,22 +29,22 @@ from kafkalite.cluster.connection import (
     Connection,
     Message,
     accept,
-    connect,
     facts,
 )
 from kafkalite.cluster.etcd import Etcd, Unanswered, existing_etcd
 from kafkalite.cluster.etcd_process import EtcdProcess, own_etcd
 from kafkalite.cluster.leader import LATE
 from kafkalite.cluster.member import Member, addresses, parse_peers
-from kafkalite.cluster.node import LOOK_SECONDS, Node
+from kafkalite.cluster.node import LOOK_SECONDS, MANAGE_SECONDS, Node
 from kafkalite.cluster.record import RECORD, ClusterRecord, host_of
 from kafkalite.cluster.secret import Secret
+from kafkalite.cluster.status import ask, ask_host, peer_problems
 from kafkalite.config import ConfigMapping
 from kafkalite.errors import (
     ConfigError,
     CorruptRecordError,
     KafkaliteError,
-    KafkaTimeoutError,
+    NotAStoreError,
     StoreNotFoundError,
     UnsupportedError,
 )
@@ -50,16 +53,29 @@ from kafkalite.maintenance.cleaner import cleaner_of
 from kafkalite.records.checksum import crc32c
 from kafkalite.server.brokers import Brokers, Cluster
 from kafkalite.server.server import Server
+from kafkalite.storage import superblock
 from kafkalite.storage.opening import new_copy
 from kafkalite.storage.place import resolve
+from kafkalite.storage.recovery import End
 from kafkalite.store import Store
 from kafkalite.store import connect as open_store
+
+__all__ = ["NEW_HOST", "Host", "ask", "ask_host"]
 
 LEAST_HOSTS: Final = 3
 NEW_HOST: Final = "waits for all hosts"
 """What a host says whose etcd has no data, until etcd answers: see `EtcdProcess`."""
 COPY_SECONDS: Final = 30.0
 """Seconds that a host waits for a copy before it looks at its own store again."""
+REPORT_SECONDS: Final = 5.0
+"""A host that has to wait says why after this time, and whenever the reason has changed since."""
+
+
+class _Published(NamedTuple):
+    """The published end of a store that is to be replaced, and the era of the segment there."""
+
+    end: End
+    era: int
 
 
 class Host:
@@ -101,6 +117,13 @@ class Host:
         self._node: Node | None = None
         self._leader: Connection | None = None
         """The connection over which a copy comes."""
+        self._own_etcd: EtcdProcess | None = None
+        self._problem = ""
+        """What this host waits for, for `kafkalite cluster status`."""
+        self._published: _Published | None = None
+        """Of the store that is to be replaced; None if there is none, or it cannot be opened."""
+        self._got_damage = False
+        """Whether the last copy from a leader failed verification."""
 
     def stop(self) -> None:
         """End this host's part in the cluster."""
@@ -111,66 +134,168 @@ class Host:
             self._leader.hang_up()
 
     def run(self) -> None:
-        """Take part until `stop`."""
+        """Take part until `stop`. Raises `ConfigError` if this host cannot, or its store must not be replaced."""
         self._listening().close()  # raises what stands in the way, before anything runs
-        own = None
         if self._urls:
             etcd = existing_etcd(self._urls)
         else:
-            own = EtcdProcess(self.path.with_name(f"{self.path.name}-etcd"), self.name, self.members, _is_new)
+            directory = self.path.with_name(f"{self.path.name}-etcd")
+            self._own_etcd = EtcdProcess(directory, self.name, self.members, _is_new)
             etcd = own_etcd(sorted(self.members.values(), key=lambda member: member.name != self.name))
         try:
-            self._wait_for_etcd(etcd, NEW_HOST if own is not None and not own.has_data else "waits for etcd")
+            role = NEW_HOST if self._own_etcd is not None and not self._own_etcd.has_data else "waits for etcd"
+            with self._listening() as listening, self._answering(listening, role):
+                self._record(etcd)
             while not self._ending.is_set():
-                store = self._open(etcd)
-                if store is None:
-                    self._receive_copy(etcd)
-                    continue
-                with store:
-                    needs_copy = self._take_part(store, etcd)
-                if needs_copy:
+                if self._run_store(etcd) and not self._ending.is_set():
                     self._receive_copy(etcd)
         finally:
             etcd.close()
-            if own is not None:
-                own.close()
+            if self._own_etcd is not None:
+                self._own_etcd.close()
 
-    def _wait_for_etcd(self, etcd: Etcd, role: str) -> None:
-        """Return when etcd answers. Meanwhile tell the other hosts what this one does."""
+    def _run_store(self, etcd: Etcd) -> bool:
+        """Take part with this host's store; return whether it needs a copy of the leader's instead."""
+        self._published, self._problem = None, ""
         with self._listening() as listening:
-            listening.settimeout(LOOK_SECONDS)
-            while not self._ending.is_set():
-                with contextlib.suppress(Unanswered):
-                    etcd.get(RECORD)
-                    return
+            with self._answering(listening, "waits for the cluster"):
+                record = self._record_or_founding(etcd)
+            if self._ending.is_set():
+                return False
+            with self._answering(listening, "opens its store"):
+                store = self._open(record)
+        if store is None:
+            return True
+        with store:
+            try:
+                return self._take_part(store, etcd)
+            except CorruptRecordError as error:
+                self._report_damage(error, record)
+                return True
+            finally:
+                now = store._engine.index.positions()
+                self._published = _Published(End(now.tail, now.chain), now.era)
+
+    # Waiting
+
+    @contextlib.contextmanager
+    def _answering(self, listening: socket.socket, role: str, *, is_copying: bool = False) -> Iterator[None]:
+        """A block in which a thread tells whoever asks what this host is doing."""
+        is_over = threading.Event()
+
+        def answer() -> None:
+            while not is_over.is_set():
                 with contextlib.suppress(OSError, ValueError):
                     accepted, _ = listening.accept()
-                    with (
-                        contextlib.closing(accepted),
-                        contextlib.closing(accept(accepted, 2 * LATE, self._secret)) as connection,
-                    ):
-                        if connection.receive(MOST_GREETING_BYTES).kind == STATUS:
-                            self._tell(connection, role)
+                    with accepted, contextlib.closing(accept(accepted, LATE, self._secret)) as connection:
+                        kind = connection.receive(MOST_GREETING_BYTES).kind
+                        if kind == STATUS:
+                            self._send_status(connection, role)
+                        elif kind == HELLO and is_copying:
+                            connection.send(Message(BUSY))
+                is_over.wait(0.01)  # `accept` fails at once while no descriptor is free
 
-    def _tell(self, connection: Connection, role: str) -> None:
-        connection.send(Message(STATUS, body=facts(role=role, members=addresses(self.members))))
+        listening.settimeout(MANAGE_SECONDS)
+        thread = threading.Thread(target=answer, name=f"kafkalite-host-{self.name}", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            is_over.set()
+            thread.join()
+
+    def _send_status(self, connection: Connection, role: str) -> None:
+        status = facts(role=role, members=addresses(self.members), epoch=self._stored_epoch(), problem=self._problem)
+        connection.send(Message(STATUS, body=status))
+
+    def _stored_epoch(self) -> int | None:
+        """The highest epoch in which this host's store took part: 0 if there is none, None if it cannot be read."""
+        found = None
+        with contextlib.suppress(KafkaliteError, OSError):
+            file = disk.OpenFile(disk.open_file(resolve(self.path).file, write=False))
+            found = superblock.read(file.fd, str(self.path))
+        return found.epoch if found is not None else None if self._has_segments() else 0
+
+    def _has_segments(self) -> bool:
+        return any(self.path.glob("*.segment"))
+
+    def _wait(self, obstacle: Callable[[], str], details: Callable[[], Sequence[str]] = tuple) -> None:
+        """Return when `obstacle` returns an empty text, or this host stops. Meanwhile log why it waits."""
+        report, logged, before = Deadline(REPORT_SECONDS), "", self._problem
+        while not self._ending.is_set() and (found := obstacle()):
+            if report.passed():
+                report, self._problem = Deadline(REPORT_SECONDS), "; ".join([found, *details()])
+                if self._problem != logged:
+                    log().warning("host %s cannot start yet: %s", self.name, logged := self._problem)
+            elif not logged:
+                self._problem = found
+            self._ending.wait(LOOK_SECONDS)
+        self._problem = before
+
+    def _record(self, etcd: Etcd) -> ClusterRecord | None:
+        """The cluster's record, once etcd answers; None for a new cluster, or if this host stops."""
+        value = None
+
+        def obstacle() -> str:
+            nonlocal value
+            try:
+                value = etcd.get(RECORD)[0].value
+            except Unanswered as error:
+                return str(error)
+            return ""
+
+        self._wait(obstacle, self._etcd_problems)
+        return ClusterRecord(**value) if value else None
+
+    def _etcd_problems(self) -> list[str]:
+        """What may keep etcd from answering."""
+        own = self._own_etcd
+        if own is None:
+            return [f"check --etcd {', '.join(self._urls)} and the ETCDCTL_ variables"]
+        found = [*peer_problems(self.members, self.name), own.problem() or own.last_message()]
+        return [*filter(None, found), f"etcd uses ports {own.ports}, and its log is {own.log_path}"]
+
+    def _record_or_founding(self, etcd: Etcd) -> ClusterRecord | None:
+        """As `_record`. A host that would found a cluster first waits until every peer confirms that it was in none.
+
+        Otherwise an empty directory or an old backup would take the place of the real store once etcd lost its data.
+        """
+        record = None
+
+        def obstacle() -> str:
+            nonlocal record
+            record = self._record(etcd)
+            if record is not None or not self._is_first or self._stored_epoch():
+                return ""
+            epochs = {name: ask_host(one).get("epoch") for name, one in self.members.items() if name != self.name}
+            if older := [name for name, epoch in epochs.items() if epoch]:
+                return (
+                    f"etcd has no record of a cluster, but the stores of {', '.join(older)} belong to one. If --etcd "
+                    "is right, its data was lost: run `kafkalite cluster recover`"
+                )
+            unknown = [name for name, epoch in epochs.items() if epoch is None]
+            return f"{', '.join(unknown)} must first confirm that they have no replica yet" if unknown else ""
+
+        self._wait(obstacle, lambda: peer_problems(self.members, self.name))
+        return record
 
     # The store
 
-    def _open(self, etcd: Etcd) -> Store | None:
+    @property
+    def _is_first(self) -> bool:
+        return self.name == next(iter(self.members))
+
+    def _open(self, record: ClusterRecord | None) -> Store | None:
         """Open this host's copy; None if it needs one from the leader. The first host of `--peers` begins a cluster."""
-        record = self._record(etcd)
-        if self._ending.is_set():
-            return None
-        is_first = record is None and self.name == next(iter(self.members))
+        is_first = record is None and self._is_first
         try:
             store = open_store(self.path, create=is_first)
         except StoreNotFoundError:
             return None
-        except CorruptRecordError as error:
-            if record is None:
+        except (CorruptRecordError, NotAStoreError) as error:
+            if isinstance(error, NotAStoreError) and not self._has_segments():
                 raise
-            log().error("%s is damaged, and is replaced by a copy of the leader's: %s", self.path, str(error))
+            self._report_damage(error, record)
             return None
         try:
             self._check(store, record, is_first=is_first)
@@ -179,16 +304,12 @@ class Host:
             raise
         return store
 
-    def _record(self, etcd: Etcd) -> ClusterRecord | None:
-        """The cluster's record, once etcd answers; None for a new cluster."""
-        while not self._ending.is_set():
-            try:
-                (found,) = etcd.get(RECORD)
-            except Unanswered:
-                self._ending.wait(LOOK_SECONDS)
-            else:
-                return ClusterRecord(**found.value) if found.value else None
-        return None
+    def _report_damage(self, error: KafkaliteError, record: ClusterRecord | None) -> None:
+        """Raise the error unless there is a cluster that can replace the store."""
+        if record is None:
+            raise error
+        self._problem = f"its store is damaged: {error}"
+        log().error("%s is damaged, and is replaced by a copy of the leader's: %s", self.path, str(error))
 
     def _check(self, store: Store, record: ClusterRecord | None, *, is_first: bool) -> None:
         """Refuse a store that is not a copy of this cluster's; make the first host's store one."""
@@ -244,37 +365,51 @@ class Host:
                     continue
                 try:
                     with contextlib.closing(accept(accepted, 2 * LATE, self._secret)) as connection:
-                        if self._is_copied(connection, etcd):
+                        if self._is_copied(connection, etcd, listening):
                             return
-                except (
-                    OSError,
-                    ValueError,
-                    LookupError,
-                    TypeError,
-                    KafkaliteError,
-                ) as error:  # also a message that is none
+                except ConfigError:
+                    raise
+                except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:  # also a bad message
                     log().warning("%s has not got a copy yet: %s", self.path, str(error))
+                    self._got_damage = self._got_damage or isinstance(error, CorruptRecordError)
                     accepted.close()
 
-    def _is_copied(self, connection: Connection, etcd: Etcd) -> bool:
-        hello = connection.receive(MOST_GREETING_BYTES)
+    def _is_copied(self, connection: Connection, etcd: Etcd, listening: socket.socket) -> bool:
+        """Answer one connection; return whether this host should open its store again."""
+        hello, published = connection.receive(MOST_GREETING_BYTES), self._published
         if hello.kind == STATUS:
-            self._tell(connection, "waits for a copy")
+            self._send_status(connection, "waits for a copy")
         if hello.kind != HELLO:
             return False
         record = self._record(etcd)
         if record is None or (record.epoch, record.store) != (hello.epoch, hello.facts["store"]):
             return False  # etcd knows no such leader
-        connection.send(Message(TAIL, hello.epoch, body=facts(copy="", boundaries=[])))
-        if connection.receive().kind != COPY:
-            return False
+        if hello.facts.get("is_damaged"):  # the leader cannot help, and may need this copy to commit
+            return published is not None
+        boundaries, era = ([], 0) if published is None else ([published.end], published.era)
+        tail = facts(copy="", boundaries=boundaries, published_era=era, got_damage=self._got_damage)
+        self._got_damage = False
+        connection.send(Message(TAIL, hello.epoch, body=tail))
+        connection.socket.settimeout(copying.TIMEOUT)  # the leader waits for its cleaner first
         self._leader = connection
         try:
-            if not self._ending.is_set():
-                copying.receive(connection.socket, self.path, hello.epoch)
+            kind = b"" if self._ending.is_set() else connection.receive().kind
+            if kind == AHEAD:
+                raise self._ahead()
+            if kind == COPY:
+                with self._answering(listening, "receives a copy", is_copying=True):
+                    keeps_old = published is None and self._has_segments()
+                    copying.receive(connection.socket, self.path, hello.epoch, keeps_old=keeps_old)
         finally:
             self._leader = None
-        return True
+        return kind == COPY
+
+    def _ahead(self) -> ConfigError:
+        return ConfigError(
+            f"{self.path} has acknowledged records that the cluster's leader lacks, so it is not replaced, and host "
+            f"{self.name} stops. The leader may have been restored from a backup, or chosen with `recover --force`. "
+            "Save the records that you need (`kafkalite consume`), move the directory away, and start this host again"
+        )
 
     def _listening(self) -> socket.socket:
         """The port for the other hosts. Raises `ConfigError` if this host cannot be the one that `--peers` names."""
@@ -290,8 +425,8 @@ class Host:
         listening.close()
         raise ConfigError(
             f"other machines reach {host}, and could read and change this store: make a secret with `kafkalite cluster "
-            "secret`, copy it to all hosts, and start them with --secret FILE. Or allow it with --insecure, if nobody "
-            "in that network can do harm"
+            "secret`, copy it to all hosts, and start them with --secret FILE. If nobody in that network can do harm, "
+            "--insecure with an existing --etcd works too"
         )
 
     def _misplaced(self, host: str, port: int, error: OSError) -> ConfigError:
@@ -308,63 +443,54 @@ class Host:
 
     def _take_part(self, store: Store, etcd: Etcd) -> bool:
         """Run the node and the server, until this host ends or needs another copy; return whether it needs one."""
-        node = Node(store._engine, self.name, self.members, etcd, self._listening())
-        self._node = node
-        cleaner_of(store._engine).keep_clean()
-        try:
-            while True:
-                node.changed.clear()  # before the look, so that no signal is missed
-                if self._ending.is_set() or node.ended.is_set():
-                    break
-                with contextlib.closing(self._server(store, node)):
-                    node.changed.wait()
-        finally:
-            self._node = None
-            node.close()
+        with self._listening() as listening:
+            own = self._own_etcd
+            self._node = node = Node(
+                store._engine, self.name, self.members, etcd, listening, str if own is None else own.problem
+            )
+            try:
+                cleaner_of(store._engine).keep_clean()
+                while True:
+                    node.changed.clear()  # before the look, so that no signal is missed
+                    if self._ending.is_set() or node.ended.is_set():
+                        break
+                    self._serve(store, node)
+            finally:
+                self._node = None
+                node.close()
+        if node.is_ahead:
+            raise self._ahead()
+        if node.scrubber.damage:
+            self._problem = f"its store is damaged: {node.scrubber.damage}"
         return node.needs_copy
 
-    def _server(self, store: Store, node: Node) -> Server:
+    def _serve(self, store: Store, node: Node) -> None:
+        """Serve Kafka clients until this host's role changes."""
         me = self.members[self.name]
-        cluster = Cluster(node.is_leading, lambda: _brokers(node))
+        cluster = Cluster(node.is_leading, lambda: _brokers(node), node.forward)
         tls = None if self._secret is None else self._secret.for_clients
         try:
-            return Server(store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster)
+            server = Server(store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster)
         except OSError as error:
             raise self._misplaced(me.host, me.port, error) from None
+        with server:
+            node.answer = server._answer if cluster.is_leading else None
+            node.changed.wait()
+            node.answer = None
 
 
 def _brokers(node: Node) -> Brokers:
-    """The cluster as Kafka's clients see it."""
+    """The cluster as Kafka's clients see it. A host names itself as the leader only while it accepts appends."""
     ids = {name: number for number, name in enumerate(sorted(node.members), 1)}
-    record = node.record
+    record, is_isolated = node.record, node.is_isolated
     addresses = {ids[one.name]: (one.host, one.port) for one in node.members.values()}
-    if record is None:
-        return Brokers(addresses, -1, (), 0)
-    in_sync = sorted(ids[host_of(copy)] for copy in record.in_sync)
-    return Brokers(addresses, ids[host_of(record.leader)], in_sync, record.epoch)
+    if record is None or is_isolated:
+        return Brokers(addresses, -1, (), node.epoch, is_isolated)
+    leader = host_of(record.leader)
+    is_absent = leader == node.name and not node.is_leading
+    in_sync = sorted({ids[host_of(copy)] for copy in record.in_sync})
+    return Brokers(addresses, -1 if is_absent else ids[leader], in_sync, record.epoch)
 
 
 def _is_new(member: Member) -> bool:
     return ask_host(member).get("role") == NEW_HOST
-
-
-def ask(address: str, secret: Secret | None = None) -> dict[str, dict[str, Any]]:
-    """What each host of a cluster says about itself, given the address of one; an empty answer if it says nothing."""
-    (given,) = parse_peers(f"given={address}", secret).values()
-    first = ask_host(given)
-    if not first:
-        raise KafkaTimeoutError(
-            f"no host of a cluster answers at {given.bootstrap}: give the address of another one, and the --secret "
-            "with which the hosts run"
-        )
-    return {name: ask_host(Member(name, host, port, secret)) for name, (host, port) in first["members"].items()}
-
-
-def ask_host(member: Member) -> dict[str, Any]:
-    """What a host says about itself; empty if it does not answer."""
-    try:
-        with contextlib.closing(connect(member.replication, LATE, member.secret)) as asked:
-            asked.send(Message(STATUS))
-            return dict(asked.receive().facts)
-    except (OSError, ValueError):
-        return {}

@@ -7,20 +7,25 @@ sync have it on disk. Who is in sync changes in this order:
   when it took over.
 - A copy that is late is first removed in etcd, and only then no longer waited for.
 
-If anything fails, the leader ends its epoch. What it has sent by then has an unknown outcome: the next leader decides.
+If anything fails, or it reaches neither etcd nor a follower, the leader ends its epoch. What it has sent by then has
+an unknown outcome: the next leader decides.
 """
 
+import contextlib
 import ssl
 import threading
 from collections.abc import Callable, Mapping
-from typing import Final
+from itertools import pairwise
+from typing import Any, Final
 
 from kafkalite import clock, disk
 from kafkalite.clock import Deadline
 from kafkalite.cluster import copying
 from kafkalite.cluster.connection import (
     ACK,
+    AHEAD,
     BLOCKED,
+    BUSY,
     COPY,
     DATA,
     HELLO,
@@ -36,19 +41,27 @@ from kafkalite.cluster.connection import (
 from kafkalite.cluster.etcd import Etcd, Found, Unanswered
 from kafkalite.cluster.member import Member
 from kafkalite.cluster.record import FLOOR, MIN_IN_SYNC, RECORD, ClusterRecord
+from kafkalite.cluster.scrubber import Scrubber, verify
 from kafkalite.errors import (
     CorruptRecordError,
     KafkaliteError,
     NotEnoughReplicasError,
     NotLeaderError,
     OutcomeUnknownError,
+    StoreBusyError,
 )
 from kafkalite.log import log
-from kafkalite.storage.engine import Engine
-from kafkalite.storage.recovery import End
+from kafkalite.processes.locks import CleanerLock
+from kafkalite.storage import segment
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.recovery import End, whole_path
 
 LATE: Final = 2.0
 """Seconds after which a copy in sync is removed, if it has not acknowledged what there was."""
+ISOLATION_SECONDS: Final = 4.0
+"""A host that has reached neither etcd nor the other end of replication for this long is isolated."""
+RETAIN_SECONDS: Final = 60.0
+"""How long segments are retained for a replica that is behind and gets no closer."""
 CONFIRM_TIMEOUT: Final = 10.0
 """Seconds that a commit waits for the other hosts."""
 IDLE: Final = 0.25
@@ -65,7 +78,7 @@ class Leader:
 
     def __init__(
         self, engine: Engine, me: str, others: Mapping[str, Member], found: Found, end: End, published: End,
-        look: Callable[[], object],
+        look: Callable[[], object], scrubber: Scrubber,
     ) -> None:  # fmt: skip
         self.engine = engine
         self.me = me
@@ -80,6 +93,11 @@ class Leader:
         """Whether etcd does not answer while a copy is late: a follower that reaches etcd may take over."""
         self.ended = ""
         """Why it ended; empty while it leads."""
+        self.scrubber = scrubber
+        self.token = disk.random_bytes(16).hex()
+        """Only followers learn it. They present it when they forward a request in the name of a client."""
+        self.reached = clock.monotonic()
+        """When a follower last answered."""
         self._waits_for = set(self.record.in_sync)
         self._floor = (0.0, 0)
         self.look = look
@@ -167,6 +185,16 @@ class Leader:
 
     # Who is in sync
 
+    def in_sync_now(self) -> list[str]:
+        """The members of `in_sync` that are connected and not late. etcd's record keeps two even if one is dead."""
+        live = {self.me, *(peer.copy for peer in self.peers if peer.is_live)}
+        return [name for name in self.record.in_sync if name in live and not self._is_late(name)]
+
+    def has_intact_successor(self) -> bool:
+        """Whether a replica without known damage could take over."""
+        in_sync = self.in_sync_now()
+        return any(peer.copy in in_sync and not peer.is_damaged for peer in self.peers)
+
     def open_if_confirmed(self) -> bool:
         """Return True once: when all in sync have what this leader found."""
         with self.changed:
@@ -176,7 +204,7 @@ class Leader:
             return True
 
     def manage(self, etcd: Etcd) -> None:
-        """Bring etcd's record up to date. Raises `Unanswered`."""
+        """Bring etcd's record up to date. It asks etcd at least once a second. Raises `Unanswered`."""
         wanted = list(self.record.in_sync)
         with self.changed:
             for peer in self.peers:
@@ -220,13 +248,48 @@ class Leader:
         """
         now, published = clock.monotonic(), self.published
         noted_at, position = self._floor
-        if self.is_open and now - noted_at > FLOOR_SECONDS:
+        if now - noted_at > FLOOR_SECONDS:
             (found,) = etcd.get(RECORD)
             if found.value and found.value["epoch"] > self.record.epoch:
                 self.stop(f"etcd names another leader: {found.value['leader']}")
-            elif position != published.position:
+            elif self.is_open and position != published.position:
                 etcd.put(FLOOR, list(published))
-            self._floor = now, published.position
+                position = published.position
+            self._floor = now, position
+
+
+class _Retention:
+    """Locks the cleaner out while a replica catches up, so that the segments that it needs next are not freed."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._lock = contextlib.ExitStack()
+        self._deadline: Deadline | None = None
+        self._min_lag: int | None = None
+
+    def begin(self, timeout: float) -> None:
+        """Raises `StoreBusyError` if the cleaner is still running after `timeout` seconds."""
+        if self._deadline is None:
+            self._lock.enter_context(CleanerLock(self._engine.here().file, shared=True, timeout=timeout))
+            self._deadline, self._min_lag = Deadline(RETAIN_SECONDS), None
+
+    def extend(self) -> None:
+        if self._deadline is not None:
+            self._deadline = Deadline(RETAIN_SECONDS)
+
+    def update(self, lag: int | None) -> None:
+        """Release the lock if the replica has caught up, or gets no closer. `lag` is None while it is not connected."""
+        if self._deadline is None:
+            return
+        if lag and (self._min_lag is None or lag < self._min_lag):
+            self._min_lag = lag
+            self.extend()
+        elif lag == 0 or self._deadline.passed():
+            self.release()
+
+    def release(self) -> None:
+        self._deadline = None
+        self._lock.close()
 
 
 class _Peer:
@@ -242,65 +305,120 @@ class _Peer:
         self.begun = self.seen = clock.monotonic()
         """When it last had all that there was at some moment."""
         self.is_live = False
+        self.is_damaged = False
+        self._retention = _Retention(leader.engine)
         self._needs_copy = False
         self._is_stranger = False
         """Whether it was logged that this host has another secret."""
         self._told = 0
 
     def run(self) -> None:
-        while not self._leader.ended:
-            try:
-                self.connection = connect(self.member.replication, LATE, self.member.secret)
-                self._speak(self.connection)
-            except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:
-                if self.is_live:
-                    log().info("the connection to %s ended: %s", self.member.name, str(error))
-                elif isinstance(error, ssl.SSLCertVerificationError) and not self._is_stranger:
-                    self._is_stranger = True
-                    log().error("%s has another secret: copy this host's --secret to it", self.member.name)
-                self._needs_copy = isinstance(error, CorruptRecordError)
-            finally:
-                self.is_live = False
-                if self.connection is not None:
-                    self.connection.close()
-            clock.sleep(PAUSE)
+        try:
+            while not self._leader.ended:
+                self._connect()
+                self._retention.update(None)
+                clock.sleep(PAUSE)
+        finally:
+            self._retention.release()
+
+    def _connect(self) -> None:
+        try:
+            self.connection = connect(self.member.replication, LATE, self.member.secret)
+            self._speak(self.connection)
+        except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:
+            if isinstance(error, CorruptRecordError):  # the next commits were freed, or this journal is damaged
+                self._needs_copy = self.is_live
+                self._leader.scrubber.suspect()
+            if self.is_live:
+                log().info("the connection to %s ended: %s", self.member.name, str(error))
+            elif isinstance(error, ssl.SSLCertVerificationError) and not self._is_stranger:
+                self._is_stranger = True
+                log().error("%s has another secret: copy this host's --secret to it", self.member.name)
+        finally:
+            self.is_live = False
+            if self.connection is not None:
+                self.connection.close()
 
     def _speak(self, connection: Connection) -> None:
         leader = self._leader
-        epoch = leader.record.epoch
-        store = leader.record.store
-        connection.send(Message(HELLO, epoch, body=facts(leader=leader.me, store=store)))
+        epoch, is_damaged = leader.record.epoch, bool(leader.scrubber.damage)
+        greeting = facts(leader=leader.me, store=leader.record.store, token=leader.token, is_damaged=is_damaged)
+        connection.send(Message(HELLO, epoch, body=greeting))
         answer = connection.receive()
         if answer.kind == REFUSED:
             if answer.epoch > epoch:
                 leader.stop(f"{self.member.name} knows epoch {answer.epoch}")
-            return
-        copy, boundaries = answer.facts["copy"], [End(*one) for one in answer.facts["boundaries"]]
+        elif answer.kind == BUSY:
+            self._retention.extend()
+        elif self._start(connection, answer.facts):
+            while not leader.ended and is_damaged == bool(leader.scrubber.damage):
+                self._send_next(connection)
+
+    def _start(self, connection: Connection, tail: Mapping[str, Any]) -> bool:
+        """Answer TAIL; return whether the replica can follow from here on."""
+        leader = self._leader
+        epoch, copy, boundaries = leader.record.epoch, tail["copy"], [End(*one) for one in tail["boundaries"]]
+        if tail.get("got_damage"):
+            leader.scrubber.suspect()
         with leader.changed:
             end, published = leader.end, leader.published
         common = next((one for one in boundaries[::-1] if self._has(one, end)), None)
-        if common is None or self._needs_copy:
-            log().info("%s gets a whole copy", self.member.name)
-            self._needs_copy = False
-            connection.send(Message(COPY, epoch))
-            copying.send(leader.engine, connection.socket)
-            return
+        if common is None and boundaries and self._lacks(boundaries[0], tail["published_era"], end):
+            connection.send(Message(AHEAD, epoch))
+            return False
+        if common is None or not copy or self._needs_copy:
+            self._replace(connection, is_ready=not copy)
+            return False
         if copy in leader.record.in_sync and common.position < published.position:
             connection.send(Message(NEW, epoch))
-            return
+            return False
+        if copy not in leader.record.in_sync and not leader.scrubber.damage:
+            with contextlib.suppress(StoreBusyError):
+                self._retention.begin(0)
         connection.send(Message(START, epoch, published.position, common.position))
         self._take(connection.receive(), common.position)
         with leader.changed:
             self.copy, self.acknowledged, self._told = copy, common.position, 0
-            self.is_live = True
-        while not leader.ended:
-            self._send_next(connection)
+            self.is_live, self.is_damaged = True, bool(tail.get("is_damaged"))
+        return True
+
+    def _replace(self, connection: Connection, *, is_ready: bool) -> None:
+        """Have the host close its store, or send it this one if it `is_ready`. A damaged leader has none to give."""
+        leader = self._leader
+        self._needs_copy = False
+        if leader.scrubber.damage:
+            return
+        if is_ready:
+            self._retention.begin(DEFAULT_TIMEOUT)
+        connection.send(Message(COPY, leader.record.epoch))
+        if is_ready:
+            log().info("%s gets a whole copy", self.member.name)
+            copying.send(leader.engine, connection.socket)
+            self._retention.extend()
 
     def _has(self, boundary: End, end: End) -> bool:
         try:
             return self._leader.engine.journal.chain_at(boundary.position, *end) == boundary.chain
         except CorruptRecordError:  # the segment was removed
             return False
+
+    def _lacks(self, boundary: End, era: int, end: End) -> bool:
+        """Whether this journal never had a boundary that it does not have now. `era` is that of the boundary's segment.
+
+        If the cleaner has freed the segment, the remaining headers decide: an era has only one leader, and so only one
+        history. Raises `CorruptRecordError` if the boundary is missing because this journal is damaged.
+        """
+        engine, number = self._leader.engine, segment.number_of(boundary.position)
+        headers = whole_path(engine.journal, end.position).headers
+        if number < headers[0].number:
+            return era > headers[0].era
+        for header, following in pairwise(headers):
+            if header.number == number and engine.journal.mark(
+                header, following.predecessor, following.predecessor_chain
+            ):
+                return era != header.era or boundary.position > following.predecessor
+        sum(verify(engine, number))
+        return True
 
     def _send_next(self, connection: Connection) -> None:
         """Send the next commits, or the news that others are published, or show that this leader lives."""
@@ -319,9 +437,11 @@ class _Peer:
         self._take(connection.receive(), at)
         with leader.changed:
             self.acknowledged = at
+            leader.reached = clock.monotonic()
             if at >= end:
-                self.seen = clock.monotonic()
+                self.seen = leader.reached
             leader.changed.notify_all()
+        self._retention.update(end - at)
         if not leader.is_open:
             leader.look()
 

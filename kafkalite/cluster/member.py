@@ -1,5 +1,6 @@
 """Members: the hosts of a cluster, as `--peers` names them, and the ports that each of them uses."""
 
+import socket
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
@@ -31,6 +32,11 @@ class Member(NamedTuple):
     def replication(self) -> tuple[str, int]:
         """Where the other hosts reach it."""
         return self.host, self.port + 1
+
+    def resolved(self) -> "Member":
+        """The same host with an IP address, at which it listens. Raises `OSError` for an unknown name."""
+        family = socket.AF_INET6 if ":" in self.host else socket.AF_INET
+        return self._replace(host=str(socket.getaddrinfo(self.host, None, family)[0][4][0]))
 
     @property
     def etcd_client(self) -> str:

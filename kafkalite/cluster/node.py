@@ -6,17 +6,21 @@ each step of the follower, and for each change of roles.
 """
 
 import contextlib
+import hmac
 import socket
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from concurrent.futures import CancelledError, Future
 from typing import Any, Final
 
 from kafkalite import clock
 from kafkalite.cluster.connection import (
     ACK,
+    AHEAD,
     BLOCKED,
     COPY,
     DATA,
+    FORWARD,
     HELLO,
     MOST_GREETING_BYTES,
     NEW,
@@ -31,11 +35,13 @@ from kafkalite.cluster.connection import (
     facts,
 )
 from kafkalite.cluster.etcd import Etcd, Found, Unanswered
-from kafkalite.cluster.leader import LATE, Leader, new_term
+from kafkalite.cluster.leader import ISOLATION_SECONDS, LATE, Leader, new_term
 from kafkalite.cluster.member import Member, addresses
 from kafkalite.cluster.record import FLOOR, MIN_IN_SYNC, RECORD, ClusterRecord, host_of
+from kafkalite.cluster.scrubber import Scrubber
 from kafkalite.errors import CorruptRecordError, KafkaliteError
 from kafkalite.log import log
+from kafkalite.server.brokers import Envelope
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.leadership import write_leader
@@ -54,14 +60,18 @@ TRIES: Final = 10
 """Connections to the host of a lost leader: its process may still be closing its port."""
 REFUSALS: Final = 3
 """Refused connections in a row after which the leader's process counts as dead. One refusal may have other causes."""
+VERIFY_SECONDS: Final = 5.0
+"""How long a node waits for the scrubber's first pass before it takes part. A large store is verified afterwards."""
+MAX_FORWARDED_BYTES: Final = 1 << 20
 
 
 class Node:
     """The store is open, and is a copy of a replicated one."""
 
     def __init__(
-        self, engine: Engine, name: str, members: Mapping[str, Member], etcd: Etcd, listening: socket.socket
-    ) -> None:
+        self, engine: Engine, name: str, members: Mapping[str, Member], etcd: Etcd, listening: socket.socket,
+        etcd_problem: Callable[[], str] = str,
+    ) -> None:  # fmt: skip
         self.engine = engine
         self.name = name
         self.members = members
@@ -71,11 +81,24 @@ class Node:
         """The last record seen in etcd."""
         self.needs_copy = False
         """Whether it ended because this store has to be replaced by a copy of the leader's."""
+        self.is_ahead = False
+        """Whether it ended because this store has published commits that the leader lacks."""
+        self.answer: Callable[[Envelope], Future[bytes]] | None = None
+        """While this host leads: handles a request that a follower forwarded."""
         self.ended = threading.Event()
         self.changed = threading.Event()
         """Set when this host begins or ends to lead."""
         self._etcd = etcd
+        self._etcd_problem = etcd_problem
+        self._etcd_error = ""
+        """Why etcd's last request failed; empty if it succeeded."""
+        self._reached = clock.monotonic()
+        """When etcd or a leader was last heard."""
         self._listening = listening
+        self._token = ""
+        """See `Leader.token`."""
+        self._got_damage = False
+        """Whether the last bytes from a leader failed verification."""
         self._turn = threading.RLock()
         self._session: Connection | None = None
         self._look_now = threading.Event()
@@ -87,6 +110,9 @@ class Node:
         self._is_lost = False
         """Whether it was logged that etcd does not know this cluster."""
         self._follower = Follower(engine)
+        self.scrubber = Scrubber(engine, self._leave_session)
+        self.scrubber.has_verified.wait(VERIFY_SECONDS)
+        engine.on_damage = self.scrubber.suspect
         self._threads = [
             threading.Thread(target=work, name=f"kafkalite-node-{name}", daemon=True)
             for work in (self._listen, self._watch)
@@ -118,10 +144,18 @@ class Node:
         with self._turn:
             with contextlib.suppress(KafkaliteError, OSError):  # such as a damaged journal, which is replaced next
                 self._step_down("the host ends")
-            if self._session is not None:
-                self._session.hang_up()
+            self._leave_session()
         for thread in self._threads:
             thread.join()
+        self.engine.on_damage = bool
+        self.scrubber.close()
+
+    def _leave_session(self) -> None:
+        """Acknowledge nothing more on the present connection. Its leader may connect again."""
+        with self._turn:
+            if self._session is not None:
+                self._session.hang_up()
+                self._session = None
 
     def _end(self, why: str, *, needs_copy: bool) -> None:
         log().warning("%s: %s", self.copy, why)
@@ -157,6 +191,8 @@ class Node:
             if hello.kind == STATUS:
                 connection.send(Message(STATUS, body=facts(**self.status())))
                 return
+            if hello.kind == FORWARD:
+                self._answer_forwarded(connection, hello)
             if hello.kind != HELLO:
                 return
             leader, epoch = host_of(hello.facts["leader"]), hello.epoch
@@ -194,12 +230,27 @@ class Node:
             if self.leader is not None:
                 self._step_down(f"{hello.facts['leader']} leads epoch {hello.epoch}")
             self._promise(hello.epoch)
-            if self._session is not None:
-                self._session.hang_up()
+            self._leave_session()
+            self._learn_leader(hello)
+            if self.scrubber.damage and not hello.facts.get("is_damaged", True):
+                self._end("this copy is damaged, and is replaced", needs_copy=True)
+                return False
             self._session = connection
-            boundaries, era = self._follower.boundaries(), self._follower.era
-            connection.send(Message(TAIL, hello.epoch, body=facts(copy=self.copy, boundaries=boundaries, era=era)))
+            tail = facts(
+                copy=self.copy, boundaries=self._follower.boundaries(), era=self._follower.era,
+                published_era=self.engine.index.positions().era, is_damaged=bool(self.scrubber.damage),
+                got_damage=self._got_damage,
+            )  # fmt: skip
+            self._got_damage = False
+            connection.send(Message(TAIL, hello.epoch, body=tail))
         return True
+
+    def _learn_leader(self, hello: Message) -> None:
+        """Clients must be told of a new leader even if this host cannot reach etcd."""
+        record, leader = self.record, hello.facts["leader"]
+        self._token = hello.facts.get("token", "")
+        if record is not None and record.epoch < hello.epoch and host_of(leader) in self.others:
+            self.record = record._replace(epoch=hello.epoch, leader=leader, in_sync=sorted({*record.in_sync, leader}))
 
     def _may_be(self, epoch: int) -> bool:
         """Whether there can be such an epoch. A copy follows the next one without etcd, and no arbitrary one: if none
@@ -211,10 +262,15 @@ class Node:
     def _follow(self, connection: Connection, epoch: int) -> None:
         while True:
             message = connection.receive()
+            self._reached = clock.monotonic()
             if message.kind != BLOCKED:
-                self._heard = epoch, clock.monotonic()
+                self._heard = epoch, self._reached
             with self._turn:
                 if self._session is not connection or self.ended.is_set():
+                    return
+                if message.kind == AHEAD:
+                    self.is_ahead = True
+                    self._end("the leader lacks commits that this copy has published", needs_copy=False)
                     return
                 if message.kind == COPY:
                     self._end("this copy does not fit the leader's, and is replaced", needs_copy=True)
@@ -224,10 +280,20 @@ class Node:
                     return
                 if message.kind == START:
                     self._follower.cut(message.position)
-                elif message.kind == DATA:
-                    self._follower.append(message.position, message.body)
+                elif message.kind == DATA and not self._append(message):
+                    return
                 connection.send(Message(ACK, epoch, position=self._follower.end.position))
                 self._follower.publish(message.published)
+
+    def _append(self, data: Message) -> bool:
+        """Return False if the bytes fail verification. The damage may be the leader's, so this copy stays."""
+        try:
+            self._follower.append(data.position, data.body)
+        except CorruptRecordError as error:
+            log().warning("%s refuses what the leader sent: %s", self.copy, str(error))
+            self._got_damage = True
+            self.scrubber.suspect()
+        return not self._got_damage
 
     def _look_for_life(self, leader: str, epoch: int) -> None:
         """After a lost connection: if the leader's host goes on refusing new ones, its process is dead."""
@@ -261,10 +327,17 @@ class Node:
                 else:
                     if leader.open_if_confirmed():
                         self._open(leader)
+                    if self.scrubber.damage and leader.has_intact_successor():
+                        leader.stop(f"its journal is damaged: {self.scrubber.damage}")
+                        continue
                     leader.manage(self._etcd)
                     self.record = leader.record
+                    self._etcd_answered()
             except Unanswered as error:
                 log().info("%s: %s", self.copy, str(error))
+                self._etcd_error = str(error)
+                if leader is not None and self.is_isolated:
+                    leader.stop(f"it has reached neither etcd nor a follower for {ISOLATION_SECONDS:g} seconds")
             except CorruptRecordError as error:
                 self._end(f"the journal is damaged: {error}", needs_copy=True)
             except (KafkaliteError, OSError) as error:
@@ -276,13 +349,17 @@ class Node:
             self._look_now.wait(LOOK_SECONDS if self.leader is None else MANAGE_SECONDS)
             self._look_now.clear()
 
+    def _etcd_answered(self) -> None:
+        self._reached, self._etcd_error = clock.monotonic(), ""
+
     def _look(self) -> None:
         """As a follower: learn who leads, and take over if that is this copy's turn."""
         found, floor = self._etcd.get(RECORD, FLOOR)
+        self._etcd_answered()
         if found.value is None:
             self._found_cluster(found)
             return
-        record = ClusterRecord(**found.value)
+        record, self._is_lost = ClusterRecord(**found.value), False
         if record != self.record:
             self.record = record
             run = self.engine.run_directory
@@ -290,15 +367,17 @@ class Node:
                 write_leader(run, self.members[host_of(record.leader)].bootstrap)
         if record.epoch != self._heard[0]:
             self._heard = record.epoch, clock.monotonic()
-        is_silent = clock.monotonic() - self._heard[1] > SILENCE
-        is_gone = is_silent or self._suspected == record.epoch or record.leader == self.copy
+        silence = clock.monotonic() - self._heard[1]
+        is_gone = silence > SILENCE or self._suspected == record.epoch or record.leader == self.copy
+        if self.scrubber.damage:  # it leads only if no intact copy does: most of its records are still readable
+            is_gone = silence > REST
         is_able = clock.monotonic() >= self._rests_until
         if is_gone and is_able and self.copy in record.in_sync and record.epoch >= self.epoch:
             self._take_over(record, found, floor)
 
     def _found_cluster(self, found: Found) -> None:
-        """The first host of `--peers` begins a new cluster with its store."""
-        if self.epoch:
+        """The first host of `--peers` founds a cluster with its store. `Host` has made sure that no peer has one."""
+        if self.epoch or self.record is not None:
             if self._is_lost:
                 return
             self._is_lost = True
@@ -315,9 +394,7 @@ class Node:
         with self._turn:  # this copy acknowledges nothing from here on
             if self.ended.is_set() or self.leader is not None or record.epoch < self.epoch:
                 return
-            if self._session is not None:
-                self._session.hang_up()
-                self._session = None
+            self._leave_session()
             if floor.value and not self._has(*floor.value):
                 log().error("%s lacks %#x, which was published: it goes on as a new copy", self.copy, floor.value[0])
                 self.engine.note_replica(new_copy(), self.epoch)
@@ -332,8 +409,9 @@ class Node:
             published = self._follower.published
             self._follower.begin(wanted.epoch)
             self.leader = Leader(
-                self.engine, self.copy, self.others, won, self._follower.end, published, self._look_now.set
-            )
+                self.engine, self.copy, self.others, won, self._follower.end, published, self._look_now.set,
+                self.scrubber,
+            )  # fmt: skip
             self.record = self.leader.record
             self.engine.committer.leadership = self.leader  # it refuses appends until it is open
         log().warning("%s takes over in epoch %d", self.copy, wanted.epoch)
@@ -386,7 +464,41 @@ class Node:
         if leader.is_open:
             self.changed.set()
 
+    # Forwarding
+
+    def forward(self, envelope: Envelope) -> bytes | None:
+        """Send a client's request to the leader; see `Cluster.forward`."""
+        record, is_heard = self.record, clock.monotonic() - self._heard[1] < LATE
+        leader = None if record is None else self.others.get(host_of(record.leader))
+        if leader is None or not is_heard or len(envelope.body) > MAX_FORWARDED_BYTES:
+            return None
+        try:
+            with contextlib.closing(connect(leader.replication, 2 * LATE, leader.secret)) as connection:
+                connection.send(Message(FORWARD, body=facts(token=self._token)))
+                connection.send(Message(DATA, body=facts(sender=envelope[:-1])))
+                connection.send(Message(DATA, body=envelope.body))
+                return connection.receive().body
+        except OSError as error:
+            log().info("%s could not forward a request to %s: %s", self.copy, leader.name, str(error))
+            return None
+
+    def _answer_forwarded(self, connection: Connection, greeting: Message) -> None:
+        leader, answer = self.leader, self.answer
+        if leader is None or answer is None or not hmac.compare_digest(greeting.facts["token"], leader.token):
+            return
+        api_key, version, client_id, principal, host = connection.receive(MAX_FORWARDED_BYTES).facts["sender"]
+        envelope = Envelope(api_key, version, client_id, principal, host, connection.receive(MAX_FORWARDED_BYTES).body)
+        with contextlib.suppress(RuntimeError, CancelledError, KafkaliteError):  # the server is closing
+            connection.send(Message(DATA, body=answer(envelope).result(2 * LATE)))
+
     # What others ask
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether this host has lost contact with etcd and with the other hosts, so that any of them may lead now."""
+        leader = self.leader
+        reached = self._reached if leader is None else max(self._reached, leader.reached)
+        return bool(self._etcd_error) and clock.monotonic() - reached > ISOLATION_SECONDS
 
     @property
     def is_leading(self) -> bool:
@@ -396,15 +508,21 @@ class Node:
 
     def status(self) -> dict[str, Any]:
         """What this host knows."""
-        record, positions = self.record, self.engine.index.positions()
+        record, leader, positions = self.record, self.leader, self.engine.index.positions()
+        in_sync = leader.in_sync_now() if leader is not None else () if record is None else record.in_sync
+        damage = self.scrubber.damage
+        lost = "etcd has no record of this cluster: run `kafkalite cluster recover`" if self._is_lost else ""
         return {
             "members": addresses(self.members),
             "copy": self.copy,
             "store": self.engine.journal.store_id.hex(),
-            "role": "leader" if self.is_leading else "follower" if self.leader is None else "taking over",
+            "role": "leader" if self.is_leading else "follower" if leader is None else "taking over",
             "epoch": self.epoch,
             "published": positions.published,
             "chain": positions.chain,
             "leader": "" if record is None else host_of(record.leader),
-            "in_sync": [] if record is None else list(map(host_of, record.in_sync)),
+            "in_sync": list(map(host_of, in_sync)),
+            "copies_in_sync": list(in_sync),
+            "is_damaged": bool(damage),
+            "problem": damage or lost or self._etcd_problem() or self._etcd_error,
         }

@@ -18,11 +18,11 @@ from kafkalite import clock
 from kafkalite.clock import Deadline
 from kafkalite.cluster.connection import HELLO, TAIL, Message, connect, facts
 from kafkalite.cluster.etcd import Etcd, Found, Unanswered
-from kafkalite.cluster.host import ask_host
 from kafkalite.cluster.leader import LATE, new_term
 from kafkalite.cluster.member import Member
 from kafkalite.cluster.node import LOOK_SECONDS
 from kafkalite.cluster.record import FLOOR, MIN_IN_SYNC, RECORD, ClusterRecord
+from kafkalite.cluster.status import ask_host
 from kafkalite.errors import ConfigError, KafkaTimeoutError, NotEnoughReplicasError
 
 GREETING_TIMEOUT: Final = 10.0

@@ -4,6 +4,7 @@ With TLS, both sides of a connection between hosts prove that they have the key,
 this one. The hosts' etcd does the same with the same file. Kafka's clients check the hosts by the certificate alone.
 """
 
+import contextlib
 import os
 import shutil
 import ssl
@@ -41,6 +42,21 @@ class Secret:
     def certificate(self) -> str:
         """The certificate alone, in PEM: nothing secret."""
         return BEGIN + self.path.read_text(encoding="ascii").partition(BEGIN)[2]
+
+    def is_valid_for(self, host: str) -> bool:
+        """Whether the certificate names this address, which etcd and Kafka clients check when they connect."""
+        checking = ssl.create_default_context(cadata=self.certificate)
+        checking.verify_flags = ssl.VERIFY_DEFAULT
+        to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = checking.wrap_bio(to_client, to_server, server_hostname=host)
+        server = self.for_clients.wrap_bio(to_server, to_client, server_side=True)
+        try:
+            for side in (client, server, client):
+                with contextlib.suppress(ssl.SSLWantReadError):
+                    side.do_handshake()
+        except ssl.SSLCertVerificationError:
+            return False
+        return True
 
 
 def make_secret(name: str, hosts: Iterable[str]) -> Path:

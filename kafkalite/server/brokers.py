@@ -15,6 +15,8 @@ class Brokers(NamedTuple):
     """Its id; -1 while there is none."""
     in_sync: Sequence[int]
     epoch: int
+    is_isolated: bool = False
+    """Whether this broker reaches neither a leader nor etcd, so that its metadata may be stale."""
 
     @property
     def online(self) -> Mapping[int, tuple[str, int]]:
@@ -32,8 +34,21 @@ class Brokers(NamedTuple):
         return self.addresses.get(self.leader, ("", -1))
 
 
+class Envelope(NamedTuple):
+    """A client's request on its way from a follower to the leader; see `forwarding`."""
+
+    api_key: int
+    version: int
+    client_id: str
+    principal: str
+    host: str
+    body: bytes
+
+
 class Cluster(NamedTuple):
     """What a server needs to know of a replicated store. Each change between leading and following has a new server."""
 
     is_leading: bool
     brokers: Callable[[], Brokers]
+    forward: Callable[[Envelope], bytes | None] = lambda _: None
+    """Blocks until it has the body of the leader's response; returns None if the leader does not answer."""

@@ -45,6 +45,16 @@ class Call(NamedTuple):
             return self.broker.cluster.brokers()
         return Brokers({NODE_ID: self.address}, NODE_ID, (NODE_ID,), self.broker.leader_epoch)
 
+    def brokers_to_announce(self) -> Brokers:
+        """As `brokers`, for a client that is looking for the leader.
+
+        An isolated follower closes the connection after its response: clients keep asking a broker that answers.
+        """
+        brokers, cluster = self.brokers, self.broker.cluster
+        if brokers.is_isolated and cluster is not None and not cluster.is_leading:
+            self.stream.end()
+        return brokers
+
     @property
     def client_host(self) -> str:
         """The client's address, in Kafka's form."""

@@ -32,9 +32,10 @@ def controller_code_of(error: KafkaliteError) -> int:
 
 
 def forwarded_code_of(error: KafkaliteError) -> int:
-    """Kafka's code for an error of a change that clients send to any broker, because Kafka's would forward it.
+    """Kafka's code for an error of a change that clients send to any broker; see `forwarding`.
 
-    Raises a `NotLeaderError`, which ends the connection: only then does Java's `AdminClient` ask another broker.
+    Raises `NotLeaderError` if the change could not be forwarded. That closes the connection: only then does Java's
+    `AdminClient` ask another broker.
     """
     if isinstance(error, NotLeaderError):
         raise error

@@ -208,6 +208,7 @@ class PartitionLogs:
                 return self._fetch(wanted, max_bytes, is_first, reads_committed)  # it was removed meanwhile
             else:
                 name, number = wanted.topic.name, wanted.partition
+                self._engine.on_damage()
                 raise CorruptRecordError(
                     f"topic {name!r}, partition {number}: the batch at offset {wanted.offset} is damaged. "
                     f"`kafkalite check` locates the damage; fetch from {row.last_offset + 1} on, or restore a backup"

@@ -20,8 +20,10 @@ from kafkalite.aio.threads import tell_loop
 from kafkalite.config import ConfigMapping, ServerSettings
 from kafkalite.errors import ConfigError, StoreBusyError, noted_on
 from kafkalite.records.checksum import crc32c
+from kafkalite.server import forwarding
+from kafkalite.server.apis import HANDLERS
 from kafkalite.server.broker import Broker
-from kafkalite.server.brokers import Cluster
+from kafkalite.server.brokers import Cluster, Envelope
 from kafkalite.server.listener import Listener
 from kafkalite.server.tls import server_context
 from kafkalite.storage.engine import Engine
@@ -148,6 +150,15 @@ class Server:
             _let_go(self._store._engine)
             if self._closes_store:
                 self._store.close()
+
+    def _answer(self, envelope: Envelope) -> "Future[bytes]":
+        """Handle a request that a follower forwarded. Raises `RuntimeError` if the server is closed."""
+        answering = forwarding.answer(self._broker, HANDLERS[envelope.api_key], envelope)
+        try:
+            return asyncio.run_coroutine_threadsafe(answering, self._loop)
+        except RuntimeError:
+            answering.close()
+            raise
 
     def _run(self, listening: socket.socket, settings: dict[str, Any], started: "Future[None]") -> None:
         try:

@@ -70,6 +70,8 @@ class Engine:
         """The `Cleaner` of this process. The engine only keeps it."""
         self.on_new_segment: Callable[[], object] = bool
         """Called when the journal needs one more segment."""
+        self.on_damage: Callable[[], object] = bool
+        """Called when a Kafka client asks for a batch that is damaged."""
         self.before_close: Callable[[], object] = bool
         """Called before the last handle is closed."""
         self.on_undecided: Callable[[Engine], bool] = lambda _: False

@@ -1,7 +1,7 @@
 """The table of handlers. ApiVersions lists the APIs in it."""
 
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final
+from collections.abc import Mapping
+from typing import Final
 
 from kafkalite.schemas.apis import APIS
 from kafkalite.schemas.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
@@ -116,9 +116,8 @@ from kafkalite.server.apis.share_group_describe import share_group_describe
 from kafkalite.server.apis.share_group_heartbeat import share_group_heartbeat
 from kafkalite.server.apis.sync_group import sync_group
 from kafkalite.server.apis.txn_offset_commit import txn_offset_commit
-from kafkalite.server.call import Call
+from kafkalite.server.forwarding import Handler, forwarded
 
-Handler = Callable[[Any, Call], Awaitable[Any]]
 """Takes a request and returns its response. It returns None for no response, or a function that waits for the response
 while the connection takes the next request.
 """
@@ -181,8 +180,11 @@ _HANDLERS: Final[Mapping[int, Handler]] = {
     CREATE_ACLS.key: create_acls,
 }
 
+_FORWARDED: Final = (ALTER_CONFIGS, INCREMENTAL_ALTER_CONFIGS, ALTER_CLIENT_QUOTAS, CREATE_ACLS, DELETE_ACLS)
+"""The changes that clients send to any broker. They send all others to the controller or to a coordinator."""
 HANDLERS: Final[Mapping[int, Handler]] = {
     **_HANDLERS,
+    **{api.key: forwarded(api, _HANDLERS[api.key]) for api in _FORWARDED},
     API_VERSIONS.key: ApiVersions(APIS[key] for key in sorted({*_HANDLERS, API_VERSIONS.key})),
 }
 """The handler of each API, by its key."""

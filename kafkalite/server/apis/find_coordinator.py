@@ -5,6 +5,7 @@ from typing import Final
 
 from kafkalite.model import ResourceType
 from kafkalite.schemas.apis.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
+from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError
 
@@ -17,7 +18,8 @@ INVALID_REQUEST: Final = 42
 async def find_coordinator(request: FindCoordinatorRequest, call: Call) -> FindCoordinatorResponse:
     """Before version 4 a request has one key, and the response itself has its answer."""
     keys = request.coordinator_keys if call.version >= 4 else [request.key]
-    found = await call.run(lambda: [_found(request.key_type, key, call) for key in keys])
+    brokers = call.brokers_to_announce()
+    found = await call.run(lambda: [_found(request.key_type, key, brokers, call) for key in keys])
     if call.version >= 4:
         return FindCoordinatorResponse(coordinators=found)
     only = found[0]
@@ -30,8 +32,7 @@ async def find_coordinator(request: FindCoordinatorRequest, call: Call) -> FindC
     )
 
 
-def _found(key_type: int, key: str, call: Call) -> Coordinator:
-    brokers = call.brokers
+def _found(key_type: int, key: str, brokers: Brokers, call: Call) -> Coordinator:
     host, port = brokers.leader_address
     try:
         if not 0 <= key_type < len(KINDS):

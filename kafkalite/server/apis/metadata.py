@@ -1,7 +1,8 @@
 """Metadata, versions 0 to 13: the server's address, topics and their partitions.
 
 A missing topic is created, as in Kafka, if both the server (`auto_create_topics_enable`) and the client allow it. It
-gets `num_partitions` partitions. One broker leads every partition; only that one creates topics.
+gets `num_partitions` partitions. One broker leads every partition. The others forward to it a request that creates a
+topic.
 """
 
 import contextlib
@@ -10,6 +11,7 @@ from typing import Final
 
 from kafkalite.errors import KafkaliteError, NotLeaderError, TopicSettingsError, UnknownTopicError, UnknownTopicIdError
 from kafkalite.schemas.apis.metadata import (
+    METADATA,
     MetadataRequest,
     MetadataRequestTopic,
     MetadataResponse,
@@ -20,6 +22,7 @@ from kafkalite.schemas.apis.metadata import (
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
+from kafkalite.server.forwarding import forward
 from kafkalite.server.rights import NOT_ASKED
 from kafkalite.storage.catalogue import TopicState
 
@@ -32,10 +35,14 @@ FIRST_WITHOUT_NAME: Final = 12
 async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
     """All topics if the request names none: null, or in version 0 an empty list."""
     topics = await call.run(_topics, request, call)
+    if any(topic.error_code == LEADER_NOT_AVAILABLE for topic in topics):
+        response: MetadataResponse | None = await forward(METADATA, request, call)
+        if response is not None:
+            return response
     rights = NOT_ASKED
     if request.include_cluster_authorized_operations:
         rights = await call.run(call.authorized_operations, "CLUSTER")
-    brokers = call.brokers
+    brokers = call.brokers_to_announce()
     return MetadataResponse(
         brokers=[
             MetadataResponseBroker(node_id=node_id, host=host, port=port)
@@ -88,9 +95,10 @@ def _find(wanted: MetadataRequestTopic, call: Call, *, may_create: bool) -> Topi
 
 def _described(topic: TopicState, brokers: Brokers, rights: int) -> MetadataResponseTopic:
     replicas, offline = list(brokers.addresses), brokers.offline
+    code = LEADER_NOT_AVAILABLE if brokers.leader < 0 else 0
     partitions = [
         MetadataResponsePartition(
-            error_code=0, partition_index=number, leader_id=brokers.leader, leader_epoch=brokers.epoch,
+            error_code=code, partition_index=number, leader_id=brokers.leader, leader_epoch=brokers.epoch,
             replica_nodes=replicas, isr_nodes=brokers.in_sync, offline_replicas=offline,
         )
         for number in range(topic.partition_count)

@@ -4,6 +4,9 @@ Requests to etcd arrive late, twice or never, and their answers are lost. Hosts 
 back to an older copy. etcd loses its data, and `recover` lets the hosts go on. After each step two things must hold:
 every copy that etcd names as in sync has all that was published, and what was published never changes.
 
+An operator can break both with `recover --force`. Even then, no host loses what it has published (rule 7). And once an
+isolated leader's timeout has passed, it no longer answers as leader (rule 8).
+
 `broken` names a rule that the world breaks: then it must come to harm, or the model would prove nothing.
 """
 
@@ -46,6 +49,8 @@ class Host:
     published: int = 1
     has_lost_disk: bool = False
     """Whether it lacks something since then."""
+    is_isolated: bool = False
+    """Whether it reaches neither etcd nor another host."""
     role: str = "follower"
     term: float = 0
     session: tuple[int, float, float] | None = None
@@ -81,6 +86,13 @@ class World:
         """How seldom hosts fail."""
         self.etcd_losses = draw.choice((0, 0, 4))
         """How often etcd loses its data."""
+        self.may_force = draw.random() < 0.1
+        self.is_forced = False
+        """Whether an operator has let a copy lead that may lack records."""
+        self.isolations = draw.choice((0, 0, 1))
+        """How often a host is isolated, or reconnected."""
+        if draw.random() < 0.1:
+            self.record = Record(0, None, 0, frozenset())
 
     def step(self) -> None:
         """One event, for one host and perhaps another, and what must hold after it."""
@@ -89,19 +101,23 @@ class World:
             (8, self.etcd_takes_a_request), (6, self.an_answer_comes), (4, self.take_over), (11, self.meet),
             (20, self.follow), (18, self.an_ack_comes), (12, self.publish), (10, self.append), (7, self.manage),
             (2, self.fail), (1, self.lose_disk), (self.etcd_losses, self.etcd_loses_its_data),
-            (3 * self.etcd_losses, self.recover),
+            (3 * self.etcd_losses, self.recover), (2, self.found), (self.may_force, self.force),
+            (self.isolations, self.isolate), (self.isolations, self.time_out),
         )  # fmt: skip
         (event,) = self.draw.choices([event for _, event in events], [weight for weight, _ in events])
+        kept = [one.log[: one.published] for one in self.hosts]
         event(host, other)
-        for one in self.hosts:
-            if one.copy in self.record.in_sync:
+        for one, log in zip(self.hosts, kept, strict=True):
+            assert event == self.lose_disk or one.log[: len(log)] == log, "a copy lost what it had published"
+            if one.copy in self.record.in_sync and not self.is_forced:
                 assert one.log[: len(self.published)] == self.published, "in sync, and lacks what was published"
 
     # etcd
 
     def ask(self, host: Host, record: Record) -> None:
         host.asked = nonce = self.draw.random()
-        self.requests.append((host.revision, replace(record, nonce=nonce), host.number, host.term))
+        if not host.is_isolated:
+            self.requests.append((host.revision, replace(record, nonce=nonce), host.number, host.term))
 
     def etcd_takes_a_request(self, *_: Host) -> None:
         if not self.requests:
@@ -164,7 +180,34 @@ class World:
             record = replace(self.record, in_sync=frozenset([copy]))
         self.record, self.revision = record, self.revision + 1
 
+    def force(self, host: Host, _: Host) -> None:
+        """`recover --force`, or an etcd that is restored from a backup: any copy may be the next leader."""
+        epoch = max(self.record.epoch, *(one.epoch for one in self.hosts)) + 1000
+        self.record, self.revision = Record(epoch, None, 0, frozenset([host.copy])), self.revision + 1
+        self.is_forced = True
+
     # Leading
+
+    def found(self, *_: Host) -> None:
+        """The first host founds a cluster if etcd has none, and no host has an epoch."""
+        host = self.hosts[0]
+        has_epochs = any(one.epoch for one in self.hosts)
+        if self.record.epoch or self.record.in_sync or host.epoch or host.role != "follower":
+            return
+        if not has_epochs and len(self.published) > 1:  # all disks were lost: no rule can help
+            return
+        if not has_epochs or self.broken == "founds a cluster without asking its peers":
+            host.role, host.revision = "candidate", self.revision
+            self.ask(host, Record(1, host.copy, host.term, frozenset([host.copy])))
+
+    def time_out(self, host: Host, _: Host) -> None:
+        """A few seconds pass, in which a leader tries to reach etcd and its followers."""
+        is_idle = host.published == len(host.log)
+        if (host.role == "leader" and host.is_isolated and not (is_idle and self.broken == "an idle leader stays")) or (
+            host.role == "leader" and not host.is_isolated and self.record.epoch > host.epoch
+        ):
+            host.restart(self.draw)
+        assert host.role != "leader" or host.epoch >= self.record.epoch, "a deposed leader keeps its clients"
 
     def take_over(self, host: Host, _: Host) -> None:
         """Whenever a copy thinks so: no rule depends on time."""
@@ -181,6 +224,8 @@ class World:
         """A leader connects to another host, which cuts its journal where they differ."""
         if host.role != "leader" or host is other or other.role == "candidate" or host.record is None:
             return
+        if host.is_isolated or other.is_isolated:
+            return
         if host.record.epoch < other.epoch:
             host.role = "follower" if self.draw.random() < 0.5 else host.role
             return
@@ -189,6 +234,10 @@ class World:
         common = next((at for at, (one, two) in enumerate(pairs) if one != two), min(len(host.log), len(other.log)))
         if self.broken == "a follower cuts to what it knows as published":
             common = min(common, other.published)
+        if common < other.published and self.broken != "replaces a copy that is ahead":
+            assert self.is_forced, "a leader lacks what was published"
+            other.restart(self.draw)
+            return
         if other.copy in host.record.in_sync and common < host.published:
             other.copy = other.number, self.draw.random()
         del other.log[common:]
@@ -202,7 +251,7 @@ class World:
             return
         number, term, session = host.session
         leader = self.hosts[number]
-        peer = leader.peers.get(host.number)
+        peer = None if host.is_isolated or leader.is_isolated else leader.peers.get(host.number)
         if leader.role == "leader" and leader.term == term and peer and peer.session == session:
             host.log += leader.log[len(host.log) :][: self.draw.choice((1, 2, 9))]
             host.published = max(host.published, min(len(host.log), leader.published))
@@ -228,7 +277,8 @@ class World:
         have = {peer.copy: peer.acknowledged for peer in host.peers.values()} | {host.copy: len(host.log)}
         end = min(have.get(copy, 0) for copy in host.waits_for)
         if end > host.published:
-            assert self.published[:end] == host.log[: min(end, len(self.published))], "published bytes changed"
+            is_same = self.published[:end] == host.log[: min(end, len(self.published))]
+            assert is_same or self.is_forced, "published bytes changed"
             host.published = end
             self.published += host.log[len(self.published) : end]
 
@@ -259,6 +309,9 @@ class World:
     def fail(self, host: Host, _: Host) -> None:
         if self.draw.random() < self.calm:
             host.restart(self.draw)
+
+    def isolate(self, host: Host, _: Host) -> None:
+        host.is_isolated = self.draw.random() < 0.3
 
     def lose_disk(self, host: Host, _: Host) -> None:
         """The host comes back with an older copy, or an empty one."""

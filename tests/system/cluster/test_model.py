@@ -17,6 +17,9 @@ from tests.default.cluster.test_model import harm
         pytest.param("hosts go on with an old leader during a recovery", marks=pytest.mark.full),  # rarely does harm
         "recovers without two hosts",
         "recovers the longest journal",
+        "founds a cluster without asking its peers",
+        "replaces a copy that is ahead",
+        "an idle leader stays",
     ],
 )
 def test_a_broken_rule_does_harm(rule: str) -> None:
