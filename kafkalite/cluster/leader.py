@@ -413,10 +413,9 @@ class _Peer:
         if number < headers[0].number:
             return era > headers[0].era
         for header, following in pairwise(headers):
-            if header.number == number and engine.journal.mark(
-                header, following.predecessor, following.predecessor_chain
-            ):
-                return era != header.era or boundary.position > following.predecessor
+            last = End(following.predecessor, following.predecessor_chain)
+            if header.number == number and engine.journal.mark(header, *last):
+                return era != header.era or boundary.position > last.position
         sum(verify(engine, number))
         return True
 

@@ -112,7 +112,7 @@ def verify(engine: Engine, only: int | None = None) -> Iterator[int]:
 
 
 def _verify_segment(journal: Journal, part: Part) -> Iterator[int]:
-    """Follow the chain of a segment's frames. A read error of a memory map would kill the process, so this uses none."""
+    """Follow the chain of a segment's frames. It uses no memory map, where a read error would kill the process."""
     header = part.header
     at, chain, data, start = segment.HEADER_SIZE, header.checksum, b"", 0
     try:

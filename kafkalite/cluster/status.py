@@ -50,7 +50,7 @@ def _ask(member: Member) -> dict[str, Any]:
 
 
 def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
-    """A host is in sync only if it answers, is not damaged, and the leader of the latest epoch has heard it just now."""
+    """A host is in sync only if it answers, is intact, and is connected to the leader of the latest epoch."""
     epoch = max((answer.get("epoch") or 0 for answer in answers.values()), default=0)
     leader = next((one for one in answers.values() if one.get("role") == "leader" and one["epoch"] == epoch), None)
     copies = () if leader is None else leader["copies_in_sync"]
