@@ -74,8 +74,10 @@ def peer_problems(members: Mapping[str, Member], me: str) -> list[str]:
         try:
             if name != me and [list(one) for one in _ask(member).get("members", {}).items()] != expected:
                 found.append(f"{name} runs with other --peers")
-        except (ssl.SSLError, ConnectionResetError, ValueError):
-            found.append(f"{name} refuses this host: start both with the same --secret")
-        except OSError as error:
-            found.append(f"{name} does not answer at {member.host}, port {member.replication[1]} ({error})")
+        except (OSError, ValueError) as error:
+            is_connected = isinstance(error, (ssl.SSLError, ConnectionError, ValueError))
+            if is_connected and not isinstance(error, ConnectionRefusedError):
+                found.append(f"{name} refuses this host: start both with the same --secret")
+            else:
+                found.append(f"{name} does not answer at {member.host}, port {member.replication[1]} ({error})")
     return found

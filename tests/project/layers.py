@@ -117,12 +117,12 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "open": {
         "disk": "as `os`",
         "cluster.secret": "reads the secret, a PEM file",
-        "cluster.etcd_process": "writes the certificate for etcd",
+        "cluster.etcd_process": "writes the certificate for etcd, and keeps its log",
     },
     "shutil": {
         "maintenance.backup": "removes what a killed backup left",
         "cluster.copying": "removes a replaced store, and unfinished copies",
-        "cluster.etcd_process": "finds the program etcd",
+        "cluster.etcd_process": "finds the program etcd, and rotates its log",
         "cluster.secret": "finds the program openssl",
         "store": "removes the temporary directory of a `:memory:` store",
     },

@@ -15,6 +15,8 @@ from kafkalite.cluster import leader as leader_module
 from kafkalite.cluster import node as node_module
 from kafkalite.cluster.connection import (
     COPY,
+    DATA,
+    FORWARD,
     HEAD,
     HELLO,
     MAGIC,
@@ -27,17 +29,20 @@ from kafkalite.cluster.connection import (
     facts,
 )
 from kafkalite.cluster.etcd import Found, Unanswered
+from kafkalite.cluster.host import _brokers
 from kafkalite.cluster.member import parse_peers
 from kafkalite.cluster.node import Node
 from kafkalite.cluster.record import ClusterRecord
 from kafkalite.errors import StoreFullError
 from kafkalite.storage import segment
 from kafkalite.storage.follower import Follower
+from kafkalite.storage.recovery import End
 from kafkalite.store import Store
 from tests.conftest import OpenStore
-from tests.kit.manual_clock import until
+from tests.kit.manual_clock import ManualClock, until
 
 NOTHING = Found(None, 0)
+HOUR = 3600.0
 
 
 @pytest.fixture
@@ -69,7 +74,8 @@ def _raise(error: OSError) -> None:
 
 
 @pytest.fixture
-def node(store: Store, etcd: Mock, listening: Mock) -> Iterator[Node]:
+def node(store: Store, etcd: Mock, listening: Mock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
+    monkeypatch.setattr(node_module, "ISOLATION_SECONDS", HOUR)  # its threads move the manual clock
     members = parse_peers("a=127.0.0.1:1,b=127.0.0.1:5,c=127.0.0.1:9")
     node = Node(store._engine, "a", members, etcd, listening)
     yield node
@@ -235,3 +241,76 @@ def test_a_deposed_leader_does_not_replace_a_copy(node: Node) -> None:
     node._session = Mock()
     node._follow(deposed, 1)
     assert not node.needs_copy
+
+
+def test_an_idle_leader_that_reaches_nobody_steps_down(node: Node, manual_clock: ManualClock) -> None:
+    lead(node)
+    until(lambda: node.is_leading)
+    assert _brokers(node).leader == 1
+    manual_clock.jump(HOUR)
+    until(lambda: node.leader is None)
+    assert (_brokers(node).leader, _brokers(node).is_isolated) == (-1, True)
+
+
+def test_a_leader_that_reaches_a_follower_is_not_isolated(node: Node, manual_clock: ManualClock) -> None:
+    lead(node)
+    until(lambda: node.is_leading and node._etcd_error)
+    assert node.leader is not None
+    node.leader.reached += 2 * HOUR
+    manual_clock.jump(2 * HOUR)
+    assert not node.is_isolated
+
+
+def test_a_follower_without_etcd_names_the_leader_that_it_follows(node: Node, peer: Connection) -> None:
+    store = node.engine.journal.store_id.hex()
+    node.record = ClusterRecord(1, "b:1", ["a:1", "b:1"], "", store)
+    peer.send(Message(HELLO, 2, body=facts(leader="c:1", store=store)))
+    assert peer.receive().kind == TAIL
+    assert (_brokers(node).leader, _brokers(node).epoch) == (3, 2)
+
+
+def test_damaged_bytes_from_the_leader_do_not_cost_the_follower_its_copy(node: Node, listening: Mock) -> None:
+    hello = Message(HELLO, 1, body=facts(leader="nobody", store=node.engine.journal.store_id.hex()))
+    for got_damage in (False, True):
+        with contextlib.closing(connect(listening.getsockname(), 60)) as leader:
+            leader.send(hello)
+            tail = leader.receive().facts
+            assert tail["got_damage"] == got_damage
+            leader.send(Message(DATA, 1, position=tail["boundaries"][-1][0], body=b"no frame"))
+            with pytest.raises(ConnectionError):
+                leader.receive()
+    assert not node.ended.is_set()
+
+
+def test_only_followers_may_forward_requests(node: Node, peer: Connection) -> None:
+    """Without a secret any local process reaches the port, and could name any user."""
+    lead(node)
+    node.answer = Mock()
+    peer.send(Message(FORWARD, body=facts(token="guessed")))
+    with pytest.raises(ConnectionError):
+        peer.receive()
+
+
+def test_a_leader_tells_an_old_copy_from_one_that_is_ahead(
+    node: Node, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leader_module, "LATE", 3600.0)  # the other hosts are not there
+    lead(node)
+    until(lambda: node.is_leading)
+    assert node.leader is not None
+    leader, ends = node.leader, []
+    for number, name in enumerate(("freed", "kept", "freed", "kept"), 1):
+        store.topic(name, max_message_bytes=1 << 24).append(random.randbytes(segment.FIRST_SIZE * 2**number // 3))
+        ends.append(leader.end)
+    assert len({segment.number_of(one.position) for one in ends}) == 4
+    store.topic("freed").delete_records({0: 2})
+    peer, era = leader.peers[0], leader.record.epoch
+    cases = [
+        (End(segment.position_of(1, segment.HEADER_SIZE), 1), 0, False),
+        (End(ends[2].position - 64, 1), era, False),
+        (End(ends[2].position - 64, 1), era - 1, True),
+        (End(ends[2].position + 4096, 1), era, True),
+        (End(ends[3].position, 1), era, True),
+        (End(ends[3].position + 64, 1), era, True),
+    ]
+    assert [peer._lacks(end, of_era, leader.end) for end, of_era, _ in cases] == [lacks for *_, lacks in cases]

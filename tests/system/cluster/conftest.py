@@ -34,6 +34,7 @@ def hosts(tmp_path: Path, etcd: str, monkeypatch: pytest.MonkeyPatch) -> Iterato
     running = Hosts(tmp_path, etcd)
     yield running
     running.stop("abc")
+    assert not running.errors
     for name in "abc":
         if (tmp_path / name).exists():
             with kafkalite.connect(tmp_path / name) as store:

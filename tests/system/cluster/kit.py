@@ -8,8 +8,11 @@ import pytest
 
 import kafkalite
 from kafkalite.cluster.host import Host, ask
+from kafkalite.cluster.member import parse_peers
 from kafkalite.cluster.node import Node
 from kafkalite.cluster.secret import Secret
+from kafkalite.cluster.status import ask_host, summarize
+from kafkalite.errors import KafkaliteError
 from kafkalite.schemas.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
 from kafkalite.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
 from tests.kit.cluster import free_ports
@@ -39,15 +42,33 @@ class Hosts:
         self.directory, self.etcd, self.secret = directory, etcd, secret
         self.ports = {name: free_ports() for name in "abc"}
         self.peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in self.ports.items())
+        self.errors: dict[str, KafkaliteError] = {}
+        """Why hosts stopped by themselves."""
         self._running: dict[str, tuple[Host, threading.Thread]] = {}
 
     def start(self, names: str) -> None:
         for name in names:
             config = {"super.users": "User:ANONYMOUS"}
             host = Host(self.directory / name, name, self.peers, [self.etcd], self.secret, config=config)
-            thread = threading.Thread(target=host.run)
+            thread = threading.Thread(target=self._run, args=(host,))
             thread.start()
             self._running[name] = host, thread
+
+    def _run(self, host: Host) -> None:
+        try:
+            host.run()
+        except KafkaliteError as error:
+            self.errors[host.name] = error
+
+    def problems(self) -> dict[str, str]:
+        """As `kafkalite cluster status` shows them; empty if the cluster is healthy."""
+        rows = summarize({name: ask_host(one) for name, one in parse_peers(self.peers, self.secret).items()})
+        return {row.host: row.problem for row in rows if row.problem}
+
+    def values(self, name: str) -> list[bytes | None]:
+        """What a host's store has in the topic `t`."""
+        with kafkalite.connect(self.directory / name, create=False) as store:
+            return [one.value for one in store.topic("t", create=False).read()]
 
     def stop(self, names: str) -> None:
         for name in names:

@@ -2,6 +2,7 @@
 
 import contextlib
 import shutil
+import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -9,10 +10,15 @@ from pathlib import Path
 
 import pytest
 
+from kafkalite.cluster import etcd_process
+from kafkalite.cluster import host as host_module
 from kafkalite.cluster.etcd import Etcd, Unanswered
 from kafkalite.cluster.etcd_process import EtcdProcess, own_etcd
 from kafkalite.cluster.host import NEW_HOST, Host, ask_host
 from kafkalite.cluster.member import Member, parse_peers
+from kafkalite.cluster.secret import Secret, make_secret
+from kafkalite.cluster.status import peer_problems
+from kafkalite.errors import ConfigError
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
 from tests.system.cluster.kit import needs_etcd
@@ -135,3 +141,86 @@ def test_hosts_without_data_begin_a_cluster_once_all_run(tmp_path: Path) -> None
                 host.stop()
         for one in running:
             one.result()
+
+
+@contextlib.contextmanager
+def started(directory: Path, members: dict[str, Member]) -> Iterator[None]:
+    with contextlib.ExitStack() as stack:
+        for name in members:
+            stack.callback(EtcdProcess(directory / name, name, members, lambda _: True).close)
+        until(lambda: all(map(is_member, members.values())))
+        yield
+
+
+@needs_etcd
+@pytest.mark.needs("openssl")
+def test_members_with_a_secret_accept_connections_from_any_address(tmp_path: Path) -> None:
+    """These come from 127.0.0.1, which the certificate does not name."""
+    addresses = {name: f"127.0.0.{number}" for number, name in enumerate("abc", 71)}
+    make_secret(str(tmp_path / "cluster.pem"), addresses.values())
+    peers = ",".join(f"{name}={address}:{free_ports()}" for name, address in addresses.items())
+    with started(tmp_path, parse_peers(peers, Secret(tmp_path / "cluster.pem"))):
+        pass
+
+
+@needs_etcd
+def test_etcd_listens_only_at_the_address_of_its_name(tmp_path: Path) -> None:
+    members = parse_peers(f"a=localhost:{free_ports()}")
+    with started(tmp_path, members):
+        for port in (members["a"].port + 2, members["a"].port + 3):
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection(("127.0.0.2", port))
+
+
+def test_not_even_insecure_opens_etcd_to_the_network(tmp_path: Path) -> None:
+    host = Host(tmp_path / "a", "a", f"a=0.0.0.0:{free_ports()},b=h2,c=h3", insecure=True)
+    with pytest.raises(ConfigError, match="without authentication"):
+        host.run()
+
+
+@needs_etcd
+@pytest.mark.needs("openssl")
+def test_a_secret_for_other_addresses_is_refused(tmp_path: Path) -> None:
+    make_secret(str(tmp_path / "cluster.pem"), ["127.0.0.1", "h2"])
+    host = Host(tmp_path / "a", "a", f"a=127.0.0.1:{free_ports()},b=h2,c=h3", secret=Secret(tmp_path / "cluster.pem"))
+    with pytest.raises(ConfigError, match="not created for h3"):
+        host.run()
+
+
+@needs_etcd
+def test_an_etcd_that_cannot_start_says_why(
+    tmp_path: Path, members: dict[str, Member], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(etcd_process, "MAX_LOG_BYTES", 1)
+    with (
+        socket.create_server(("127.0.0.1", members["a"].port + 3)),
+        contextlib.closing(EtcdProcess(tmp_path, "a", members, lambda _: True)) as process,
+    ):
+        until(lambda: "address already in use" in caplog.text and (tmp_path / "etcd.log.1").exists())
+        assert str(process.log_path) in caplog.text
+        assert "exited" in process.problem()
+
+
+@needs_etcd
+@pytest.mark.needs("openssl")
+def test_a_host_that_waits_says_for_whom(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(host_module, "REPORT_SECONDS", 0.0)
+    peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc")
+    make_secret(str(tmp_path / "cluster.pem"), ["127.0.0.1"])
+    hosts = [
+        Host(tmp_path / "a", "a", peers),
+        Host(tmp_path / "b", "b", peers, secret=Secret(tmp_path / "cluster.pem")),
+    ]
+    with ThreadPoolExecutor() as pool:
+        try:
+            for host in hosts:
+                pool.submit(host.run)
+            expected = ("b refuses this host", "a refuses this host", "c does not answer", "etcd.log")
+            until(lambda: all(text in caplog.text for text in expected))
+            assert "c does not answer" in ask_host(hosts[0].members["a"])["problem"]
+            assert "a runs with other --peers" in peer_problems(parse_peers(f"{peers},d=127.0.0.1:1"), "b")
+        finally:
+            for host in hosts:
+                host.stop()

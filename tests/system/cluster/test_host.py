@@ -35,7 +35,7 @@ from kafkalite.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProduc
 from kafkalite.schemas.apis.list_config_resources import LIST_CONFIG_RESOURCES, ListConfigResourcesRequest
 from kafkalite.schemas.apis.list_groups import LIST_GROUPS, ListGroupsRequest
 from kafkalite.schemas.apis.list_transactions import LIST_TRANSACTIONS, ListTransactionsRequest
-from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest
+from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.schemas.apis.offset_commit import (
     OFFSET_COMMIT,
     OffsetCommitRequest,
@@ -130,8 +130,7 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
 
 
 @needs_etcd
-def test_a_follower_ends_the_connections_of_clients_that_change_acls_quotas_or_settings(hosts: Hosts) -> None:
-    """Java's AdminClient asks any broker, and another one after that."""
+def test_a_follower_forwards_changes_that_clients_send_to_any_broker(hosts: Hosts) -> None:
     operation = AlterableConfig(name="retention.ms", config_operation=0, value="1000")
     configs = AlterConfigsResource(resource_type=2, resource_name="t", configs=[operation])
     acl = AclCreation(
@@ -158,11 +157,18 @@ def test_a_follower_ends_the_connections_of_clients_that_change_acls_quotas_or_s
     with hosts.leader("a") as leads:
         create_topic(leads, "t")
         append(leads, b"x")  # so the other hosts have the topic
+        until(lambda: not hosts.problems())
         for api, request, results in requests:
-            with hosts.client("b") as client, pytest.raises(ConnectionError):
-                client.call(api, request)
-            (outcome,) = getattr(leads.call(api, request), results)
+            with hosts.client("b") as client:
+                (outcome,) = getattr(client.call(api, request), results)
             assert outcome.error_code == 0
+        with hosts.client("c") as client:
+            new = MetadataRequest(topics=[MetadataRequestTopic(name="new")], allow_auto_topic_creation=True)
+            assert client.call(METADATA, new).topics[0].error_code == 0
+    hosts.stop("ac")
+    until(lambda: hosts.roles()["b"] == "taking over")
+    with hosts.client("b") as client, contextlib.suppress(ConnectionError):  # either makes the client try again
+        assert client.call(INCREMENTAL_ALTER_CONFIGS, settings).responses[0].error_code == NOT_ENOUGH_REPLICAS
 
 
 @needs_etcd
@@ -182,6 +188,7 @@ def test_two_lost_hosts_stop_writes_and_not_reads(
         create_topic(client, "t")
     hosts.stop("bc")
     until(lambda: answer() == NOT_ENOUGH_REPLICAS)
+    assert hosts.problems().keys() >= {"b", "c"}
     with hosts.client("a") as client:
         assert claim(client, "writer") == COORDINATOR_NOT_AVAILABLE  # a producer tries again; after others it may end
     with kafkalite.connect(tmp_path / "a") as store:
@@ -247,8 +254,12 @@ def test_a_copy_that_does_not_fit_is_replaced(hosts: Hosts) -> None:
 def test_a_store_of_another_cluster_is_refused(hosts: Hosts, tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "b") as store:
         store.topic("precious").append(b"x")
-    hosts.start("ac")
-    until(lambda: hosts.roles().get("a") == "leader")
+    (tmp_path / "b").rename(tmp_path / "other")
+    hosts.start("abc")
+    until(lambda: not hosts.problems())
+    hosts.stop("b")
+    (tmp_path / "b").rename(tmp_path / "replica")
+    (tmp_path / "other").rename(tmp_path / "b")
     with pytest.raises(ConfigError, match="another store"):
         Host(tmp_path / "b", "b", hosts.peers, [hosts.etcd]).run()
     with kafkalite.connect(tmp_path / "b") as store:

@@ -40,6 +40,7 @@ def hosts(tmp_path: Path, etcd: str, secret: Secret) -> Iterator[Hosts]:
     running = Hosts(tmp_path, etcd, secret)
     yield running
     running.stop("abc")
+    assert not running.errors
 
 
 def test_only_the_user_may_read_a_secret_and_clients_get_none_of_it(secret: Secret, tmp_path: Path) -> None:
