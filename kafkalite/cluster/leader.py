@@ -62,6 +62,8 @@ ISOLATION_SECONDS: Final = 4.0
 """A host that has reached neither etcd nor the other end of replication for this long is isolated."""
 RETAIN_SECONDS: Final = 60.0
 """How long segments are retained for a replica that is behind and gets no closer."""
+MAX_COPY_PAUSE: Final = 30.0
+"""After a failed copy the leader pauses, twice as long each time, so that its cleaner can run."""
 CONFIRM_TIMEOUT: Final = 10.0
 """Seconds that a commit waits for the other hosts."""
 IDLE: Final = 0.25
@@ -278,7 +280,7 @@ class _Retention:
             self._deadline = Deadline(RETAIN_SECONDS)
 
     def update(self, lag: int | None) -> None:
-        """Release the lock if the replica has caught up, or gets no closer. `lag` is None while it is not connected."""
+        """Release the lock if the replica has caught up, or gets no closer. `lag` is None while it reads a copy."""
         if self._deadline is None:
             return
         if lag and (self._min_lag is None or lag < self._min_lag):
@@ -307,6 +309,9 @@ class _Peer:
         self.is_live = False
         self.is_damaged = False
         self._retention = _Retention(leader.engine)
+        self._is_copying = False
+        """Whether the host was sent a copy, and has not followed since."""
+        self._copy_pause = 1.0
         self._needs_copy = False
         self._is_stranger = False
         """Whether it was logged that this host has another secret."""
@@ -316,7 +321,7 @@ class _Peer:
         try:
             while not self._leader.ended:
                 self._connect()
-                self._retention.update(None)
+                self._retention.update(None if self._is_copying else 0)
                 clock.sleep(PAUSE)
         finally:
             self._retention.release()
@@ -380,6 +385,7 @@ class _Peer:
         with leader.changed:
             self.copy, self.acknowledged, self._told = copy, common.position, 0
             self.is_live, self.is_damaged = True, bool(tail.get("is_damaged"))
+        self._is_copying, self._copy_pause = False, 1.0
         return True
 
     def _replace(self, connection: Connection, *, is_ready: bool) -> None:
@@ -388,11 +394,20 @@ class _Peer:
         self._needs_copy = False
         if leader.scrubber.damage:
             return
-        if is_ready:
-            self._retention.begin(DEFAULT_TIMEOUT)
-        connection.send(Message(COPY, leader.record.epoch))
-        if is_ready:
+        if not is_ready:
+            connection.send(Message(COPY, leader.record.epoch))
+        elif self._is_copying:  # the last copy failed, as on a full disk
+            self._is_copying = False
+            self._retention.release()
+            connection.hang_up()
+            with leader.changed:
+                leader.changed.wait_for(lambda: leader.ended, self._copy_pause)
+            self._copy_pause = min(2 * self._copy_pause, MAX_COPY_PAUSE)
+        else:
             log().info("%s gets a whole copy", self.member.name)
+            self._retention.begin(DEFAULT_TIMEOUT)
+            self._is_copying = True
+            connection.send(Message(COPY, leader.record.epoch))
             copying.send(leader.engine, connection.socket)
             self._retention.extend()
 

@@ -34,7 +34,7 @@ def controller_code_of(error: KafkaliteError) -> int:
 def forwarded_code_of(error: KafkaliteError) -> int:
     """Kafka's code for an error of a change that clients send to any broker; see `forwarding`.
 
-    Raises `NotLeaderError` if the change could not be forwarded. That closes the connection: only then does Java's
+    Raises `NotLeaderError` if this broker has just been deposed. That closes the connection: only then does Java's
     `AdminClient` ask another broker.
     """
     if isinstance(error, NotLeaderError):

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, cast
 
+from kafkalite.errors import NotLeaderError
 from kafkalite.schemas.api import Api
 from kafkalite.schemas.apis import APIS
 from kafkalite.schemas.message import decode, encode
@@ -38,11 +39,15 @@ async def forward(api: Api, request: Any, call: Call) -> Any:
 
 
 def forwarded(api: Api, handler: Handler) -> Handler:
-    """A handler that runs on the leader. If the leader does not answer, it runs here, and fails if it has to write."""
+    """A handler that runs on the leader. If that does not answer, the client is disconnected, and tries elsewhere."""
 
     async def handle(request: Any, call: Call) -> Any:
+        if call.broker.is_coordinator:
+            return await handler(request, call)
         response = await forward(api, request, call)
-        return await handler(request, call) if response is None else response
+        if response is None:
+            raise NotLeaderError(f"{api.request.__name__} could not be forwarded to the cluster's leader")
+        return response
 
     return handle
 

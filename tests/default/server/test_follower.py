@@ -81,6 +81,8 @@ def test_the_leader_checks_the_rights_of_the_client(store: kafkalite.Store, foll
 def test_without_a_leader_the_client_is_told_to_retry(replica: kafkalite.Store) -> None:
     with served(replica, Cluster(False, lambda: BROKERS)) as server, WireClient(server.host, server.port) as client:
         assert client.call(METADATA, NEW_TOPIC).topics[0].error_code == LEADER_NOT_AVAILABLE
+        with pytest.raises(ConnectionError):  # only then does Java's AdminClient ask another broker
+            client.call(INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=[], validate_only=False))
 
 
 def test_an_isolated_broker_names_no_leader_and_sends_its_clients_elsewhere(store: kafkalite.Store) -> None:

@@ -6,6 +6,7 @@ import random
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,6 +18,8 @@ from kafkalite.cluster.etcd import Etcd
 from kafkalite.cluster.member import parse_peers
 from kafkalite.cluster.record import FLOOR, RECORD
 from kafkalite.cluster.recovery import recover
+from kafkalite.errors import StoreBusyError, StoreFullError
+from kafkalite.maintenance.cleaner import cleaner_of
 from kafkalite.storage import opening, segment
 from tests.default.cluster.test_scrubber import MARKS, file_with, filled, flip
 from tests.default.server.kit import produce, sent
@@ -33,7 +36,7 @@ def healthy(hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ho
     monkeypatch.setattr(scrubber, "PAUSE_SECONDS", 0.2)
     filled(tmp_path / "a").close()
     hosts.start("abc")
-    until(lambda: not hosts.problems())
+    until(lambda: not hosts.problems() and len({hosts.node(name).status()["published"] for name in "abc"}) == 1)
     return hosts
 
 
@@ -183,3 +186,21 @@ def test_a_replica_that_is_ahead_of_the_leader_is_never_replaced(
     assert "records that the cluster's leader lacks" in str(healthy.errors.pop("b"))
     assert file_with(tmp_path / "b", b"only on a and b")
     shutil.rmtree(tmp_path / "b")
+
+
+def test_a_host_that_cannot_take_its_copy_does_not_block_the_cleaner(
+    healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_cleaned() -> bool:
+        with contextlib.suppress(StoreBusyError):
+            cleaner_of(healthy.node("a").engine).clean(timeout=0)
+            return True
+        return False
+
+    adopt = Mock(side_effect=StoreFullError("the disk is full"))
+    monkeypatch.setattr(opening, "adopt", adopt)
+    healthy.stop("c")
+    shutil.rmtree(tmp_path / "c")
+    healthy.start("c")
+    until(lambda: adopt.called)
+    until(is_cleaned)

@@ -165,7 +165,7 @@ def test_members_with_a_secret_accept_connections_from_any_address(tmp_path: Pat
 
 @needs_etcd
 def test_etcd_listens_only_at_the_address_of_its_name(tmp_path: Path) -> None:
-    members = parse_peers(f"a=localhost:{free_ports()}")
+    members = parse_peers(",".join(f"{name}=localhost:{free_ports()}" for name in "abc"))
     with started(tmp_path, members):
         for port in (members["a"].port + 2, members["a"].port + 3):
             with pytest.raises(ConnectionRefusedError):

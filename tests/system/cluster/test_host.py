@@ -165,10 +165,6 @@ def test_a_follower_forwards_changes_that_clients_send_to_any_broker(hosts: Host
         with hosts.client("c") as client:
             new = MetadataRequest(topics=[MetadataRequestTopic(name="new")], allow_auto_topic_creation=True)
             assert client.call(METADATA, new).topics[0].error_code == 0
-    hosts.stop("ac")
-    until(lambda: hosts.roles()["b"] == "taking over")
-    with hosts.client("b") as client, contextlib.suppress(ConnectionError):  # either makes the client try again
-        assert client.call(INCREMENTAL_ALTER_CONFIGS, settings).responses[0].error_code == NOT_ENOUGH_REPLICAS
 
 
 @needs_etcd
