@@ -354,7 +354,7 @@ class Host:
 
         If none comes, return: this host's own store may be one of those that may lead.
         """
-        deadline = Deadline(COPY_SECONDS)
+        deadline, report = Deadline(COPY_SECONDS), Deadline(REPORT_SECONDS)
         log().warning("%s waits for a copy of the leader's store", self.path)
         with self._listening() as listening:
             listening.settimeout(LOOK_SECONDS)
@@ -362,6 +362,9 @@ class Host:
                 try:
                     accepted, _ = listening.accept()
                 except TimeoutError:
+                    if report.passed():
+                        report = Deadline(None)
+                        self._report_no_leader(listening)
                     continue
                 try:
                     with contextlib.closing(accept(accepted, 2 * LATE, self._secret)) as connection:
@@ -373,6 +376,11 @@ class Host:
                     log().warning("%s has not got a copy yet: %s", self.path, str(error))
                     self._got_damage = self._got_damage or isinstance(error, CorruptRecordError)
                     accepted.close()
+
+    def _report_no_leader(self, listening: socket.socket) -> None:
+        with self._answering(listening, "waits for a copy"):
+            found = peer_problems(self.members, self.name) or ["`kafkalite cluster status` shows the other hosts"]
+        log().warning("host %s cannot start yet: no leader has sent it a copy; %s", self.name, "; ".join(found))
 
     def _is_copied(self, connection: Connection, etcd: Etcd, listening: socket.socket) -> bool:
         """Answer one connection; return whether this host should open its store again."""

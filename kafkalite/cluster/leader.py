@@ -312,7 +312,6 @@ class _Peer:
         self._is_copying = False
         """Whether the host was sent a copy, and has not followed since."""
         self._copy_pause = 1.0
-        self._needs_copy = False
         self._is_stranger = False
         """Whether it was logged that this host has another secret."""
         self._told = 0
@@ -332,7 +331,6 @@ class _Peer:
             self._speak(self.connection)
         except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:
             if isinstance(error, CorruptRecordError):  # the next commits were freed, or this journal is damaged
-                self._needs_copy = self.is_live
                 self._leader.scrubber.suspect()
             if self.is_live:
                 log().info("the connection to %s ended: %s", self.member.name, str(error))
@@ -371,7 +369,7 @@ class _Peer:
         if common is None and boundaries and self._lacks(boundaries[0], tail["published_era"], end):
             connection.send(Message(AHEAD, epoch))
             return False
-        if common is None or not copy or self._needs_copy:
+        if common is None or not copy or not self._can_continue(common, published):
             self._replace(connection, is_ready=not copy)
             return False
         if copy in leader.record.in_sync and common.position < published.position:
@@ -391,7 +389,6 @@ class _Peer:
     def _replace(self, connection: Connection, *, is_ready: bool) -> None:
         """Have the host close its store, or send it this one if it `is_ready`. A damaged leader has none to give."""
         leader = self._leader
-        self._needs_copy = False
         if leader.scrubber.damage:
             return
         if not is_ready:
@@ -416,6 +413,17 @@ class _Peer:
             return self._leader.engine.journal.chain_at(boundary.position, *end) == boundary.chain
         except CorruptRecordError:  # the segment was removed
             return False
+
+    def _can_continue(self, boundary: End, published: End) -> bool:
+        """Whether the cleaner has freed nothing after a boundary. A freed segment's first frames may still verify."""
+        if segment.number_of(boundary.position) >= segment.number_of(published.position):
+            return True
+        journal = self._leader.engine.journal
+        return not any(
+            journal.mark(header, following.predecessor, following.predecessor_chain)
+            for header, following in pairwise(whole_path(journal, published.position).headers)
+            if following.predecessor > max(boundary.position, header.start)
+        )
 
     def _lacks(self, boundary: End, era: int, end: End) -> bool:
         """Whether this journal never had a boundary that it does not have now. `era` is that of the boundary's segment.

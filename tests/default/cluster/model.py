@@ -15,6 +15,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 MIN_IN_SYNC = 2
+SCENARIOS = ("", "founding", "", "force", "", "isolation")
+"""What may happen in a world besides the usual failures. Together, these would leave too few commits."""
 Copy = tuple[int, float]
 """A host's number, and a random name of its copy."""
 
@@ -70,8 +72,8 @@ class Host:
 class World:
     """Three hosts and etcd. `step` does one thing that may happen."""
 
-    def __init__(self, draw: random.Random, broken: str = "") -> None:
-        self.draw, self.broken = draw, broken
+    def __init__(self, draw: random.Random, broken: str = "", scenario: str = "") -> None:
+        self.draw, self.broken, self.scenario = draw, broken, scenario
         self.hosts = [Host(number, (number, 0.0), term=draw.random()) for number in range(3)]
         members = draw.sample([host.copy for host in self.hosts], draw.randint(MIN_IN_SYNC, 3))
         self.record, self.revision = Record(0, None, 0, frozenset(members)), 1
@@ -86,14 +88,10 @@ class World:
         """How seldom hosts fail."""
         self.etcd_losses = draw.choice((0, 0, 4))
         """How often etcd loses its data."""
-        kind = draw.random()
-        self.may_force = kind < 0.03
         self.is_forced = False
         """Whether an operator has let a copy lead that may lack records."""
-        self.isolations = int(0.02 < kind < 0.1)
-        """How often a host is isolated, or reconnected."""
-        if kind > 0.95:
-            self.record = Record(0, None, 0, frozenset())
+        if scenario == "founding":
+            self.record, self.etcd_losses = Record(0, None, 0, frozenset()), 1
 
     def step(self) -> None:
         """One event, for one host and perhaps another, and what must hold after it."""
@@ -102,8 +100,9 @@ class World:
             (8, self.etcd_takes_a_request), (6, self.an_answer_comes), (4, self.take_over), (11, self.meet),
             (20, self.follow), (18, self.an_ack_comes), (12, self.publish), (10, self.append), (7, self.manage),
             (2, self.fail), (1, self.lose_disk), (self.etcd_losses, self.etcd_loses_its_data),
-            (3 * self.etcd_losses, self.recover), (2, self.found), (self.may_force, self.force),
-            (self.isolations, self.isolate), (self.isolations, self.time_out),
+            (3 * self.etcd_losses, self.recover), (8 * (self.scenario == "founding"), self.found),
+            (0.5 * (self.scenario == "force"), self.force), (2 * (self.scenario == "isolation"), self.isolate),
+            (8 * (self.scenario == "isolation"), self.time_out),
         )  # fmt: skip
         (event,) = self.draw.choices([event for _, event in events], [weight for weight, _ in events])
         event(host, other)
@@ -157,7 +156,7 @@ class World:
     def etcd_loses_its_data(self, *_: Host) -> None:
         if self.draw.random() < 0.2:
             self.record, self.revision, self.tails = Record(0, None, 0, frozenset()), self.revision + 1, {}
-            if self.draw.random() < 0.05:  # its data was on the same disk
+            if self.scenario == "founding" and self.draw.random() < 0.5:  # its data was on the same disk
                 self.set_back(self.hosts[0])
 
     def recover(self, host: Host, missing: Host) -> None:

@@ -91,6 +91,20 @@ def test_a_host_that_waits_for_a_copy_survives_a_greeting_without_sense(tmp_path
         waiting.result()
 
 
+def test_a_host_that_gets_no_copy_says_why(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(host_module, "REPORT_SECONDS", 0.0)
+    host = Host(tmp_path / "store", "b", f"a=127.0.0.1:1,b=127.0.0.1:{free_ports()},c=127.0.0.1:5")
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(host._receive_copy, Mock())
+        try:
+            until(lambda: "a does not answer at 127.0.0.1, port 2" in caplog.text)
+        finally:
+            host.stop()
+        waiting.result()
+
+
 def test_a_host_ends_while_it_receives_a_copy(tmp_path: Path) -> None:
     """A large one takes hours."""
     port = free_ports()

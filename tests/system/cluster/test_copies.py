@@ -115,8 +115,10 @@ def test_a_new_replica_is_copied_once(healthy: Hosts, tmp_path: Path, monkeypatc
         if len(copies) == 1:
             with kafkalite.connect(tmp_path / "a") as store:  # in this process, that is the leader's engine
                 store.topic("t").append(b"in the segment where the copy ends")
-                store.topic("big", max_message_bytes=1 << 26).append(random.randbytes(8 * segment.FIRST_SIZE))
+                store.topic("t").append(random.randbytes(3 * segment.FIRST_SIZE))  # starts another segment
                 store.topic("t").delete_records({0: store.topic("t").end_offsets()[0]})
+                with contextlib.suppress(StoreBusyError):
+                    cleaner_of(store._engine).clean(timeout=0.5)
         adopt(*arguments)
 
     monkeypatch.setattr(opening, "adopt", adopt_late)
@@ -126,6 +128,24 @@ def test_a_new_replica_is_copied_once(healthy: Hosts, tmp_path: Path, monkeypatc
     healthy.start("c")
     wait_until_replaced(healthy, "c", copy)
     assert len(copies) == 1
+
+
+def test_a_replica_whose_next_commits_were_freed_is_replaced(healthy: Hosts, tmp_path: Path) -> None:
+    """The first page of a freed segment stays, so the commit that this replica needs first is still there."""
+    with kafkalite.connect(tmp_path / "a") as store:
+        topic = store.topic("t")
+        topic.append(random.randbytes(3 * segment.FIRST_SIZE))  # the next segment is twice as large
+        end = healthy.node("a").status()["published"]
+        until(lambda: healthy.node("c").status()["published"] == end)
+        copy = healthy.node("c").copy
+        healthy.stop("c")
+        until(lambda: len(healthy.node("a").status()["copies_in_sync"]) == len(healthy.node("a").record.in_sync))
+        for size in (100, 3 * segment.FIRST_SIZE, 7 * segment.FIRST_SIZE):
+            topic.append(random.randbytes(size))
+        topic.delete_records({0: topic.end_offsets()[0]})
+        cleaner_of(store._engine).clean()
+    healthy.start("c")
+    wait_until_replaced(healthy, "c", copy)
 
 
 def lose_etcd(hosts: Hosts) -> None:
