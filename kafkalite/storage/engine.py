@@ -74,6 +74,8 @@ class Engine:
         """Called when the journal needs one more segment."""
         self.on_reopen: Callable[[], object] = bool
         """Called when a forked child has opened the store again."""
+        self.on_damage: Callable[[], object] = bool
+        """Called when a Kafka client asks for a batch that is damaged."""
         self.before_close: Callable[[], object] = bool
         """Called before the last handle is closed."""
         self.on_undecided: Callable[[Engine], bool] = lambda _: False

@@ -4,6 +4,9 @@ Requests to etcd arrive late, twice or never, and their answers are lost. Hosts 
 back to an older copy. etcd loses its data, and `recover` lets the hosts go on. After each step two things must hold:
 every copy that etcd names as in sync has all that was published, and what was published never changes.
 
+An operator can break both with `recover --force`. Even then, no host loses what it has published (rule 7). And once an
+isolated leader's timeout has passed, it no longer answers as leader (rule 8).
+
 `broken` names a rule that the world breaks: then it must come to harm, or the model would prove nothing.
 """
 
@@ -12,6 +15,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 MIN_IN_SYNC = 2
+SCENARIOS = ("", "founding", "", "force", "", "isolation")
+"""What may happen in a world besides the usual failures. Together, these would leave too few commits."""
 Copy = tuple[int, float]
 """A host's number, and a random name of its copy."""
 
@@ -46,6 +51,8 @@ class Host:
     published: int = 1
     has_lost_disk: bool = False
     """Whether it lacks something since then."""
+    is_isolated: bool = False
+    """Whether it reaches neither etcd nor another host."""
     role: str = "follower"
     term: float = 0
     session: tuple[int, float, float] | None = None
@@ -65,8 +72,8 @@ class Host:
 class World:
     """Three hosts and etcd. `step` does one thing that may happen."""
 
-    def __init__(self, draw: random.Random, broken: str = "") -> None:
-        self.draw, self.broken = draw, broken
+    def __init__(self, draw: random.Random, broken: str = "", scenario: str = "") -> None:
+        self.draw, self.broken, self.scenario = draw, broken, scenario
         self.hosts = [Host(number, (number, 0.0), term=draw.random()) for number in range(3)]
         members = draw.sample([host.copy for host in self.hosts], draw.randint(MIN_IN_SYNC, 3))
         self.record, self.revision = Record(0, None, 0, frozenset(members)), 1
@@ -81,6 +88,10 @@ class World:
         """How seldom hosts fail."""
         self.etcd_losses = draw.choice((0, 0, 4))
         """How often etcd loses its data."""
+        self.is_forced = False
+        """Whether an operator has let a copy lead that may lack records."""
+        if scenario == "founding":
+            self.record, self.etcd_losses = Record(0, None, 0, frozenset()), 1
 
     def step(self) -> None:
         """One event, for one host and perhaps another, and what must hold after it."""
@@ -89,19 +100,23 @@ class World:
             (8, self.etcd_takes_a_request), (6, self.an_answer_comes), (4, self.take_over), (11, self.meet),
             (20, self.follow), (18, self.an_ack_comes), (12, self.publish), (10, self.append), (7, self.manage),
             (2, self.fail), (1, self.lose_disk), (self.etcd_losses, self.etcd_loses_its_data),
-            (3 * self.etcd_losses, self.recover),
+            (3 * self.etcd_losses, self.recover), (8 * (self.scenario == "founding"), self.found),
+            (0.5 * (self.scenario == "force"), self.force), (2 * (self.scenario == "isolation"), self.isolate),
+            (8 * (self.scenario == "isolation"), self.time_out),
         )  # fmt: skip
         (event,) = self.draw.choices([event for _, event in events], [weight for weight, _ in events])
         event(host, other)
         for one in self.hosts:
-            if one.copy in self.record.in_sync:
+            assert len(one.log) >= one.published, "a copy lost what it had published"
+            if one.copy in self.record.in_sync and not self.is_forced:
                 assert one.log[: len(self.published)] == self.published, "in sync, and lacks what was published"
 
     # etcd
 
     def ask(self, host: Host, record: Record) -> None:
         host.asked = nonce = self.draw.random()
-        self.requests.append((host.revision, replace(record, nonce=nonce), host.number, host.term))
+        if not host.is_isolated:
+            self.requests.append((host.revision, replace(record, nonce=nonce), host.number, host.term))
 
     def etcd_takes_a_request(self, *_: Host) -> None:
         if not self.requests:
@@ -141,6 +156,8 @@ class World:
     def etcd_loses_its_data(self, *_: Host) -> None:
         if self.draw.random() < 0.2:
             self.record, self.revision, self.tails = Record(0, None, 0, frozenset()), self.revision + 1, {}
+            if self.scenario == "founding" and self.draw.random() < 0.5:  # its data was on the same disk
+                self.set_back(self.hosts[0])
 
     def recover(self, host: Host, missing: Host) -> None:
         """One step of `kafkalite cluster recover`, which does not reach one of the hosts."""
@@ -164,7 +181,33 @@ class World:
             record = replace(self.record, in_sync=frozenset([copy]))
         self.record, self.revision = record, self.revision + 1
 
+    def force(self, host: Host, _: Host) -> None:
+        """`recover --force`, or an etcd that is restored from a backup: any copy may be the next leader."""
+        epoch = max(self.record.epoch, *(one.epoch for one in self.hosts)) + 1000
+        self.record, self.revision = Record(epoch, None, 0, frozenset([host.copy])), self.revision + 1
+        self.is_forced = True
+
     # Leading
+
+    def found(self, *_: Host) -> None:
+        """The first host founds a cluster if etcd has none, and no host has an epoch."""
+        host = self.hosts[0]
+        has_epochs = any(one.epoch for one in self.hosts)
+        if self.record.epoch or self.record.in_sync or host.epoch or host.role != "follower":
+            return
+        if not has_epochs and len(self.published) > 1:  # all disks were lost: no rule can help
+            return
+        if not has_epochs or self.broken == "founds a cluster without asking its peers":
+            host.role, host.revision = "candidate", self.revision
+            self.ask(host, Record(1, host.copy, host.term, frozenset([host.copy])))
+
+    def time_out(self, host: Host, _: Host) -> None:
+        """A few seconds pass, in which a leader tries to reach etcd and its followers."""
+        stays = self.broken == "an idle leader stays" and host.published == len(host.log)
+        steps_down = not stays if host.is_isolated else self.record.epoch > host.epoch
+        if host.role == "leader" and steps_down:
+            host.restart(self.draw)
+        assert host.role != "leader" or host.epoch >= self.record.epoch, "a deposed leader keeps its clients"
 
     def take_over(self, host: Host, _: Host) -> None:
         """Whenever a copy thinks so: no rule depends on time."""
@@ -181,6 +224,8 @@ class World:
         """A leader connects to another host, which cuts its journal where they differ."""
         if host.role != "leader" or host is other or other.role == "candidate" or host.record is None:
             return
+        if host.is_isolated or other.is_isolated:
+            return
         if host.record.epoch < other.epoch:
             host.role = "follower" if self.draw.random() < 0.5 else host.role
             return
@@ -189,6 +234,10 @@ class World:
         common = next((at for at, (one, two) in enumerate(pairs) if one != two), min(len(host.log), len(other.log)))
         if self.broken == "a follower cuts to what it knows as published":
             common = min(common, other.published)
+        if common < other.published and self.broken != "replaces a copy that is ahead":
+            assert self.is_forced, "a leader lacks what was published"
+            other.restart(self.draw)
+            return
         if other.copy in host.record.in_sync and common < host.published:
             other.copy = other.number, self.draw.random()
         del other.log[common:]
@@ -202,7 +251,7 @@ class World:
             return
         number, term, session = host.session
         leader = self.hosts[number]
-        peer = leader.peers.get(host.number)
+        peer = None if host.is_isolated or leader.is_isolated else leader.peers.get(host.number)
         if leader.role == "leader" and leader.term == term and peer and peer.session == session:
             host.log += leader.log[len(host.log) :][: self.draw.choice((1, 2, 9))]
             host.published = max(host.published, min(len(host.log), leader.published))
@@ -228,7 +277,8 @@ class World:
         have = {peer.copy: peer.acknowledged for peer in host.peers.values()} | {host.copy: len(host.log)}
         end = min(have.get(copy, 0) for copy in host.waits_for)
         if end > host.published:
-            assert self.published[:end] == host.log[: min(end, len(self.published))], "published bytes changed"
+            is_same = self.published[:end] == host.log[: min(end, len(self.published))]
+            assert is_same or self.is_forced, "published bytes changed"
             host.published = end
             self.published += host.log[len(self.published) : end]
 
@@ -260,13 +310,19 @@ class World:
         if self.draw.random() < self.calm:
             host.restart(self.draw)
 
+    def isolate(self, host: Host, _: Host) -> None:
+        host.is_isolated = self.draw.random() < 0.3
+
     def lose_disk(self, host: Host, _: Host) -> None:
         """The host comes back with an older copy, or an empty one."""
         if self.draw.random() < 0.3 * self.calm:
-            host.restart(self.draw)
-            host.has_lost_disk = True
-            self.tails.pop(host.number, None)
-            del host.log[self.draw.randrange(1, len(host.log) + 1) :]
-            host.epoch, host.published = self.draw.choice((0, host.epoch)), 1
-            if self.broken != "an older copy keeps its name":
-                host.copy = host.number, self.draw.random()
+            self.set_back(host)
+
+    def set_back(self, host: Host) -> None:
+        host.restart(self.draw)
+        host.has_lost_disk = True
+        self.tails.pop(host.number, None)
+        del host.log[self.draw.randrange(1, len(host.log) + 1) :]
+        host.epoch, host.published = self.draw.choice((0, host.epoch)), 1
+        if self.broken != "an older copy keeps its name":
+            host.copy = host.number, self.draw.random()

@@ -69,7 +69,7 @@ def test_a_copy_of_a_leader_that_etcd_does_not_know_is_refused(tmp_path: Path, e
     etcd.get.return_value = [Found(ClusterRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
     stranger = Mock()
     stranger.receive.return_value = Message(HELLO, epoch, body=facts(leader="b:1", store="id"))
-    assert not host._is_copied(stranger, etcd)
+    assert not host._is_copied(stranger, etcd, Mock())
     assert not stranger.send.called
 
 
@@ -88,6 +88,20 @@ def test_a_host_that_waits_for_a_copy_survives_a_greeting_without_sense(tmp_path
                 stranger.receive()
         assert ask_host(host.members["a"])
         host.stop()
+        waiting.result()
+
+
+def test_a_host_that_gets_no_copy_says_why(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(host_module, "REPORT_SECONDS", 0.0)
+    host = Host(tmp_path / "store", "b", f"a=127.0.0.1:1,b=127.0.0.1:{free_ports()},c=127.0.0.1:5")
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(host._receive_copy, Mock())
+        try:
+            until(lambda: "a does not answer at 127.0.0.1, port 2" in caplog.text)
+        finally:
+            host.stop()
         waiting.result()
 
 
