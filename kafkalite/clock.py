@@ -10,6 +10,7 @@ from typing import Final
 
 monotonic = time.monotonic
 sleep = time.sleep
+thread_cpu_seconds = time.thread_time
 wall_ns = time.time_ns
 _clock_ns = time.clock_gettime_ns
 _BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)

@@ -5,7 +5,7 @@ import contextlib
 from typing import Final
 
 from kafkalite import store as sync
-from kafkalite.aio.threads import Threads
+from kafkalite.aio.threads import READS, Threads
 from kafkalite.aio.waiting import Watch
 from kafkalite.errors import ClosedError
 from kafkalite.processes.locks import is_free_within
@@ -64,7 +64,7 @@ class Host:
                 return
             await asyncio.sleep(0)
         while not self.may_look():
-            await self.threads.call(self._wait_for_index)
+            await self.threads.call(self._wait_for_index, READS)
 
     def _wait_for_index(self) -> None:
         with self.engine.index.reading:

@@ -7,6 +7,13 @@ thread finishes its work even if the task that asked for it is cancelled.
     CHORES    what may take minutes, and must not delay commits
     GROUPS    a single one, for the groups of a server: one thing after another
     CALLBACKS steps of groups with callbacks: they wait for the loop, whose callback may wait for a commit
+    READS     look-ups, which never wait for a writer
+
+A server has more pools, so that no kind of request can occupy the threads of another (see `server.limits`):
+
+    APPENDS   a single one, for the batches of all producers
+    SCANS     large requests that only read, and listings
+    LOGINS    password hashes, for peers that have not logged in
 """
 
 import asyncio
@@ -23,7 +30,11 @@ COMMITS: Final = "kafkalite-aio"
 CHORES: Final = "kafkalite-aio-chores"
 GROUPS: Final = "kafkalite-groups"
 CALLBACKS: Final = "kafkalite-aio-callbacks"
-SIZES: Final = {COMMITS: 4, CHORES: 2, GROUPS: 1, CALLBACKS: 64}
+READS: Final = "kafkalite-aio-reads"
+APPENDS: Final = "kafkalite-appends"
+SCANS: Final = "kafkalite-scans"
+LOGINS: Final = "kafkalite-logins"
+SIZES: Final = {COMMITS: 4, CHORES: 2, GROUPS: 1, CALLBACKS: 64, READS: 4, APPENDS: 1, SCANS: 2, LOGINS: 1}
 
 
 class Threads:
@@ -48,6 +59,14 @@ class Threads:
     async def call(self, work: Callable[[], T], pool: str = COMMITS) -> T:
         """Run `work` in a thread, and return or raise its outcome. Cancelling the task does not stop it."""
         return await outcome(self.start(work, pool))
+
+    async def call_unless_canceled(self, work: Callable[[], T], pool: str) -> T:
+        """As `call`, but canceling the task discards work that no thread has started."""
+        done = self.start(work, pool)
+        try:
+            return await outcome(done)
+        finally:
+            done.cancel()
 
     def close(self, *, waits: bool = False) -> None:
         """Let the threads end after the work that they were given; with `waits`, return when they have ended."""

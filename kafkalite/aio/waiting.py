@@ -7,10 +7,17 @@ wake-up does not say which logs grew. So it wakes all tasks, and each looks agai
 import asyncio
 import functools
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from kafkalite.clock import Deadline
 from kafkalite.processes.wakeup import Sleeper
 from kafkalite.storage.engine import Engine
+
+MANY_LOGS: Final = 100
+SECONDS_PER_LOG: Final = 20e-6
+"""A task that waits for more than `MANY_LOGS` logs pauses this long per log between two checks. That is about ten times
+what a check takes, so the wake-ups of other tasks cannot make it occupy the loop.
+"""
 
 
 class Watch:
@@ -35,7 +42,11 @@ class Watch:
                     return True
                 if deadline.passed():
                     return False
+                checked_at = self.loop.time()
                 await self._sleep(min(deadline.left(), sleeper.longest))
+                if len(log_ids) > MANY_LOGS:
+                    pause = checked_at + len(log_ids) * SECONDS_PER_LOG - self.loop.time()
+                    await asyncio.sleep(min(pause, deadline.left()))
         finally:
             self.leave()
 

@@ -20,29 +20,34 @@ A_DAY: Final = 86400
 @store_argument
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="Where to listen.")
 @click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 takes a free one.")
-def metrics(store: str, *, host: str, port: int) -> None:
+@click.option("--tls-cert", type=click.Path(), metavar="FILE", help="Encrypt, with the certificate in this PEM file.")
+@click.option("--tls-key", type=click.Path(), metavar="FILE", help="The certificate's key, if it is in another file.")
+def metrics(store: str, *, host: str, port: int, tls_cert: str | None, tls_key: str | None) -> None:
     """Serve the metrics of a store to Prometheus, until Ctrl-C.
 
     They have the names that kafka_exporter and the JMX exporter use for Kafka. Each scrape reads the store. Other
     processes may continue to use it.
+
+    The metrics name all topics and groups. So if the store has users, a scrape needs a name and a password (HTTP Basic
+    authentication), and with ACLs the right to describe the cluster. Other machines then need TLS.
     """
     try:
-        from prometheus_client import CollectorRegistry, start_http_server  # noqa: PLC0415  (it needs the extra)
+        from prometheus_client import CollectorRegistry  # noqa: PLC0415  (it needs the extra)
 
         from kafkalite.metrics import StoreCollector  # noqa: PLC0415  (as above)
+        from kafkalite.server.metrics_server import serve_metrics  # noqa: PLC0415  (as above)
     except ModuleNotFoundError as error:
         raise CommandFailedError(missing_extra("the Prometheus exporter", "metrics", error)) from error
     with open_store(store) as opened:
         registry = CollectorRegistry()
         registry.register(StoreCollector(opened))
         try:
-            server, _ = start_http_server(port, host, registry)
+            server = serve_metrics(opened, registry, (host, port), tls_cert, tls_key)
         except OSError as error:
             raise CommandFailedError(f"cannot listen on {host}:{port}: {error}; choose another --port") from error
         try:
-            output.note(f"http://{host}:{server.server_port}/metrics")
+            output.note(f"{server.url}/metrics")
             while True:
                 sleep(A_DAY)
         finally:
-            server.shutdown()
-            server.server_close()
+            server.close()

@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+import resource
 import signal
 from collections.abc import Mapping
 from time import monotonic, sleep
@@ -84,6 +85,7 @@ def serve(
     address that other machines reach needs users and TLS.
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    raise_open_file_limit()
     screen = Console(stderr=True)
     _show_log(screen)
     with contextlib.ExitStack() as stack:
@@ -98,6 +100,13 @@ def serve(
             _watch(server, screen)
         except KeyboardInterrupt:
             output.note("ending")
+
+
+def raise_open_file_limit() -> None:
+    """Raise the soft limit of open files to the hard one, as Java does: it limits connections and group members."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with contextlib.suppress(OSError, ValueError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _registry(store: kafkalite.Store, host: str, port: int, access: Access, settings: Mapping[str, str]) -> "Registry":

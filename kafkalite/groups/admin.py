@@ -5,13 +5,14 @@ only while a group has no members. This is decided under WRITE, so no member can
 removes members whose process has died: after a crash of all members no other process would do it.
 """
 
+import contextlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
 import lmdb
 
 from kafkalite import clock
-from kafkalite.errors import GroupNotEmptyError, GroupNotFoundError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.errors import GroupNotEmptyError, GroupNotFoundError, OffsetOutOfRangeError, StoreBusyError, UnknownTopicError
 from kafkalite.groups import classic_log
 from kafkalite.groups.group_log import KINDS, Topics, groups, is_of, load, offsets_of
 from kafkalite.groups.heartbeat import members_of_store
@@ -37,6 +38,8 @@ from kafkalite.storage.handle import StoreHandle
 from kafkalite.storage.index import read_positions
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
 
+DESCRIBE_TIMEOUT: Final = 1.0
+"""Seconds that a description waits for the write lock, to remove dead members."""
 SHARE_EPOCH: Final = 1
 """The assignment epoch of every share group: its members have no assignments that could change."""
 
@@ -110,7 +113,7 @@ class GroupInfo(NamedTuple):
 def list_groups(store: StoreHandle) -> list[GroupInfo]:
     """All groups that have members, had some, or have offsets, by name."""
     engine = _engine(store)
-    remove_dead(engine)
+    try_remove_dead(engine)
     with engine.reading, engine.snapshot() as transaction:
         names = sorted({*groups(transaction), *share_groups.share_groups(transaction)})
     return [_info(engine, name) for name in names]
@@ -120,7 +123,7 @@ def describe_group(store: StoreHandle, group_id: str) -> GroupInfo:
     """One group; raises `GroupNotFoundError`, `InvalidGroupIdError`."""
     check_group_id(group_id)
     engine = _engine(store)
-    remove_dead(engine)
+    try_remove_dead(engine)
     with engine.reading, engine.snapshot() as transaction:
         if not _exists(transaction, group_id):
             raise not_found(group_id)
@@ -235,6 +238,13 @@ def remove_dead(engine: Engine) -> None:
     """Remove the members of processes that died, and commit the offsets that they had confirmed."""
     if not engine.is_read_only:
         members_of_store(engine).expel_dead()
+
+
+def try_remove_dead(engine: Engine) -> None:
+    """As `remove_dead`, unless another process keeps the write lock. Descriptions leave dead members out anyway."""
+    if not engine.is_read_only:
+        with contextlib.suppress(StoreBusyError):
+            members_of_store(engine).expel_dead(DESCRIBE_TIMEOUT)
 
 
 def offset_records(

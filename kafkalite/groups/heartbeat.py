@@ -30,7 +30,7 @@ from kafkalite.processes.member_file import HEARTBEAT, TIMEOUT, file_name
 from kafkalite.processes.shared_page import epoch_place
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
-from kafkalite.storage.engine import Engine
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import read_positions
 from kafkalite.storage.internal import OFFSETS_LOG
 
@@ -180,17 +180,17 @@ class Heartbeat:
             self._remove({name}, lambda member_id: Fence(member_id, why))
         return silent < QUIET_MS
 
-    def expel_dead(self) -> None:
+    def expel_dead(self, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Remove all members whose processes have ended, and commit the offsets that they had confirmed.
 
         A joining member calls this first, and so can take over their partitions.
         """
         files = self.engine.member_files
         if dead := files.dead():
-            for name in dead - self._remove(dead, Gone):
+            for name in dead - self._remove(dead, Gone, timeout):
                 files.remove(name)  # a member of a share group, or one killed while it joined or left
 
-    def _remove(self, names: Container[str], event: Callable[[str], Removal]) -> set[str]:
+    def _remove(self, names: Container[str], event: Callable[[str], Removal], timeout: float = DEFAULT_TIMEOUT) -> set[str]:
         """Remove the members with files of these names from their groups; returns the names that were found."""
         groups: set[str] = set()
         all_stepped: list[Stepped] = []
@@ -211,7 +211,7 @@ class Heartbeat:
             found = members_of(transaction, names)
         if not found:
             return set()
-        self.engine.decide(decide, waits=False)
+        self.engine.decide(decide, timeout, waits=False)
         for stepped in all_stepped:
             stepped.settle(files)
         self.engine.wakeup.poke(map(epoch_place, groups))

@@ -161,9 +161,12 @@ class Membership:
             raise ClosedError("the store was closed meanwhile: open it again") from error
 
     def join(self, topics: tuple[str, ...], patterns: tuple[str, ...]) -> None:
-        """Become a member; raises `FencedMemberError` if the group refuses."""
+        """Become a member; raises `FencedMemberError` if the group refuses.
+
+        The patterns of a Kafka client are only recorded: its server resolves them (`server.patterns`).
+        """
         self._subscription = topics, patterns
-        joining = self._joining(resolved(self._engine, topics, patterns))
+        joining = self._joining(resolved(self._engine, topics, patterns if self._host == LOCAL_HOST else ()))
         self._step(lambda group: [*self._former(group), *self._expired(group), joining])
 
     def _former(self, group: Group) -> list[Event]:
@@ -391,7 +394,7 @@ class Membership:
         meant = {
             member.member_id: matching(names_there, member.patterns)
             for member in group.members.values()
-            if member.patterns
+            if member.patterns and not member.is_client
         }
         names = {name for one in group.members.values() for name in meant.get(one.member_id, one.topics)}
         states = [state for name in names if (state := loaded.topics.named(name)) is not None]

@@ -35,6 +35,8 @@ REMOVABLE: Final = {
 OF_PROPERTIES: Final = {"properties", "additionalProperties", "required"}
 TYPES: Final = {"null", "boolean", "object", "array", "number", "integer", "string"}
 MAX_STEPS: Final = 200_000
+MAX_PAIRS: Final = 1_000_000
+"""Pairs of items in arrays other than those of names or numbers. Validating and comparing schemas visits each pair."""
 
 
 class JsonSchema(NamedTuple):
@@ -48,16 +50,26 @@ def parse(document: Any, references: Iterable[Any]) -> JsonSchema:
     """Check a schema. Raises `ValueError`."""
     if not isinstance(document, dict | bool):
         raise ValueError("a schema is an object or a boolean")  # noqa: TRY004  (a value that a client sent)
+    if _pairs(document) > MAX_PAIRS:
+        raise ValueError(f"its arrays have more than {MAX_PAIRS} pairs of objects: split it, and use references")
     try:
         validator = validator_for(document, Draft7Validator)
         if validator is Draft3Validator:
             raise ValueError("draft 3 of JSON Schema is not supported: use draft 7 or 2020-12")
-        validator.check_schema(document)
+        validator.check_schema(document, format_checker=None)  # it would compile patterns with Python's `re`
     except SchemaError as error:
         raise ValueError(f"{error.json_path}: {error.message}") from None
     except (TypeError, AttributeError, RecursionError) as error:
         raise ValueError(f"{type(error).__name__}: {error}") from None
     return JsonSchema(document, tuple(references))
+
+
+def _pairs(value: Any) -> int:
+    if isinstance(value, dict):
+        return sum(map(_pairs, value.values()))
+    if not isinstance(value, list) or {*map(type, value)} in ({str}, {int}, {float}, {int, float}):
+        return 0
+    return len(value) * (len(value) - 1) // 2 + sum(map(_pairs, value))
 
 
 def difference(reader: JsonSchema, writer: JsonSchema) -> str | None:
@@ -110,8 +122,9 @@ class _Comparison:
         for name in sorted(named.keys() | written.keys()):
             yield from self._compare(named.get(name, others), written.get(name, unnamed), f"{path}/properties/{name}")
         yield from self._compare(others, written_others, f"{path}/additionalProperties")
+        required = set(writer.get("required", []))
         for name in reader.get("required", []):
-            if name not in writer.get("required", []):
+            if name not in required:
                 yield f"{path}: the property {name!r} is required"
 
     def _allows(self, keyword: str, reader: Any, writer: Any) -> bool:
@@ -126,7 +139,8 @@ class _Comparison:
             return values is not None and values <= (_values({keyword: limit}) or set())
         if keyword == "anyOf":
             branches = [writer] if written is None else written
-            return all(any(self._is_same(_bare(each), _bare(branch)) for each in limit) for branch in branches)
+            by_text = {_text(_bare(each)): _bare(each) for each in limit}
+            return all(_text(one) in by_text and self._is_same(by_text[_text(one)], one) for one in map(_bare, branches))
         if not _is_number(limit) or not _is_number(written):
             return False
         return (keyword in LOWER_LIMITS and limit <= written) or (keyword in UPPER_LIMITS and limit >= written)

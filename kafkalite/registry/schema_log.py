@@ -1,5 +1,6 @@
 """The topic `_schemas`: reads the state of all subjects from it, and appends changes if nobody else was first."""
 
+import contextlib
 import threading
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
@@ -19,7 +20,10 @@ class SchemaLog:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._one_at_a_time = threading.Lock()
+        self._reading = threading.Lock()
+        self._writing = threading.Lock()
+        self._appends_at: int | None = None
+        """The offset of an append that may not be flushed yet."""
         self._begin()
 
     def _begin(self) -> None:
@@ -29,22 +33,31 @@ class SchemaLog:
     def run(self, decide: Callable[[Subjects], tuple[R, Sequence[Change]]]) -> R:
         """Call `decide` with the current state. Append the records that it returns, and return its answer.
 
-        If another process appends meanwhile, `decide` is called again with the new state.
+        If another process appends meanwhile, `decide` is called again with the new state. Calls that change nothing do
+        not wait for an append that waits for the store.
         """
-        with self._one_at_a_time:
-            for _ in range(ATTEMPTS):
-                self._catch_up()
-                answer, changes = decide(self._subjects)
+        with contextlib.ExitStack() as held:
+            for attempt in range(ATTEMPTS):
+                with self._reading:
+                    self._catch_up()
+                    topic, end, appends_at = self._topic, self._subjects.end, self._appends_at
+                    answer, changes = decide(self._subjects)
                 if not changes:
+                    if appends_at is not None and appends_at < end:
+                        self._store.flush()
                     return answer
+                if not attempt:
+                    held.enter_context(self._writing)
                 keys, values = zip(*changes, strict=True)
+                self._appends_at = end
                 try:
-                    self._topic.append_many(values, keys=keys, expected_end_offset=self._subjects.end)
+                    topic.append_many(values, keys=keys, expected_end_offset=end)
                 except OffsetConflictError:
                     is_first = False
                 else:
                     is_first = True
-                self._store.flush()  # clients keep ids for ever; and this shows what others have appended
+                self._store.flush()  # clients keep ids forever; and this shows what others have appended
+                self._appends_at = None
                 if is_first:
                     return answer
         raise KafkaTimeoutError(f"other processes changed {TOPIC} {ATTEMPTS} times meanwhile: try again")

@@ -9,8 +9,9 @@ from struct import Struct as Layout
 from typing import Any, Final, NamedTuple
 
 from kafkalite.errors import InvalidRequestError
+from kafkalite.schemas.decoder import MAX_ITEMS
 from kafkalite.schemas.fields import NEWEST, Struct
-from kafkalite.schemas.message import Chunk, decode, encode
+from kafkalite.schemas.message import Chunk, encode, fill_counting
 
 API_VERSIONS: Final = 18
 NEVER: Final = NEWEST + 1
@@ -34,12 +35,17 @@ class Api(NamedTuple):
 
     def decode_request(self, frame: bytes | memoryview, at: int, version: int) -> Any:
         """The body of a request, behind its header; raises `InvalidRequestError` for bytes that are none."""
+        return self.decode_counting(frame, at, version, MAX_ITEMS)[0]
+
+    def decode_counting(self, frame: bytes | memoryview, at: int, version: int, max_items: int) -> tuple[Any, int]:
+        """As `decode_request`, for at most `max_items` array items and tagged fields. Also returns their number."""
         assert self.first <= version <= self.last, f"{self.request.__name__} has no version {version}"
+        request = object.__new__(self.request)
         try:
-            request, _ = decode(self.request, frame, at, version, is_flexible=version >= self.flexible)
+            _, items = fill_counting(request, (self.request, version, version >= self.flexible), frame, at, max_items)
         except ValueError as error:
             raise invalid(f"{self.request.__name__} {version}", frame, error) from error
-        return request
+        return request, items
 
     def encode_response(self, response: Struct, version: int, correlation_id: int) -> list[Chunk]:
         """A whole response, its size in front."""

@@ -6,7 +6,7 @@ follows. The first byte of a varint is such a field too, since most varints have
 
 Reading trusts nothing. Bytes that are no message raise `ValueError`, `IndexError` or `struct.error`. A length is
 compared with the bytes that are there before anything is allocated. Small items grow when they become objects, so their
-number is limited too.
+number is limited too: the caller gives the limit, and tagged fields count as items.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -21,24 +21,27 @@ from kafkalite.schemas.source import Source
 
 MAX_VARINT_SIZE: Final = 5
 MAX_ITEMS: Final = 1 << 21
-"""Items in all arrays of one message. A struct of two bytes on the wire takes a hundred in memory."""
+"""Items in all arrays of one message, by default. A struct of two bytes on the wire takes a hundred in memory."""
 
-Decoder = Callable[[Struct, bytes | memoryview, int], int]
+Decoder = Callable[[Struct, bytes | memoryview, int, int], tuple[int, int]]
+"""Takes the value, the bytes, a position and the most items. Returns the end and the number of items read."""
 
 
 def compile_decoder(struct: type[Struct], version: int, is_flexible: bool) -> Decoder:
     """A function that reads a struct in this version."""
     source = _Decoding(version, is_flexible)
-    source.line(f"end = len(raw); left = {MAX_ITEMS}")
+    source.line("end = len(raw); left = limit")
     source.take_struct(fields_of(struct), "value")
     source.unpack()
-    source.line("return at")
-    return source.function("decode(value, raw, at)", f"decode {struct.__name__} {version}")
+    source.line("return at, limit - left")
+    return source.function("decode(value, raw, at, limit)", f"decode {struct.__name__} {version}")
 
 
 class _Decoding(Source):
     def __init__(self, version: int, is_flexible: bool) -> None:
-        super().__init__(unpack_from=unpack_from, varint=varint, skip=_skip_tagged, new=object.__new__, bad=_refuse)
+        super().__init__(
+            unpack_from=unpack_from, varint=varint, skip=_skip_tagged, new=object.__new__, bad=_refuse, many=_too_many
+        )
         self.version = version
         self.is_flexible = is_flexible
         self._fixed: list[tuple[str, str]] = []
@@ -105,8 +108,8 @@ class _Decoding(Source):
         count = self._take_length(self.is_flexible)
         if is_nullable:
             self.line(f"if {count} == -1: {target} = None")
-        is_bad = f"{count} < 0 or {count} > left or {count} * {size} > end - at"
-        self.line(f"{'el' * is_nullable}if {is_bad}: bad({count}, at, end)")
+        self.line(f"{'el' * is_nullable}if {count} < 0 or {count} * {size} > end - at: bad({count}, at, end)")
+        self.line(f"elif {count} > left: many({count}, at, limit)")
         return count
 
     @contextmanager
@@ -162,12 +165,13 @@ class _Decoding(Source):
         count = self.name()
         self._fixed.append(("B", count))
         self.unpack()
-        if not fields:
-            self.line(f"if {count}: at = skip(raw, at - 1, end)")
-            return
         tag, end = self.name(), self.name()
         with self.block(f"if {count}:"):
-            self.line(f"{count}, at = varint(raw, at - 1)")
+            self.line(f"{count}, at = varint(raw, at - 1); left -= {count}")
+            self.line(f"if left < 0: many({count}, at, limit)")
+            if not fields:
+                self.line(f"at = skip(raw, at, end, {count})")
+                return
             with self.block(f"for _ in range({count}):"):
                 self.line(f"{tag}, at = varint(raw, at); {end}, at = varint(raw, at); {end} += at")
                 self.line(f"if {end} > end: bad({end} - at, at, end)")
@@ -191,9 +195,8 @@ def varint(raw: bytes | memoryview, at: int) -> tuple[int, int]:
     raise ValueError(f"the varint that ends at byte {at} has more than {MAX_VARINT_SIZE} bytes")
 
 
-def _skip_tagged(raw: bytes | memoryview, at: int, end: int) -> int:
+def _skip_tagged(raw: bytes | memoryview, at: int, end: int, count: int) -> int:
     """Pass over fields that this version does not know."""
-    count, at = varint(raw, at)
     for _ in range(count):
         _, at = varint(raw, at)
         size, at = varint(raw, at)
@@ -206,7 +209,10 @@ def _skip_tagged(raw: bytes | memoryview, at: int, end: int) -> int:
 def _refuse(length: int, at: int, end: int) -> NoReturn:
     if length == -1:
         raise ValueError(f"null before byte {at}, in a field that is never null")
+    raise ValueError(f"the length {length} before byte {at} does not fit: {end - at} bytes follow")
+
+
+def _too_many(count: int, at: int, limit: int) -> NoReturn:
     raise ValueError(
-        f"the length {length} before byte {at} does not fit: {end - at} bytes follow, and all arrays together may have"
-        f" {MAX_ITEMS} items"
+        f"the length {count} before byte {at} is too large: all arrays and tagged fields together may have {limit} items"
     )

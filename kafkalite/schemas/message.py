@@ -19,7 +19,7 @@ import struct
 from typing import Final, TypeVar
 
 from kafkalite.errors import ConfigError
-from kafkalite.schemas.decoder import Decoder, compile_decoder
+from kafkalite.schemas.decoder import MAX_ITEMS, Decoder, compile_decoder
 from kafkalite.schemas.encoder import Encoder, compile_encoder
 from kafkalite.schemas.fields import Struct
 
@@ -54,18 +54,27 @@ def encode(message: Struct, version: int, *, is_flexible: bool, table: type[Stru
 def decode(kind: type[S], raw: bytes | memoryview, at: int, version: int, *, is_flexible: bool) -> tuple[S, int]:
     """The message that begins `at` this position, and the position behind it; `ValueError` for other bytes."""
     message = object.__new__(kind)
-    return message, fill(message, kind, raw, at, version, is_flexible=is_flexible)
+    return message, fill_counting(message, (kind, version, is_flexible), raw, at, MAX_ITEMS)[0]
 
 
 def fill(
     message: Struct, table: type[Struct], raw: bytes | memoryview, at: int, version: int, *, is_flexible: bool
 ) -> int:
     """Read the fields of one table into a message, and return the position behind them; as `decode`."""
-    key = table, version, is_flexible
-    decoder = _DECODERS.get(key)
+    return fill_counting(message, (table, version, is_flexible), raw, at, MAX_ITEMS)[0]
+
+
+def fill_counting(
+    message: Struct, form: tuple[type[Struct], int, bool], raw: bytes | memoryview, at: int, max_items: int
+) -> tuple[int, int]:
+    """As `fill`, for at most `max_items` array items and tagged fields. Returns the end position and their number.
+
+    `form` is the table, the version, and whether that version is flexible.
+    """
+    decoder = _DECODERS.get(form)
     if decoder is None:
-        decoder = _DECODERS[key] = compile_decoder(*key)
+        decoder = _DECODERS[form] = compile_decoder(*form)
     try:
-        return decoder(message, raw, at)
+        return decoder(message, raw, at, max_items)
     except (struct.error, IndexError) as error:
         raise ValueError(f"the {len(raw)} bytes end before the message does") from error

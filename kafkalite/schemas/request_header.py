@@ -6,9 +6,11 @@ from typing import Final
 from kafkalite.schemas.api import invalid
 from kafkalite.schemas.apis import APIS
 from kafkalite.schemas.fields import FixedString, Int16, Int32, Struct
-from kafkalite.schemas.message import decode
+from kafkalite.schemas.message import fill_counting
 
 KEY_AND_VERSION: Final = Layout(">hh")
+MAX_TAGGED_FIELDS: Final = 100
+"""Kafka defines none for the header."""
 
 
 class RequestHeader(Struct):
@@ -28,7 +30,8 @@ def decode_header(frame: bytes | memoryview) -> tuple[RequestHeader, int]:
     """
     key, version = KEY_AND_VERSION.unpack_from(frame) if len(frame) >= KEY_AND_VERSION.size else (-1, 0)
     is_flexible = key in APIS and version >= APIS[key].flexible
+    header = object.__new__(RequestHeader)
     try:
-        return decode(RequestHeader, frame, 0, 0, is_flexible=is_flexible)
+        return header, fill_counting(header, (RequestHeader, 0, is_flexible), frame, 0, MAX_TAGGED_FIELDS)[0]
     except ValueError as error:
         raise invalid("header", frame, error) from error

@@ -6,7 +6,7 @@ from concurrent.futures import Future
 from itertools import islice
 from typing import NamedTuple
 
-from kafkalite.aio.threads import Threads, tell_loop
+from kafkalite.aio.threads import APPENDS, Threads, tell_loop
 from kafkalite.errors import KafkaliteError
 from kafkalite.server.partition_log import Appended, PartitionLogs, Produced
 
@@ -40,7 +40,7 @@ class Appender:
         """Have a thread append what is queued."""
         requests, self._requests = self._requests, []
         batches = [batch for request in requests for batch in request.batches]
-        done = self._threads.start(lambda: self._logs.append(batches))
+        done = self._threads.start(lambda: self._logs.append(batches), APPENDS)
         self._is_committing = True
         done.add_done_callback(lambda done: tell_loop(self._loop, self._tell, requests, done))
 

@@ -11,11 +11,13 @@ With `connections_max_reauth_ms` a login expires. Clients then log in again, on 
 
 import hashlib
 import hmac
+import string
+from functools import partial
 from ipaddress import ip_address
 from typing import Any, Final
 
 from kafkalite import clock, disk
-from kafkalite.aio.threads import CHORES
+from kafkalite.aio.threads import LOGINS
 from kafkalite.errors import AuthenticationError, UnsupportedError, missing_extra
 from kafkalite.server.authorizer import Client
 from kafkalite.server.broker import Broker
@@ -26,8 +28,10 @@ from kafkalite.storage.users import Credential
 
 ANONYMOUS: Final = "ANONYMOUS"
 PLAIN: Final = "PLAIN"
-_SECRET: Final = disk.random_bytes(32)
-"""Makes a salt for each unknown name: always the same one, as for a real user."""
+MODELS: Final = 32
+"""How many users an unknown name may resemble."""
+BASE_36: Final = (string.digits + string.ascii_lowercase).encode()
+"""The characters of the salts that Kafka's Java tools make."""
 
 
 class Authentication:
@@ -51,9 +55,15 @@ class Authentication:
         """How long the client's last login lasts; 0 if it does not expire, or there was none."""
         self._end_ms = 0
 
-    def is_valid(self) -> bool:
-        """Whether the client may use the server now: it has logged in, or need not."""
-        return self._stream.is_trusted and (not self._end_ms or clock.boot_ms() < self._end_ms)
+    async def check(self, what: str, *, may_expire: bool = True) -> None:
+        """Raise `AuthenticationError` unless the client has a valid login, or needs none; `what` names its request."""
+        if self._stream.user is None and not self._broker.authorizer.had_users:
+            await self._broker.host.until_may_look()
+        is_expired = may_expire and self._end_ms and clock.boot_ms() >= self._end_ms
+        if is_expired or (self._stream.user is None and self._broker.authorizer.requires_login()):
+            raise AuthenticationError(
+                f"it sent {what} before it logged in: set sasl.username and sasl.password in the client"
+            )
 
     def begin(self, mechanism: str) -> bool:
         """Start with a mechanism, if the client may use it."""
@@ -81,8 +91,9 @@ class Authentication:
     async def _check_password(self, message: bytes) -> bytes:
         """PLAIN: an optional name to act for, the user's name and the password."""
         acts_for, self._name, password = message.decode().split("\0")
-        engine = self._broker.engine
-        is_right = await self._broker.host.threads.call(lambda: is_password(engine, self._name, password), CHORES)
+        check = partial(is_password, self._broker.engine, self._name, password)
+        with self._stream.patience():
+            is_right = await self._broker.host.threads.call_unless_canceled(check, LOGINS)
         if not is_right or acts_for not in ("", self._name):
             raise ValueError("the password is wrong")
         return self._succeed(b"")
@@ -107,11 +118,11 @@ class Authentication:
     def _credential(self, name: str, mechanism: str) -> Credential:
         """A user's credential. For an unknown name, one that no password matches."""
         self._name = name
-        return _credential(self._broker.engine, name, mechanism)
+        return _credentials(self._broker.engine, name)[mechanism]
 
     def _succeed(self, message: bytes) -> bytes:
         self.client, self._mechanism = Client(f"User:{self._name}", self._host), ""
-        self._stream.is_trusted = True
+        self._stream.log_in(self._name)
         self.lifetime_ms = self._broker.settings["connections_max_reauth_ms"]
         self._end_ms = clock.boot_ms() + self.lifetime_ms if self.lifetime_ms else 0
         return message
@@ -119,14 +130,30 @@ class Authentication:
 
 def is_password(engine: Engine, name: str, password: str) -> bool:
     """Whether a user has this password. The check takes as long for an unknown name."""
-    mechanism = next(iter(users.credentials(engine, name)), "SCRAM-SHA-256")
-    return _credential(engine, name, mechanism).fits(password.encode(), mechanism)
+    mechanism, credential = next(iter(_credentials(engine, name).items()))
+    return credential.fits(password.encode(), mechanism)
 
 
-def _credential(engine: Engine, name: str, mechanism: str) -> Credential:
-    found = users.credentials(engine, name).get(mechanism)
-    if found is not None:
-        return found
-    salt = hmac.digest(_SECRET, name.encode(), "sha256")[: users.SALT_SIZE]
+def _credentials(engine: Engine, name: str) -> dict[str, Credential]:
+    """A credential for each mechanism, the user's own first. The others are decoys that no password matches.
+
+    SCRAM shows the salt and the iterations to anybody. So an unknown name takes their form from a real user, and its
+    salts come from a key in the store: like real ones, they survive a restart and are equal on all brokers.
+    """
+    with engine.reading, engine.snapshot() as transaction:
+        models = users.first_credentials(transaction, MODELS)
+    key = next(iter(models[0].values())).server_key if models else disk.random_bytes(32)
+    seed = hmac.digest(key, b"decoy:" + name.encode(), "sha256")
+    model = models[int.from_bytes(seed) % len(models)] if models else {}
+    own = users.credentials(engine, name)
+    decoys = {one: _decoy(seed, one, (own or model).get(one)) for one in (*model, *users.MECHANISMS)}
+    return own | {mechanism: decoy for mechanism, decoy in decoys.items() if mechanism not in own}
+
+
+def _decoy(seed: bytes, mechanism: str, model: Credential | None) -> Credential:
+    salt = hashlib.shake_256(seed + mechanism.encode()).digest(users.SALT_SIZE if model is None else len(model.salt))
+    if model is not None and not model.salt.strip(BASE_36):
+        salt = bytes(BASE_36[byte % len(BASE_36)] for byte in salt)
     size = hashlib.new(users.MECHANISMS[mechanism]).digest_size
-    return Credential(salt, disk.random_bytes(size), disk.random_bytes(size), users.ITERATIONS)
+    iterations = users.ITERATIONS if model is None else model.iterations
+    return Credential(salt, disk.random_bytes(size), disk.random_bytes(size), iterations)

@@ -19,6 +19,7 @@ from kafkalite.model import Acl, AclOperation, ResourceType
 from kafkalite.storage.acls import ANY, CLUSTER, address_of, has_name, read_acls, restriction
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.quotas import Quotas, read_quotas
+from kafkalite.storage.users import first_credentials
 
 IMPLIED_BY: Final[Mapping[AclOperation, Sequence[AclOperation]]] = {
     "DESCRIBE": ("READ", "WRITE", "DELETE", "ALTER"),
@@ -105,6 +106,8 @@ class Authorizer:
         for name in self._super_users:
             if not name.startswith("User:"):
                 raise ConfigError(f"super_users={super_users!r} is not valid: write {f'User:{name}'!r} for {name!r}")
+        self.had_users = False
+        """Whether the store had a user at any call of `rules`. Deleting the last one does not open a running server."""
         self.known = Rules(-1, None)
         """The rules at the last look."""
         self.rules()  # now, and not while clients wait
@@ -118,11 +121,19 @@ class Authorizer:
             with self._engine.reading, self._engine.snapshot() as transaction:
                 epoch = self._engine.positions(transaction).catalogue
                 now, quotas = restriction(transaction), read_quotas(transaction)
+                if first_credentials(transaction, 1):
+                    self.had_users = True
                 if now != known.restriction:
                     acls = None if now is None else read_acls(transaction)
                     known = Rules(epoch, acls, self._super_users, now)
                 known = self.known = known.at(epoch, quotas)
         return known
+
+    def requires_login(self) -> bool:
+        """Whether peers must log in now: from the commit of the first user on, whichever process added it."""
+        if not self.had_users:
+            self.rules()
+        return self.had_users
 
     def locks_out(self, client: Client, acls: Iterable[Acl]) -> bool:
         """Whether these would be the first ACLs, and keep the client from changing them again."""

@@ -15,6 +15,7 @@ from kafkalite.server.brokers import NODE_ID, Brokers
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.rights import OPERATIONS, REFUSALS, Rights
+from kafkalite.server.topics import MAX_QUOTED
 from kafkalite.storage.acls import CLUSTER, POSSIBLE
 from kafkalite.storage.catalogue import TopicState
 
@@ -32,6 +33,8 @@ class Call(NamedTuple):
     client_id: str
     rights: Rights
     """The rights that the request's API needs."""
+    pool: str
+    """The threads for this request; see `limits`."""
 
     @property
     def address(self) -> tuple[str, int]:
@@ -66,7 +69,7 @@ class Call(NamedTuple):
             if name:
                 self.check("TOPIC", name)
             raise
-        if not name and not self.allows("TOPIC", found.name, epoch=found.epoch):
+        if topic_id != NO_UUID and not self.allows("TOPIC", found.name, epoch=found.epoch):
             raise RefusalError(
                 REFUSALS["TOPIC"], f"{self.client.principal} has no right to the topic of id {topic_id.hex()}"
             )
@@ -78,7 +81,7 @@ class Call(NamedTuple):
     ) -> None:
         """Raise `RefusalError` unless the client has the right to a resource; see `allows`."""
         if not self.allows(kind, name, operation, epoch):
-            what = f"{operation or self.rights[kind]} on {kind} {name!r}"
+            what = f"{operation or self.rights[kind]} on {kind} {repr(name)[:MAX_QUOTED]}"
             raise RefusalError(
                 REFUSALS[kind], f"{self.client.principal} has no right to {what}: `kafkalite acl add` can give it"
             )
@@ -111,7 +114,11 @@ class Call(NamedTuple):
         return sum(1 << OPERATIONS[one] for one in POSSIBLE[kind] if self.allows(kind, name, one, epoch))
 
     async def run(self, work: Callable[..., T], *arguments: object) -> T:
-        """Call something in a thread. It runs to its end even if the client disconnects."""
+        """Call something in a thread of the request's pool. It runs to its end even if the client disconnects."""
+        return await self.broker.host.threads.call(lambda: work(*arguments), self.pool)
+
+    async def write(self, work: Callable[..., T], *arguments: object) -> T:
+        """As `run`, for a step that waits for the write lock in a request that otherwise reads."""
         return await self.broker.host.threads.call(lambda: work(*arguments))
 
     async def ask_group(self, group_id: str, event_for: Callable[[asyncio.Future[Any]], Event]) -> Any:
@@ -119,6 +126,6 @@ class Call(NamedTuple):
         await self.broker.host.until_may_look()
         self.check("GROUP", group_id)
         self.broker.check_coordinates()
-        answer = self.broker.coordinator.ask(group_id, event_for)
+        answer = self.broker.coordinator.ask(group_id, event_for, self.stream)
         with self.stream.patience():
             return await answer

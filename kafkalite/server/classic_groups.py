@@ -6,6 +6,7 @@ its members are told to join again, and the group is loaded from its last record
 full session timeout to return.
 """
 
+from collections.abc import Iterable
 from functools import partial
 
 import lmdb
@@ -13,11 +14,12 @@ import lmdb
 from kafkalite import clock, disk
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.groups import admin, classic_log
-from kafkalite.groups.classic_events import Answer, Code, Event, Join, Joined, State, Tick, refused
+from kafkalite.groups.classic_events import Answer, Code, Event, Join, Joined, Leave, Leaving, Protocol, State, Sync, Tick, refused
 from kafkalite.groups.classic_group import ClassicGroup
 from kafkalite.groups.member import beginning
 from kafkalite.model import TopicPartition
 from kafkalite.schemas.internal_records import check_group_id
+from kafkalite.server.admission import Admission, MemberKey, Peer
 from kafkalite.server.offsets import Offsets, Write, commit
 from kafkalite.share_groups.membership import is_share_group
 from kafkalite.storage import internal
@@ -31,6 +33,10 @@ def new_member_id(client_id: str) -> str:
     return f"{beginning(client_id)}-{disk.random_bytes(16).hex()}"
 
 
+def _size(protocols: Iterable[Protocol]) -> int:
+    return sum(len(one.name) + len(one.metadata) for one in protocols)
+
+
 class ClassicGroups:
     """The classic groups of a store. For one thread at a time."""
 
@@ -41,9 +47,11 @@ class ClassicGroups:
             recorded = classic_log.classic_groups(transaction)
         now = clock.boot_ms()
         self._groups = {one.group_id: ClassicGroup.load(one, now, initial_delay_ms) for one in recorded if one.members}
+        self._admission = Admission(self._is_member, self._evict)
+        self._evicted: set[MemberKey] = set()
 
     def get(self, group_id: str) -> ClassicGroup:
-        """The present group, to be read only."""
+        """The present group, to be read only. Any thread may call this."""
         known = self._groups.get(group_id)
         if known is not None:
             return known
@@ -53,15 +61,16 @@ class ClassicGroups:
             return ClassicGroup(group_id, self._initial_delay_ms)
         return ClassicGroup.load(record, clock.boot_ms(), self._initial_delay_ms)
 
-    def step(self, group_id: str, event: Event) -> list[Answer]:
+    def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[Answer]:
         """Apply a member's request; return the answers that are due, to this request or to others.
 
-        Raises `InvalidGroupIdError`.
+        Raises `InvalidGroupIdError`, and `RefusalError` if the connection `peer` may not add to the server's members.
         """
         check_group_id(group_id)
         group = self.get(group_id)
         if isinstance(event, Join) and group.state is State.EMPTY and self._is_taken(group_id):
             return [Joined(event.request, Code.INCONSISTENT_GROUP_PROTOCOL)]
+        self._admit(group, event, peer)
         answers = group.step(event, clock.boot_ms())
         if group.is_changed:
             try:
@@ -77,6 +86,30 @@ class ClassicGroups:
             self._groups[group_id] = group
         return answers
 
+    def _admit(self, group: ClassicGroup, event: Event, peer: Peer | None) -> None:
+        """Count what an event makes the server keep. A leader's assignments count as its own bytes."""
+        if isinstance(event, Join):
+            key = group.group_id, event.member_id or event.new_member_id
+            names = len(event.client_id) + len(event.instance_id or "") + len(event.protocol_type)
+            self._admission.admit(key, peer, names + _size(event.protocols) + self._assigned_bytes(group, key[1]))
+        elif isinstance(event, Sync) and event.assignments and event.member_id == group.leader:
+            size = _size(group.members[event.member_id].protocols) + sum(map(len, event.assignments.values()))
+            self._admission.admit((group.group_id, event.member_id), peer, size)
+        else:
+            self._admission.move((group.group_id, getattr(event, "member_id", "")), peer)
+
+    @staticmethod
+    def _assigned_bytes(group: ClassicGroup, member_id: str) -> int:
+        return sum(len(one.assignment) for one in group.members.values()) if member_id == group.leader else 0
+
+    def _is_member(self, key: MemberKey) -> bool:
+        group = self._groups.get(key[0])
+        return group is not None and (key[1] in group.members or key[1] in group.pending)
+
+    def _evict(self, key: MemberKey) -> None:
+        """Have the next tick remove a member."""
+        self._evicted.add(key)
+
     def tick(self) -> list[Answer]:
         """Check the deadlines of all groups, a few times a second; return the answers that are due."""
         now = clock.boot_ms()
@@ -84,7 +117,10 @@ class ClassicGroups:
         due = [
             group_id for group_id, deadline_ms in deadlines.items() if deadline_ms is not None and deadline_ms <= now
         ]
-        return [answer for group_id in due for answer in self.step(group_id, Tick())]
+        events: list[tuple[str, Event]] = [(group_id, Tick()) for group_id in due]
+        evicted, self._evicted = self._evicted, set()
+        events += [(group_id, Leave(None, (Leaving(member_id, None),))) for group_id, member_id in evicted]
+        return [answer for one in events for answer in self.step(*one) if answer.request is not None]
 
     def commit(
         self,

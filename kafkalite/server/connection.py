@@ -10,7 +10,8 @@ import contextlib
 from collections import deque
 from typing import Any, Final, NamedTuple
 
-from kafkalite.errors import AuthenticationError, KafkaliteError, UnsupportedError
+from kafkalite.aio.threads import READS
+from kafkalite.errors import AuthenticationError, InvalidRequestError, KafkaliteError, UnsupportedError
 from kafkalite.log import log
 from kafkalite.schemas.api import Api
 from kafkalite.schemas.apis import APIS
@@ -26,6 +27,7 @@ from kafkalite.server.apis import HANDLERS
 from kafkalite.server.authentication import Authentication
 from kafkalite.server.broker import Broker
 from kafkalite.server.call import Call
+from kafkalite.server.limits import LIMITS, without_repeats
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.rights import RIGHTS
 from kafkalite.storage.quotas import CONSUMER, PRODUCER
@@ -36,6 +38,10 @@ LIMITED: Final = {PRODUCE.key: PRODUCER, FETCH.key: CONSUMER, SHARE_FETCH.key: C
 """The APIs that have a quota, and which one."""
 MOST_PENDING: Final = 1024 * 1024
 """Most bytes of requests that are appended together."""
+MAX_LOGIN_REQUESTS: Final = 16
+"""Most requests of a peer that must log in and has not. A login takes four or five."""
+MAX_TURN_ITEMS: Final = 64
+"""After pipelined requests with this many items, each request counted as one more, other connections get a turn."""
 
 
 class _Pending(NamedTuple):
@@ -62,6 +68,8 @@ class Connection:
         self._pending: deque[_Pending] = deque()
         self._pending_bytes = 0
         self._authentication = Authentication(broker, stream)
+        self._login_requests = 0
+        self._turn_items = 0
 
     async def run(self) -> None:
         """Answer requests until the client disconnects or the server ends."""
@@ -71,6 +79,9 @@ class Connection:
                 await self._answer(request)
                 if not self._stream.has_next() or self._pending_bytes > MOST_PENDING:
                     await self._respond()
+                if self._turn_items > MAX_TURN_ITEMS:
+                    self._turn_items = 0
+                    await asyncio.sleep(0)
         except KafkaliteError as error:
             with contextlib.suppress(KafkaliteError):
                 await self._respond()  # to the earlier requests
@@ -90,18 +101,16 @@ class Connection:
             raise UnsupportedError(
                 f"it sent {api.request.__name__} {version}, where {api.first} to {api.last} are served"
             )
-        if not self._authentication.is_valid() and api.key not in BEFORE_LOGIN:
-            raise AuthenticationError(
-                f"it sent {api.request.__name__} before it logged in: set sasl.username and sasl.password in the client"
-            )
-        message = api.decode_request(request, at, version) if is_known else ApiVersionsRequest()
+        await self._check_login(api)
+        message, pool = self._decode(api, request, at, version) if is_known else (ApiVersionsRequest(), READS)
         if api is not PRODUCE:
             await self._respond()
         try:
-            call = Call(
-                self._broker, self._stream, self._authentication, version, header.client_id or "", RIGHTS[api.key]
-            )
+            client_id = header.client_id or ""
+            call = Call(self._broker, self._stream, self._authentication, version, client_id, RIGHTS[api.key], pool)
             response = await HANDLERS[api.key](message, call)
+            if api is FETCH or api is SHARE_FETCH:  # the first user may have been added while it waited
+                await self._authentication.check(api.request.__name__, may_expire=False)
         except asyncio.CancelledError:
             if not self._stream.is_over:
                 raise
@@ -110,6 +119,27 @@ class Connection:
         if response is not None:
             version = version if is_known else 0
             self._pending.append(_Pending(response, api, version, header.correlation_id, call.client_id, len(request)))
+
+    async def _check_login(self, api: Api) -> None:
+        if api.key not in BEFORE_LOGIN:
+            await self._authentication.check(api.request.__name__)
+        elif not self._stream.is_trusted:
+            self._login_requests += 1
+            if self._login_requests > MAX_LOGIN_REQUESTS:
+                raise AuthenticationError(f"it sent {MAX_LOGIN_REQUESTS} requests without logging in")
+
+    def _decode(self, api: Api, request: bytes | memoryview, at: int, version: int) -> tuple[Any, str]:
+        """A request's message, and the pool in which it runs; raises `InvalidRequestError` if it exceeds a limit."""
+        limits = LIMITS[api.key]
+        if limits.max_bytes is not None and len(request) > limits.max_bytes:
+            raise InvalidRequestError(
+                f"it sent a {api.request.__name__} of {len(request)} bytes, where {limits.max_bytes} are allowed"
+            )
+        message, items = api.decode_counting(request, at, version, limits.max_items)
+        if limits.merges_repeats:
+            without_repeats(message)
+        self._turn_items += 1 + items
+        return message, limits.pool_for(items, len(request))
 
     async def _respond(self) -> None:
         """Send the pending responses, in the order of their requests."""

@@ -10,12 +10,11 @@ partition until it sends a list without it, after an answer without it. If it ma
 everything again, and then its list alone counts, as in Kafka: it would send no other list for a partition that it never
 heard of.
 
-Members resolve the patterns of others, and know no ACLs. So in a restricted store the server resolves those of its
-clients itself, and again after each change of the catalogue: a client gets no topic that it may not describe.
+Only the server resolves the patterns of its clients, again after each change of the catalogue: embedded members have
+neither RE2 nor ACLs, and a client gets no topic that it may not describe.
 """
 
 import contextlib
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,20 +25,21 @@ import lmdb
 from kafkalite import clock, config
 from kafkalite.errors import ConfigError, FencedMemberError, KafkaliteError, StaleMemberEpochError
 from kafkalite.groups.classic_events import Code
-from kafkalite.groups.classic_group import MAX_MEMBERS
 from kafkalite.groups.group_log import groups_with_clients, load
 from kafkalite.groups.heartbeat import LATE_MS, members_of_store
 from kafkalite.groups.member import Membership
-from kafkalite.groups.state_machine import LEAVE_EPOCH, NONE, STATIC_LEAVE_EPOCH, GroupError, Partitions
-from kafkalite.groups.step import matching
+from kafkalite.groups.state_machine import LEAVE_EPOCH, NONE, STATIC_LEAVE_EPOCH, GroupError, Member, Partitions
 from kafkalite.model import TopicPartition
 from kafkalite.processes.member_file import HEARTBEAT, file_name
 from kafkalite.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from kafkalite.schemas.internal_records import MAX_MEMBER_ID_SIZE, check_group_id
+from kafkalite.server.admission import Admission, MemberKey, Peer, subscription_bytes
 from kafkalite.server.classic_groups import new_member_id
 from kafkalite.server.error_code import RefusalError
+from kafkalite.server.limits import descriptors
 from kafkalite.server.offsets import Offsets, Write, commit
-from kafkalite.server.patterns import part
+from kafkalite.server.patterns import matching
+from kafkalite.storage.catalogue import UNFINISHED
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import read_positions
 
@@ -82,7 +82,7 @@ class Client:
     """When its last heartbeat came."""
     wishes: dict[str, Any] = field(default_factory=dict)
     """What it last said of its subscription, by the fields of the request. `matching` has the topics that its pattern
-    matches, if the store is restricted.
+    matches.
     """
     matched_epoch: int = -1
     """The catalogue's when they were looked up."""
@@ -119,6 +119,7 @@ class ConsumerGroups:
         self._session_timeout_ms = session_timeout_ms
         self._clients: dict[tuple[str, str], Client] = {}
         self._ticked_ms = clock.boot_ms()
+        self._admission = Admission(self._clients.__contains__, self._evict, descriptors().members // 2)
 
     def resume(self) -> None:
         """Go on with the clients of the last server, unless other members have removed them."""
@@ -132,6 +133,8 @@ class ConsumerGroups:
                     client = self._made(group.group_id, one.member_id, settings, one.client_host)
                     client.membership.take(one.owned)
                     client.told_epoch = one.epoch
+                    if one.patterns:
+                        client.wishes = _recorded_wishes(one)
         for client in self._clients.values():  # now that no file looks like that of a dead member
             client.membership.owes_look = True
             members_of_store(self._engine).add(client.membership)
@@ -141,7 +144,12 @@ class ConsumerGroups:
         return (group_id, member_id) in self._clients
 
     def heartbeat(
-        self, request: ConsumerGroupHeartbeatRequest, client_id: str, client_host: str, access: Access | None = None
+        self,
+        request: ConsumerGroupHeartbeatRequest,
+        client_id: str,
+        client_host: str,
+        access: Access | None = None,
+        peer: Peer | None = None,
     ) -> Answer:
         """Take a client's heartbeat: it joins, stays or leaves. Without `access` it may describe every topic.
 
@@ -155,9 +163,10 @@ class ConsumerGroups:
                 return self._leave(request)
             if request.member_epoch:
                 client = self._present(request)
-                self._subscribe(client, request, access)
+                self._admission.move((request.group_id, request.member_id), peer)
+                self._subscribe(client, request, access, peer)
             else:
-                client = self._join(request, client_id, client_host, access)
+                client = self._join(request, client_id, client_host, access, peer)
             return self._answer(client, request)
         except FencedMemberError as error:
             reason = error.__cause__
@@ -190,7 +199,7 @@ class ConsumerGroups:
         return client
 
     def _join(
-        self, request: ConsumerGroupHeartbeatRequest, client_id: str, client_host: str, access: Access | None
+        self, request: ConsumerGroupHeartbeatRequest, client_id: str, client_host: str, access: Access | None, peer: Peer | None
     ) -> Client:
         """A new member, or one that has lost its partitions and joins again."""
         member_id = request.member_id or new_member_id(client_id)
@@ -203,8 +212,7 @@ class ConsumerGroups:
         if client is None:
             if self._engine.member_files.is_alive(member_id):
                 raise RefusalError(INVALID_REQUEST, f"{member_id} is a member of another group: use a new UUID")
-            if len(self._clients) >= MAX_MEMBERS:
-                raise RefusalError(Code.GROUP_MAX_SIZE_REACHED, f"this server has {MAX_MEMBERS} members already")
+            self._admission.admit((request.group_id, member_id), peer)
             members_of_store(self._engine).expel_dead()
             settings = self._settings(client_id, request.instance_id, request.rebalance_timeout_ms)
             client = self._made(request.group_id, member_id, settings, client_host)
@@ -213,7 +221,7 @@ class ConsumerGroups:
         client.sent_epoch, client.told = 0, NONE
         client.has({})
         try:
-            self._subscribe(client, request, access)
+            self._subscribe(client, request, access, peer)
         except KafkaliteError:
             if is_new:  # else it is a member still, until it leaves or its session ends
                 self._forget(client)
@@ -236,7 +244,7 @@ class ConsumerGroups:
         client = self._clients[group_id, member_id] = Client(member, clock.boot_ms())
         return client
 
-    def _subscribe(self, client: Client, request: ConsumerGroupHeartbeatRequest, access: Access | None) -> None:
+    def _subscribe(self, client: Client, request: ConsumerGroupHeartbeatRequest, access: Access | None, peer: Peer | None) -> None:
         """Tell the group what the client wants, if that is new. Null and -1 stand for what it said before."""
         said: dict[str, Any] = {
             "subscribed_topic_names": request.subscribed_topic_names,
@@ -246,29 +254,30 @@ class ConsumerGroups:
         }
         wishes = client.wishes | {name: value for name, value in said.items() if value is not None}
         regex = wishes.get("subscribed_topic_regex")
-        if access is None:
+        epoch = client.matched_epoch
+        if regex:
+            epoch = self._engine.index.positions().catalogue if access is None else access.epoch
+            if (epoch, regex) != (client.matched_epoch, client.wishes.get("subscribed_topic_regex")):
+                known = [name for name in self._engine.topic_names() if not name.startswith(UNFINISHED)]
+                wishes["matching"] = matching(regex, known if access is None else filter(access.allows, known))
+        else:
             wishes.pop("matching", None)
-            client.matched_epoch = -1
-        elif regex and (access.epoch, regex) != (client.matched_epoch, client.wishes.get("subscribed_topic_regex")):
-            known = matching(self._engine.topic_names(), (part(regex),))
-            wishes["matching"], client.matched_epoch = tuple(filter(access.allows, known)), access.epoch
         if wishes == client.wishes:
+            client.matched_epoch = epoch
             return
         assignor = wishes.get("server_assignor")
         if assignor not in ASSIGNORS:
             raise RefusalError(Code.UNSUPPORTED_ASSIGNOR, f"there is no assignor {assignor!r}: use uniform or range")
-        names = tuple(wishes.get("subscribed_topic_names", ()))
+        names = tuple({*wishes.get("subscribed_topic_names", ()), *wishes.get("matching", ())})
         member = client.membership
+        self._admission.admit((member.group_id, member.member_id), peer, subscription_bytes(names))
         member.settings = {
             **member.settings,
             "partition_assignment_strategy": ASSIGNORS[assignor],
             "max_poll_interval_ms": wishes.get("rebalance_timeout_ms", member.settings["max_poll_interval_ms"]),
         }
-        if regex and access is not None:
-            member.join(tuple({*names, *wishes["matching"]}), ())
-        else:
-            member.join(names, (part(regex), *map(re.escape, names)) if regex else ())
-        client.wishes = wishes
+        member.join(names, (regex,) if regex else ())
+        client.wishes, client.matched_epoch = wishes, epoch
 
     def _answer(self, client: Client, request: ConsumerGroupHeartbeatRequest) -> Answer:
         """Apply the group's decisions, and tell the client what is new to it."""
@@ -302,6 +311,10 @@ class ConsumerGroups:
         self._clients.pop((member.group_id, member.member_id), None)
         members_of_store(self._engine).remove(member)
         member.end()
+
+    def _evict(self, key: MemberKey) -> None:
+        """Have the next tick remove a client."""
+        self._clients[key].beat_ms -= self._session_timeout_ms + 1
 
     def tick(self) -> None:
         """Remove the clients that sent no heartbeat for too long. If this process itself was stopped, they may have."""
@@ -371,6 +384,18 @@ class ConsumerGroups:
         group = load(transaction, catalogue, member.group_id, self._engine.member_files).group
         if others := sorted(filter(None, map(group.owner, logs - owned))):
             raise StaleMemberEpochError(f"{member.member_id} commits offsets of partitions that {others[0]} owns now")
+
+
+def _recorded_wishes(member: Member) -> dict[str, Any]:
+    """The subscription of a member with a pattern, as the last server recorded it."""
+    regex = "|".join(member.patterns)
+    try:
+        found = matching(regex, member.topics)
+    except KafkaliteError:  # the member keeps its topics, and gets the error when it sends the pattern again
+        return {}
+    names = sorted({*member.topics} - {*found})
+    wishes = {"subscribed_topic_regex": regex, "subscribed_topic_names": tuple(names), "matching": found}
+    return wishes | {"server_assignor": name for name, ours in ASSIGNORS.items() if ours in member.assignors}
 
 
 def _is_full(request: ConsumerGroupHeartbeatRequest) -> bool:

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from kafkalite.aio.threads import GROUPS, Threads, outcome, tell_loop
 from kafkalite.groups.classic_events import Answer, Event
+from kafkalite.server.admission import Peer
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.consumer_groups import ConsumerGroups
 from kafkalite.server.transactions import Transactions
@@ -55,14 +56,14 @@ class Coordinator:
         self._loop = asyncio.get_running_loop()
         self._ticking = self._loop.create_task(self._tick())
 
-    def ask(self, group_id: str, event_for: "Callable[[asyncio.Future[Any]], Event]") -> "asyncio.Future[Any]":
+    def ask(self, group_id: str, event_for: "Callable[[asyncio.Future[Any]], Event]", peer: Peer | None = None) -> "asyncio.Future[Any]":
         """Pass on a member's request. The future gets its answer, or `InvalidGroupIdError`.
 
         `event_for` makes the event from that future.
         """
         known: asyncio.Future[Any] = self._loop.create_future()
         event = event_for(known)
-        self._begin(lambda: self.groups.classic.step(group_id, event), known)
+        self._begin(lambda: self.groups.classic.step(group_id, event, peer), known)
         return known
 
     async def run(self, work: Callable[[Groups], T]) -> T:

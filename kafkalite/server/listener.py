@@ -1,35 +1,52 @@
-"""A listener: an address for clients, and their connections. Each connection has one task, from its first moment."""
+"""A listener: an address for clients, and their connections. Each connection has one task, from its first moment.
+
+The number of connections is limited by `max_connections` and by the descriptors (`limits.descriptors`). At the limit a
+newcomer replaces a stranger: a peer that has not logged in, or has not sent anything. If there is none, it replaces the
+idlest connection of the user and address that have the most, unless those are its own.
+"""
 
 import asyncio
+import contextlib
 import socket
 import ssl
 import weakref
-from typing import Final
+from collections import Counter
+from typing import Final, NamedTuple
 
 from kafkalite import disk
+from kafkalite.errors import KafkaliteError
 from kafkalite.log import log
 from kafkalite.server.broker import Broker
 from kafkalite.server.connection import Connection
-from kafkalite.server.request_stream import TRANSFER_SECONDS, RequestStream
-from kafkalite.storage.users import user_names
+from kafkalite.server.limits import descriptors
+from kafkalite.server.request_stream import TRANSFER_SECONDS, Buffers, RequestStream
 
 SWEEP_SECONDS: Final = 1.0
 """Seconds between two checks for silent peers. Also the pause before it accepts clients again after a failure."""
 END_SECONDS: Final = 5.0
 """How long it waits at its end for requests that are being handled."""
+LOGIN_SLOTS: Final = 16
+"""Further connections for peers that are logging in: only their names tell whether they may replace another one."""
+
+
+class _Peer(NamedTuple):
+    socket: socket.socket
+    host: str
 
 
 class Listener:
     """Serves the clients that connect to a socket, until it is closed."""
 
-    def __init__(
-        self, listening: socket.socket, broker: Broker, tls: ssl.SSLContext | None, *, has_users: bool
-    ) -> None:
+    def __init__(self, listening: socket.socket, broker: Broker, tls: ssl.SSLContext | None) -> None:
         self._socket = listening
         self._broker = broker
         self._tls = tls
-        self._has_users = has_users
-        """Whether clients must log in. Once the store has had a user, that stays so until the server ends."""
+        self._max_connections = min(broker.settings["max_connections"], descriptors().connections - LOGIN_SLOTS)
+        if self._max_connections < broker.settings["max_connections"]:
+            log().info("the limit of open files (ulimit -n) allows only %s connections", self._max_connections)
+        self._buffers = Buffers(broker.settings["socket_request_max_bytes"])
+        self._peers: dict[RequestStream, _Peer] = {}
+        """The connections that count toward the limit, oldest first."""
         self._streams: dict[asyncio.Task[None], RequestStream] = {}
         self._sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet([listening])
         self._loop = asyncio.get_running_loop()
@@ -75,23 +92,69 @@ class Listener:
             self._loop.call_later(SWEEP_SECONDS, self._listen)
             return
         settings = self._broker.settings
-        if len(self._streams) >= settings["max_connections"]:
-            log().warning("refused a connection of %s: max_connections=%s", peer, settings["max_connections"])
+        most, idle_seconds = settings["socket_request_max_bytes"], settings["connections_max_idle_ms"] / 1000
+        stream = RequestStream(most, idle_seconds, self._buffers, self._logged_in)
+        stream.is_trusted = not self._requires_login()
+        is_full = len(self._peers) >= self._max_connections + (0 if stream.is_trusted else LOGIN_SLOTS)
+        if is_full and not self._replace_stranger() and not (stream.is_trusted and self._replace_idlest(None, peer[0])):
+            log().warning("refused a connection of %s: max_connections=%s", peer, self._max_connections)
             accepted.close()
             return
         accepted.setblocking(False)
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # asyncio does not, for a socket made elsewhere
         self._sockets.add(accepted)
-        most, idle_seconds = settings["socket_request_max_bytes"], settings["connections_max_idle_ms"] / 1000
-        stream = RequestStream(most, idle_seconds, is_trusted=False)
         task = self._loop.create_task(self._serve(accepted, stream))
-        self._streams[task] = stream
-        task.add_done_callback(self._streams.pop)
+        self._streams[task], self._peers[stream] = stream, _Peer(accepted, peer[0])
+        task.add_done_callback(self._forget)
+
+    def _forget(self, task: "asyncio.Task[None]") -> None:
+        stream = self._streams.pop(task)
+        self._peers.pop(stream, None)
+        self._buffers.remove(stream)
+
+    def _requires_login(self) -> bool:
+        """Whether the store has users, as far as that is known without waiting. Each request checks it again."""
+        authorizer = self._broker.authorizer
+        with contextlib.suppress(KafkaliteError):
+            if not authorizer.had_users and self._broker.host.may_look():
+                return authorizer.requires_login()
+        return authorizer.had_users
+
+    def _logged_in(self, stream: RequestStream) -> None:
+        """Keep a connection that has logged in, if there is room for it."""
+        if stream not in self._peers or len(self._peers) <= self._max_connections or self._replace_stranger():
+            return
+        if not self._replace_idlest(stream.user, self._peers[stream].host):
+            log().warning("refused a connection of %s: max_connections=%s", stream.user, self._max_connections)
+            self._evict(stream)
+
+    def _replace_stranger(self) -> bool:
+        """Close the oldest stranger of the address that has the most; return whether there was one."""
+        strangers = {one: peer.host for one, peer in self._peers.items() if not (one.is_trusted and one.has_spoken)}
+        if strangers:
+            [(most, _)] = Counter(strangers.values()).most_common(1)
+            self._evict(next(one for one, host in strangers.items() if host == most))
+        return bool(strangers)
+
+    def _replace_idlest(self, user: str | None, host: str) -> bool:
+        """Close a connection of the client that has the most, if it has more than this one; return whether it did."""
+        owners = {stream: (stream.user, peer.host) for stream, peer in self._peers.items()}
+        counts = Counter(owners.values())
+        [(most, count)] = counts.most_common(1)
+        if count <= counts[user, host] + 1:
+            return False
+        self._evict(max((one for one, owner in owners.items() if owner == most), key=RequestStream.idle_seconds))
+        return True
+
+    def _evict(self, stream: RequestStream) -> None:
+        peer = self._peers.pop(stream)
+        if hasattr(stream, "transport"):
+            stream.drop(f"the server is at its limit of {self._max_connections} connections")
+        else:  # it is still connecting, or in its TLS handshake
+            with contextlib.suppress(OSError):
+                peer.socket.shutdown(socket.SHUT_RDWR)
 
     async def _serve(self, accepted: socket.socket, stream: RequestStream) -> None:
-        await self._broker.host.until_may_look()
-        self._has_users = self._has_users or bool(user_names(self._broker.engine))
-        stream.is_trusted = not self._has_users
         try:
             await self._loop.connect_accepted_socket(
                 lambda: stream, accepted, ssl=self._tls, ssl_handshake_timeout=TRANSFER_SECONDS if self._tls else None
@@ -105,9 +168,11 @@ class Listener:
             stream.transport.abort()
 
     async def _sweep(self) -> None:
-        """Drop peers that were silent for too long."""
+        """Drop peers that were silent for too long. Once there is a user, peers without a login are strangers."""
         while True:
             await asyncio.sleep(SWEEP_SECONDS)
             for stream in list(self._streams.values()):
+                if stream.user is None and self._broker.authorizer.had_users:
+                    stream.is_trusted = False
                 if stream.is_overdue():
                     stream.drop("it was silent for too long")

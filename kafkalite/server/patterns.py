@@ -1,49 +1,53 @@
-"""Regular expressions of Kafka clients. Kafka's are RE2's, which Python's mostly are too.
+"""Regular expressions of Kafka clients. As in Kafka they are RE2's, which matches in linear time.
 
-Python's can take years for a short text, and no other thread runs meanwhile. So a pattern may have few groups
-and repetitions, and repeat no group.
+Python's `re` must never see one: it can take years for a short text, and no other thread runs meanwhile.
 """
 
-import re
-from typing import Final
+from collections.abc import Iterable
+from typing import Any, Final
 
+from kafkalite import clock
+from kafkalite.config import MIB
+from kafkalite.errors import UnsupportedError, missing_extra
 from kafkalite.server.error_code import RefusalError
 
 INVALID_REGULAR_EXPRESSION: Final = 128
-MOST_CHARACTERS: Final = 1000
-MOST_REPETITIONS: Final = 2
-"""Groups included; in each alternative of a pattern without groups. A third one could cost half a second a text."""
-_LEADING_FLAGS: Final = re.compile(r"(?:\(\?([ims]+)\))?(.*)", re.DOTALL)
-_CHARACTER: Final = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]", re.DOTALL)
-"""An escape, or a set."""
-_GROUP: Final = re.compile(r"\((?:[^()]|\([^()]*\))*\)")
-_SUBSCRIPTION: Final = re.compile(rf"{_GROUP.pattern}(?:\|{_GROUP.pattern})*")
-"""What librdkafka makes of the patterns of a subscription: a group of each, which does not count."""
+MAX_PATTERN_MEMORY: Final = MIB
+"""Bytes of a compiled pattern and its automaton: enough for thousands of alternatives. RE2 caches 128 patterns."""
+MAX_UNICODE_CLASSES: Final = 100
+r"""Each one, such as `\pL`, is expanded to hundreds of ranges before RE2 checks its memory."""
+MAX_MATCH_SECONDS: Final = 1.0
+"""CPU time to match a pattern against all names. An ordinary pattern takes about 5 µs per name."""
 
 
-def compiled(pattern: str) -> re.Pattern[str]:
-    """Raises `RefusalError` for a pattern that is not valid, or might take long."""
-    rest = _CHARACTER.sub("x", pattern[:MOST_CHARACTERS]).replace("(?:", "(")
-    alone = [one[1:-1] for one in _GROUP.findall(rest)] if _SUBSCRIPTION.fullmatch(rest) else [rest]
-    parts = [part for one in alone for part in ([one] if "(" in one else one.split("|"))]
-    repetitions = max(len(re.findall(r"[*+?]+|[{(]", part)) for part in parts)
-    if len(pattern) > MOST_CHARACTERS or re.search(r"\)[*+?{]", rest) or repetitions > MOST_REPETITIONS:
-        raise RefusalError(
-            INVALID_REGULAR_EXPRESSION,
-            f"the pattern {pattern[:80]!r} might take long: use at most {MOST_REPETITIONS} groups and repetitions",
-        )
-    return _compiled(pattern)
-
-
-def part(pattern: str) -> str:
-    """A client's pattern as a part of a larger one. Flags at its start, as in `(?i)orders`, are for this part only."""
-    found = _LEADING_FLAGS.fullmatch(pattern)
-    flags, rest = found.groups("") if found else ("", pattern)
-    return _compiled(f"(?{flags}:{compiled(rest).pattern})").pattern
-
-
-def _compiled(pattern: str) -> re.Pattern[str]:
+def compiled(pattern: str) -> Any:
+    """Compile a pattern; raises `RefusalError` if it is not valid or too large."""
     try:
-        return re.compile(pattern)
-    except (re.error, OverflowError) as error:
-        raise RefusalError(INVALID_REGULAR_EXPRESSION, f"the pattern {pattern!r} is not valid: {error}") from error
+        import re2  # noqa: PLC0415  (of an extra)
+    except ImportError as error:
+        raise UnsupportedError(missing_extra("matching a client's pattern", "wire", error)) from error
+    if pattern.lower().count("\\p") > MAX_UNICODE_CLASSES:
+        raise _refusal(pattern, f"has more than {MAX_UNICODE_CLASSES} Unicode classes: use fewer")
+    options = re2.Options()
+    options.max_mem, options.never_capture, options.log_errors = MAX_PATTERN_MEMORY, True, False
+    try:
+        return re2.compile(pattern, options)
+    except re2.error as error:
+        reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else str(error)
+        raise _refusal(pattern, f"is not valid in RE2's syntax: {reason[:200]}") from error
+
+
+def matching(pattern: str, names: Iterable[str]) -> list[str]:
+    """The names that match a pattern as a whole; raises `RefusalError`."""
+    whole, found = compiled(pattern), []
+    end = clock.thread_cpu_seconds() + MAX_MATCH_SECONDS
+    for name in names:
+        if whole.fullmatch(name):
+            found.append(name)
+        if clock.thread_cpu_seconds() > end:
+            raise _refusal(pattern, f"takes more than {MAX_MATCH_SECONDS} s to match: use smaller repetition counts")
+    return found
+
+
+def _refusal(pattern: str, trouble: str) -> RefusalError:
+    return RefusalError(INVALID_REGULAR_EXPRESSION, f"the pattern {pattern[:80]!r} {trouble}")

@@ -6,12 +6,14 @@ out of it. A request that is larger than the buffer gets a buffer of its own, an
 The cost of a peer is limited. A request has a greatest size, and its memory is allocated as it arrives. When
 `READ_AHEAD` bytes of requests are waiting, no more are received. While the peer has `UNREAD` bytes of responses to
 read, none of its requests is handled. A peer that is overdue (`is_overdue`) is dropped.
+
+Large requests and responses of all connections share one budget (`Buffers`).
 """
 
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Final
 
@@ -36,7 +38,39 @@ SPEAKS_TLS: Final = (
     "PLAINTEXT, or with users to SASL_PLAINTEXT, in the client"
 )
 TRANSFER_SECONDS: Final = 30.0
-"""How long a peer may take to send the rest of a request, or to read a response."""
+"""How long a peer may take to send the rest of a request, or to read a response; and to log in."""
+SMALL_BYTES: Final = 2 * 1024 * 1024
+"""Bytes of requests and responses that any connection may hold."""
+MAX_BUFFERED_BYTES: Final = 256 * 1024 * 1024
+"""Bytes that the connections with more than that hold together, or twice the largest request if that is more."""
+
+
+class Buffers:
+    """The connections of a server that hold large requests or responses."""
+
+    def __init__(self, max_request_bytes: int) -> None:
+        self._max_bytes = max(MAX_BUFFERED_BYTES, 2 * max_request_bytes + SMALL_BYTES)
+        self._streams: dict[RequestStream, None] = {}
+        """In the order in which they began to hold much."""
+
+    def free_bytes(self) -> int:
+        """What is left of the budget."""
+        self._streams = {stream: None for stream in self._streams if stream.held_bytes() > SMALL_BYTES}
+        return self._max_bytes - sum(stream.held_bytes() for stream in self._streams)
+
+    def add(self, stream: "RequestStream") -> None:
+        """Count a connection that holds more than before. Over the budget, drop the peers that are slowest."""
+        self._streams[stream] = None
+        free = self.free_bytes()
+        for slow in [one for one in self._streams if one.is_transferring()]:
+            if free >= 0:
+                break
+            free += slow.held_bytes()
+            slow.drop(f"large requests and responses take more than {self._max_bytes} bytes, and it was the slowest")
+
+    def remove(self, stream: "RequestStream") -> None:
+        """Forget a connection whose task has ended."""
+        self._streams.pop(stream, None)
 
 
 class RequestStream(asyncio.BufferedProtocol):
@@ -44,8 +78,16 @@ class RequestStream(asyncio.BufferedProtocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, most_bytes: int, idle_seconds: float, *, is_trusted: bool = True) -> None:
-        self.is_trusted = is_trusted
+    def __init__(
+        self, most_bytes: int, idle_seconds: float, buffers: Buffers, on_login: Callable[["RequestStream"], None]
+    ) -> None:
+        self.buffers = buffers
+        self._on_login = on_login
+        self.user: str | None = None
+        """The peer's name once it has logged in."""
+        self.has_spoken = False
+        """Whether a whole request has arrived."""
+        self.is_trusted = False
         """Whether the peer may use the server, send large requests and be silent for long."""
         self._most_bytes = most_bytes
         self._idle_seconds = idle_seconds
@@ -58,7 +100,9 @@ class RequestStream(asyncio.BufferedProtocol):
         self._waiting_bytes = 0
         self._changed: asyncio.Future[None] | None = None
         """What the task waits for: a request, or the peer's reading."""
-        self._waits_since = 0.0
+        self._connected_at = self._waits_since = self._loop.time()
+        self._handled_bytes = 0
+        """Size of the request that the task is working on."""
         self._is_full = False
         self._patient: asyncio.Task[object] | None = None
         self.is_over = False
@@ -100,6 +144,8 @@ class RequestStream(asyncio.BufferedProtocol):
             self._needed = SIZE.size
         if start or self._needed > len(self._buffer) == RECEIVED:
             self._begin_request(self._buffer[start : self._filled])
+        if self._filled == len(self._buffer) > SMALL_BYTES:  # `get_buffer` will double it
+            self.buffers.add(self)
 
     def eof_received(self) -> None:
         """The peer sends no more, and the transport closes itself."""
@@ -107,6 +153,7 @@ class RequestStream(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002  (as above)
         """End the stream once all requests that came have been read."""
         self._is_lost = True
+        self._buffer, self._filled = bytearray(), 0
         self.end()
 
     def pause_writing(self) -> None:
@@ -122,11 +169,13 @@ class RequestStream(asyncio.BufferedProtocol):
 
     async def next(self) -> bytes | memoryview | None:
         """The next request, without its size; None if no more will come."""
+        self._handled_bytes = 0
         while not self._requests:
             if self.is_over:
                 return None
             await self._change()
         request = self._requests.popleft()
+        self._handled_bytes = len(request)
         before, self._waiting_bytes = self._waiting_bytes, self._waiting_bytes - len(request)
         if before > READ_AHEAD >= self._waiting_bytes:
             self.transport.resume_reading()
@@ -143,6 +192,7 @@ class RequestStream(asyncio.BufferedProtocol):
         self.transport.writelines(chunks)
         if self.transport.get_write_buffer_size() > UNREAD:  # `writelines` of Python 3.12.0 to 3.12.8 does not look
             self.transport.set_write_buffer_limits(high=UNREAD)
+            self.buffers.add(self)
         while self._is_full and not self._is_lost:
             await self._change()
 
@@ -170,24 +220,47 @@ class RequestStream(asyncio.BufferedProtocol):
             self._patient.cancel()
         self._wake()
 
+    def log_in(self, user: str) -> None:
+        """Record that the peer has proved its name."""
+        self.user, self.is_trusted = user, True
+        self._on_login(self)
+
+    def held_bytes(self) -> int:
+        """The memory of its requests and responses. A full buffer counts with the size that it will grow to."""
+        size = len(self._buffer)
+        receiving = min(self._needed, 2 * size) if self._filled == size else size
+        sending = 0 if self._is_lost or self.transport.is_closing() else self.transport.get_write_buffer_size()
+        return self._handled_bytes + (0 if self.is_over else receiving + self._waiting_bytes) + sending
+
+    def is_transferring(self) -> bool:
+        """Whether the peer has to send the rest of a request, or to read a response."""
+        return not self._is_lost and bool(self._filled or self.transport.get_write_buffer_size())
+
+    def idle_seconds(self) -> float:
+        """How long the task has been waiting for the peer; 0 while it works on a request."""
+        return 0.0 if self._changed is None else self._loop.time() - self._waits_since
+
     def is_overdue(self) -> bool:
         """Whether the peer should have sent or read something, and has been silent for too long."""
         if self._changed is None:
             return False
-        is_at_it = self._filled or not self.is_trusted or self.transport.get_write_buffer_size()
-        most = TRANSFER_SECONDS if is_at_it else self._idle_seconds
-        return self._loop.time() - self._waits_since > most
+        if not self.is_trusted:
+            return self._loop.time() - self._connected_at > TRANSFER_SECONDS
+        return self.idle_seconds() > (TRANSFER_SECONDS if self.is_transferring() else self._idle_seconds)
 
     def drop(self, reason: str) -> None:
         """Close the connection at once, and drop the waiting requests."""
         log().info("dropped the connection of %s: %s", self.transport.get_extra_info("peername"), reason)
         self._requests.clear()
+        self._waiting_bytes = 0
         self.transport.abort()
+        self.is_over = True
 
     # Helpers
 
     def _add(self, request: memoryview) -> None:
         """Queue a request. One that has a buffer of its own keeps it."""
+        self.has_spoken = True
         self._requests.append(bytes(request) if len(self._buffer) == RECEIVED else request)
         before, self._waiting_bytes = self._waiting_bytes, self._waiting_bytes + len(request)
         if before <= READ_AHEAD < self._waiting_bytes:

@@ -93,8 +93,7 @@ class Server:
         self._is_closed = False
         self._tls = tls
         self._cluster = cluster
-        self._has_users = bool(store.users())
-        listening = listen(host, port, has_tls=tls is not None, has_users=self._has_users, insecure=insecure)
+        listening = listen(host, port, has_tls=tls is not None, has_users=bool(store.users()), insecure=insecure)
         self.host, self.port = listening.getsockname()[:2]
         started: Future[None] = Future()
         self._thread = threading.Thread(
@@ -161,7 +160,7 @@ class Server:
         self._loop, self._ending = asyncio.get_running_loop(), asyncio.Event()
         self._broker = Broker(self._store, settings, self._cluster)
         try:
-            self._listener = Listener(listening, self._broker, self._tls, has_users=self._has_users)
+            self._listener = Listener(listening, self._broker, self._tls)
             started.set_result(None)
             await self._ending.wait()
             await self._listener.close()

@@ -16,7 +16,9 @@ from kafkalite.aio.host import Host
 from kafkalite.errors import KafkaliteError, UnknownTopicError
 from kafkalite.log import log
 from kafkalite.schemas.internal_records import check_group_id
+from kafkalite.server.admission import Admission, MemberKey, Peer, subscription_bytes
 from kafkalite.server.error_code import RefusalError
+from kafkalite.server.limits import descriptors
 from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.share_member import Place, ServedMember
@@ -25,7 +27,6 @@ from kafkalite.storage.catalogue import TopicState
 
 SESSION_TIMEOUT_S: Final = 45.0
 TICK_SECONDS: Final = 0.1
-MOST_MEMBERS: Final = 10_000
 MOST_ID: Final = 36
 """Most characters of a member's id, which the client chooses: those of a UUID."""
 MOST_EPOCH: Final = 2**31 - 1
@@ -38,7 +39,6 @@ CLOSE: Final = -1
 
 UNKNOWN_MEMBER_ID: Final = 25
 INVALID_REQUEST: Final = 42
-GROUP_MAX_SIZE_REACHED: Final = 81
 FENCED_MEMBER_EPOCH: Final = 110
 SHARE_SESSION_NOT_FOUND: Final = 122
 INVALID_SHARE_SESSION_EPOCH: Final = 123
@@ -77,16 +77,17 @@ class ShareGroups:
         self._settings = settings
         self._sessions: dict[tuple[str, str], Session] = {}
         self._ticking: asyncio.Task[None] | None = None
+        self._admission = Admission(self._sessions.__contains__, self._evict, descriptors().members // 2)
 
     # Heartbeats
 
-    async def join(self, group_id: str, member_id: str, topics: Sequence[str], client: Client) -> Session:
+    async def join(self, group_id: str, member_id: str, topics: Sequence[str], client: Client, peer: Peer) -> Session:
         """Become a member with a subscription. Raises `RefusalError`, `InvalidGroupIdError`."""
-        session = await self._enter(group_id, member_id, topics, client)
+        session = await self._enter(group_id, member_id, topics, client, peer)
         session.member_epoch = max(session.member_epoch, 1)
         return session
 
-    async def beat(self, group_id: str, member_id: str, epoch: int, topics: Sequence[str] | None) -> Session:
+    async def beat(self, group_id: str, member_id: str, epoch: int, topics: Sequence[str] | None, peer: Peer) -> Session:
         """Note that a member is alive, and what it subscribes to now; raises `RefusalError`."""
         session = self._sessions.get((group_id, member_id))
         if session is None or session.member_epoch == JOIN:
@@ -96,7 +97,9 @@ class ShareGroups:
                 FENCED_MEMBER_EPOCH, f"member {member_id!r} has epoch {session.member_epoch}, not {epoch}: join again"
             )
         session.seen_at = clock.monotonic()
+        self._admission.move((group_id, member_id), peer)
         if topics is not None and list(topics) != list(session.topics):
+            self._admission.admit((group_id, member_id), peer, subscription_bytes(topics))
             await self._threads.call(lambda: session.member.enter(topics))
             session.topics = topics
         return session
@@ -140,7 +143,7 @@ class ShareGroups:
         if known is not None and known.stream is not None and known.stream.is_over:
             await self.end(known, is_lost=True)
             known = self._sessions.get((group_id, member_id))
-        session = known or await self._enter(group_id, member_id, (), client)
+        session = known or await self._enter(group_id, member_id, (), client, stream)
         session.seen_at = clock.monotonic()
         session.stream, session.places, session.epoch = stream, {}, OPEN
         session.advance()
@@ -178,15 +181,14 @@ class ShareGroups:
             del self._sessions[key]
             await self._threads.call(member.end)
 
-    async def _enter(self, group_id: str, member_id: str, topics: Sequence[str], client: Client) -> Session:
+    async def _enter(self, group_id: str, member_id: str, topics: Sequence[str], client: Client, peer: Peer) -> Session:
         check_group_id(group_id)
         if not 0 < len(member_id) <= MOST_ID:
             raise RefusalError(INVALID_REQUEST, f"the member id {member_id!r} is not valid: give a UUID")
         key = group_id, member_id
         session = self._sessions.get(key)
+        self._admission.admit(key, peer, subscription_bytes(topics))
         if session is None:
-            if len(self._sessions) >= MOST_MEMBERS:
-                raise RefusalError(GROUP_MAX_SIZE_REACHED, f"the server has {MOST_MEMBERS} members: end some first")
             names = group_id, member_id
             member = ServedMember(self._engine, self._logs, names, client, self._settings)
             session = self._sessions[key] = Session(member)
@@ -201,6 +203,10 @@ class ShareGroups:
         if self._ticking is None:
             self._ticking = asyncio.get_running_loop().create_task(self._tick())
         return session
+
+    def _evict(self, key: MemberKey) -> None:
+        """Have the next tick remove a client."""
+        self._sessions[key].seen_at -= SESSION_TIMEOUT_S + 1
 
     async def _tick(self) -> None:
         """Release the records of lost clients, and remove silent ones, a few times a second."""

@@ -15,7 +15,11 @@ from kafkalite.storage.catalogue import UNFINISHED, TopicState, check_partitions
 from kafkalite.store import Store
 
 MOST_PARTITIONS: Final = 10_000
-"""Most partitions that a client may give a topic at once, as in Kafka: metadata requests list them all."""
+"""Most partitions that a client may give a topic at once, and add with one request, as in Kafka."""
+MAX_TOTAL_PARTITIONS: Final = 200_000
+"""Clients cannot add partitions to a store that has this many: metadata requests list them all."""
+MAX_QUOTED: Final = 251
+"""Most characters of a quoted name in an error message, which a response may repeat for each partition."""
 MOST_NAMES: Final = 256 * 1024
 """Most characters of the names that a member of a group subscribes to: each change of the group reads them again."""
 POLICY_VIOLATION: Final = 44
@@ -52,9 +56,12 @@ class Topics:
     def find(self, name: str | None, topic_id: bytes = NO_UUID) -> TopicState:
         """The topic with this id, if one is given, or this name; raises `UnknownTopicError`, `UnknownTopicIdError`."""
         if topic_id == NO_UUID:
-            if name is not None and name.startswith(UNFINISHED):
-                raise UnknownTopicError(f"{name!r} is an unfinished copy, which is not served: use the topic itself")
-            return self._engine.topic(name or "")
+            if name and not name.startswith(UNFINISHED):
+                try:
+                    return self._engine.topic(name)
+                except UnknownTopicError:  # its message has the store's path
+                    pass
+            raise UnknownTopicError(f"there is no topic {repr(name)[:MAX_QUOTED]}: create it, or check the name")
         known = self._names.get(topic_id)
         if known is None:
             known = self._look_up(topic_id)
@@ -102,6 +109,29 @@ class Topics:
             except UnknownTopicError:  # deleted meanwhile
                 continue
         return found
+
+
+class PartitionBudget:
+    """The partitions that one request may add to the store."""
+
+    def __init__(self, topics: Topics) -> None:
+        self._topics = topics
+        self._existing: int | None = None
+        self._added = 0
+
+    def take(self, count: int) -> None:
+        """Count new partitions; raises `RefusalError` if they are too many. The first topic may have any number."""
+        if self._existing is None:
+            self._existing = sum(topic.partition_count for topic in self._topics.all())
+        if self._added and self._added + count > MOST_PARTITIONS:
+            raise RefusalError(
+                POLICY_VIOLATION, f"one request may add {MOST_PARTITIONS} partitions: send the rest in another one"
+            )
+        if self._existing + self._added + count > MAX_TOTAL_PARTITIONS:
+            raise RefusalError(
+                POLICY_VIOLATION, f"clients may give a store {MAX_TOTAL_PARTITIONS} partitions: delete unused topics"
+            )
+        self._added += count
 
 
 def _unknown(topic_id: bytes) -> UnknownTopicIdError:

@@ -9,6 +9,7 @@ import hashlib
 import hmac
 import re
 from collections.abc import Mapping
+from itertools import islice
 from typing import Final, NamedTuple
 
 import lmdb
@@ -106,6 +107,11 @@ def user_names(engine: Engine) -> list[str]:
         return sorted(msgpack.unpackb(row[1:])[1] for row, _ in index.rows(transaction, _USERS))
 
 
+def first_credentials(transaction: lmdb.Transaction, count: int) -> list[dict[str, Credential]]:
+    """The credentials of up to `count` users, by mechanism; empty if the store has no user."""
+    return [_decoded(row) for _, row in islice(index.rows(transaction, _USERS), count)]
+
+
 def credentials(engine: Engine, name: str) -> dict[str, Credential]:
     """A user's credentials by mechanism; empty if the user does not exist."""
     with engine.reading, engine.snapshot() as transaction:
@@ -116,7 +122,11 @@ def _read(transaction: lmdb.Transaction, name: str) -> dict[str, Credential]:
     if not _NAME.fullmatch(name):  # the name may have any size
         return {}
     row = index.get(transaction, index.CATALOGUE + msgpack.packb(("user", name)))
-    return {mechanism: Credential(*each) for mechanism, each in msgpack.unpackb(row).items()} if row else {}
+    return _decoded(row) if row else {}
+
+
+def _decoded(row: bytes) -> dict[str, Credential]:
+    return {mechanism: Credential(*each) for mechanism, each in msgpack.unpackb(row).items()}
 
 
 def is_secret(key: bytes | None) -> bool:

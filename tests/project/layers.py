@@ -73,6 +73,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "cramjam": {"records": "snappy, of batches that Kafka clients send (extra `wire`)"},
     "lz4": {"records": "as `cramjam`"},
     "scramp": {"server.authentication": "SCRAM (extra `wire`), imported when a client uses it"},
+    "re2": {"server.patterns": "the regular expressions of clients (extra `wire`)"},
     "msgspec": {
         "serde": "typed JSON and MessagePack, imported when a typed topic is first used",
         "read.arrow": "decodes the fields that a query needs",
@@ -99,6 +100,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "prometheus_client": {
         "metrics": "a collector of it (extra `metrics`)",
         "cli.metrics": "serves metrics",
+        "server.metrics_server": "their port",
     },
     "rich_click": {"cli": "the command line (extra `cli`)"},
     "click": {"cli": "shell completion and exits, which rich_click does not export"},
@@ -135,7 +137,6 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "processes.wakeup": "processes wake each other with datagrams",
         "server": "clients connect to it",
         "cluster": "hosts connect to each other",
-        "registry.server": "ends connections",
         "console": "browsers connect to it",
     },
     "subprocess": {
@@ -169,6 +170,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("cli.cluster", "cluster"): "runs a host of a cluster, asks hosts, and makes their secret",
     ("cli.acl", "storage.acls"): "knows what can be done with a resource, and whether the store is restricted",
     ("cli.metrics", "metrics"): "serves them",
+    ("cli.metrics", "server.metrics_server"): "their port, with the server's logins",
     ("cli.sql", "console.shown"): "prints nested values as the console does",
     ("cli.top", "console.figures"): "shows the same figures",
     ("cli.console", "console"): "runs it",

@@ -4,7 +4,7 @@ Of a classic group it says that it is no consumer group. Tools then ask with Des
 """
 
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
-from kafkalite.groups.admin import living_group, remove_dead
+from kafkalite.groups.admin import living_group, try_remove_dead
 from kafkalite.groups.classic_log import classic_group
 from kafkalite.groups.group_log import Topics
 from kafkalite.groups.state_machine import NONE, Group, Member, Partitions
@@ -38,7 +38,7 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         call.check("GROUP", group_id)
         call.broker.check_coordinates()
         check_group_id(group_id)
-        remove_dead(engine)
+        try_remove_dead(engine)
         with engine.reading, engine.snapshot() as transaction:
             group, topics = living_group(engine, transaction, engine.positions(transaction).catalogue, group_id)
             if not group.epoch or classic_group(transaction, group_id) is not None:
@@ -48,7 +48,9 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         names = {topic.topic_name for each in assignments for topic in each.topic_partitions}
         call.check_topics_of(group_id, names)
         for one in members:  # of a local member they are also those that its patterns match
-            one.subscribed_topic_names = [name for name in one.subscribed_topic_names if call.allows("TOPIC", name)]
+            visible = [name for name in one.subscribed_topic_names if call.allows("TOPIC", name)]
+            if len(visible) < len(one.subscribed_topic_names):
+                one.subscribed_topic_names, one.subscribed_topic_regex = visible, None  # the pattern may spell them out
         return DescribedGroup(
             error_code=0,
             group_id=group_id,

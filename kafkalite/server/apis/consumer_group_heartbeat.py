@@ -1,5 +1,6 @@
 """ConsumerGroupHeartbeat, versions 0 and 1: join a consumer group, stay in it, leave it, and learn one's partitions."""
 
+from collections.abc import Sequence
 from functools import partial
 
 from kafkalite.errors import KafkaliteError
@@ -22,13 +23,13 @@ async def consumer_group_heartbeat(
     try:
         call.check("GROUP", request.group_id)
         check_subscription(request.subscribed_topic_names or ())
-        for name in request.subscribed_topic_names or ():
-            call.check("TOPIC", name)
+        if request.subscribed_topic_names:
+            await call.run(_check_topics, request.subscribed_topic_names, call)
         call.broker.check_coordinates()
         rules = call.broker.authorizer.rules()
         access = None if rules.is_open else Access(rules.epoch, partial(call.allows, "TOPIC", epoch=rules.epoch))
         answer = await call.broker.coordinator.run(
-            lambda groups: groups.consumer.heartbeat(request, call.client_id, call.client_host, access)
+            lambda groups: groups.consumer.heartbeat(request, call.client_id, call.client_host, access, call.stream)
         )
     except KafkaliteError as error:
         return ConsumerGroupHeartbeatResponse(error_code=coordinator_code_of(error), error_message=str(error))
@@ -43,3 +44,8 @@ async def consumer_group_heartbeat(
         heartbeat_interval_ms=call.broker.settings["group_consumer_heartbeat_interval_ms"],
         assignment=assignment,
     )
+
+
+def _check_topics(names: Sequence[str], call: Call) -> None:
+    for name in names:
+        call.check("TOPIC", name)

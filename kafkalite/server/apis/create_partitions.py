@@ -9,19 +9,19 @@ from kafkalite.schemas.apis.create_partitions import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import controller_code_of
-from kafkalite.server.topics import check_count
+from kafkalite.server.topics import PartitionBudget, check_count
 
 
 async def create_partitions(request: CreatePartitionsRequest, call: Call) -> CreatePartitionsResponse:
     """Each topic has its own outcome."""
-    is_trial = request.validate_only
-    results = await call.run(lambda: [_outcome(topic, call, is_trial=is_trial) for topic in request.topics])
+    is_trial, budget = request.validate_only, PartitionBudget(call.broker.topics)
+    results = await call.run(lambda: [_outcome(topic, call, budget, is_trial=is_trial) for topic in request.topics])
     return CreatePartitionsResponse(results=results)
 
 
-def _outcome(wanted: CreatePartitionsTopic, call: Call, *, is_trial: bool) -> CreatePartitionsTopicResult:
+def _outcome(wanted: CreatePartitionsTopic, call: Call, budget: PartitionBudget, *, is_trial: bool) -> CreatePartitionsTopicResult:
     try:
-        call.topic(wanted.name).missing(check_count(wanted.count))
+        budget.take(call.topic(wanted.name).missing(check_count(wanted.count)))
         if not is_trial:
             call.broker.store.topic(wanted.name, create=False).alter(partitions=wanted.count)
     except KafkaliteError as error:

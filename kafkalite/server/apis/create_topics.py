@@ -19,7 +19,7 @@ from kafkalite.server import topic_config
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.rights import REFUSALS
-from kafkalite.server.topics import check_count
+from kafkalite.server.topics import PartitionBudget, check_count
 from kafkalite.storage.catalogue import check_name
 
 INVALID_REPLICATION_FACTOR = 38
@@ -28,27 +28,28 @@ INVALID_REPLICA_ASSIGNMENT = 39
 
 async def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopicsResponse:
     """Each topic has its own outcome."""
-    is_trial = request.validate_only
-    topics = await call.run(lambda: [_outcome(topic, call, is_trial=is_trial) for topic in request.topics])
+    is_trial, budget = request.validate_only, PartitionBudget(call.broker.topics)
+    topics = await call.run(lambda: [_outcome(topic, call, budget, is_trial=is_trial) for topic in request.topics])
     return CreateTopicsResponse(topics=topics)
 
 
-def _outcome(wanted: CreatableTopic, call: Call, *, is_trial: bool) -> CreatableTopicResult:
+def _outcome(wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, is_trial: bool) -> CreatableTopicResult:
     try:
-        return _create(wanted, call, is_trial=is_trial)
+        return _create(wanted, call, budget, is_trial=is_trial)
     except KafkaliteError as error:
         return CreatableTopicResult(
             name=wanted.name, error_code=controller_code_of(error), error_message=str(error), configs=None
         )
 
 
-def _create(wanted: CreatableTopic, call: Call, *, is_trial: bool) -> CreatableTopicResult:
+def _create(wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, is_trial: bool) -> CreatableTopicResult:
     call.check_creation(wanted.name)
     brokers = call.brokers.addresses.keys()
     partitions = _partitions(wanted, call.broker.settings["num_partitions"], brokers)
     settings = topic_config.given((one.name, one.value) for one in wanted.configs)
     check_name(wanted.name)
     call.broker.topics.refuse_known(wanted.name)
+    budget.take(partitions)
     topic_id, settings = NO_UUID, config.defaults("topic") | settings
     if not is_trial:
         topic_id = call.broker.topics.create(wanted.name, partitions, settings).topic_id

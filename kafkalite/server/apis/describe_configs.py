@@ -20,6 +20,8 @@ from kafkalite.server.error_code import RefusalError, code_of
 TOPIC: Final = 2
 BROKER: Final = 4
 INVALID_REQUEST: Final = 42
+SENSITIVE: Final = {"super.users"}
+"""Settings whose values are withheld, as in Kafka: this one names users."""
 
 
 async def describe_configs(request: DescribeConfigsRequest, call: Call) -> DescribeConfigsResponse:
@@ -65,9 +67,10 @@ def _settings(wanted: DescribeConfigsResource, call: Call) -> tuple[Scope, Mappi
 
 
 def _config(one: topic_config.Described, *, is_fixed: bool, has_synonyms: bool) -> DescribeConfigsResourceResult:
-    synonym = DescribeConfigsSynonym(name=one.name, value=one.value, source=one.source)
+    value = None if one.name in SENSITIVE else one.value
+    synonym = DescribeConfigsSynonym(name=one.name, value=value, source=one.source)
     return DescribeConfigsResourceResult(
-        name=one.name, value=one.value, read_only=is_fixed, config_source=one.source, is_sensitive=False,
+        name=one.name, value=value, read_only=is_fixed, config_source=one.source, is_sensitive=value is None,
         synonyms=[synonym] if has_synonyms else (),
         config_type=one.type, documentation=one.documentation,
     )  # fmt: skip

@@ -16,6 +16,7 @@ from kafkalite.schemas.apis.describe_groups import (
     DescribeGroupsResponse,
 )
 from kafkalite.schemas.consumer_protocol import ConsumerProtocolAssignment
+from kafkalite.schemas.internal_records import check_group_id
 from kafkalite.server.call import Call
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.error_code import code_of
@@ -23,9 +24,8 @@ from kafkalite.server.error_code import code_of
 
 async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:
     """Each group has its own outcome. Before version 6 an unknown group is `Dead`, which is not an error."""
-    found = await call.broker.coordinator.run(
-        lambda groups: [_described(group_id, groups.classic, call) for group_id in request.groups]
-    )
+    groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
+    found = await call.run(lambda: [_described(group_id, groups, call) for group_id in request.groups])
     if request.include_authorized_operations:
         for group in found:
             if not group.error_code:
@@ -34,10 +34,11 @@ async def describe_groups(request: DescribeGroupsRequest, call: Call) -> Describ
 
 
 def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGroup:
-    classic = groups.get(group_id)
     try:
         call.check("GROUP", group_id)
         call.broker.check_coordinates()
+        check_group_id(group_id)
+        classic = groups.get(group_id)
         if classic.members:
             return _classic(classic)
         info = describe_group(call.broker.store, group_id)
@@ -49,7 +50,7 @@ def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGro
             error_code=code, error_message=str(error), group_id=group_id, group_state="Dead", protocol_type="",
             protocol_data="", members=(),
         )  # fmt: skip
-    return _classic(classic) if info.type == "Classic" else _embedded(info)
+    return _classic(classic) if info.type == "Classic" else _embedded(info, call)
 
 
 def _classic(group: ClassicGroup) -> DescribedGroup:
@@ -58,7 +59,7 @@ def _classic(group: ClassicGroup) -> DescribedGroup:
             member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
             client_host=one.client_host, member_metadata=one.metadata(group.protocol), member_assignment=one.assignment,
         )
-        for one in group.members.values()
+        for one in list(group.members.values())
     ]  # fmt: skip
     return DescribedGroup(
         error_code=0, group_id=group.group_id, group_state=group.state, protocol_type=group.protocol_type,
@@ -66,11 +67,11 @@ def _classic(group: ClassicGroup) -> DescribedGroup:
     )  # fmt: skip
 
 
-def _embedded(info: GroupInfo) -> DescribedGroup:
+def _embedded(info: GroupInfo, call: Call) -> DescribedGroup:
     members = [
         DescribedGroupMember(
             member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
-            client_host=one.host, member_metadata=b"", member_assignment=_assignment(one),
+            client_host=one.host, member_metadata=b"", member_assignment=_assignment(one, call),
         )
         for one in info.members
     ]  # fmt: skip
@@ -80,8 +81,10 @@ def _embedded(info: GroupInfo) -> DescribedGroup:
     )  # fmt: skip
 
 
-def _assignment(member: Embedded) -> bytes:
+def _assignment(member: Embedded, call: Call) -> bytes:
+    """The member's partitions, of the topics that the client may describe."""
     partitions: dict[str, list[int]] = defaultdict(list)
     for topic, number in member.partitions:
         partitions[topic].append(number)
-    return ConsumerProtocolAssignment(partitions=partitions).write()
+    visible = {name: numbers for name, numbers in partitions.items() if call.allows("TOPIC", name, "DESCRIBE")}
+    return ConsumerProtocolAssignment(partitions=visible).write()

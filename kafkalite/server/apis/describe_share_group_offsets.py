@@ -1,10 +1,10 @@
 """DescribeShareGroupOffsets, versions 0 and 1: how far share groups have come in each partition."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.admin import GroupInfo
+from kafkalite.groups.admin import GroupPartition
 from kafkalite.schemas.apis.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsResponse,
@@ -34,27 +34,27 @@ def _described(wanted: RequestGroup, call: Call) -> ResponseGroup:
         info = share_group(call, wanted.group_id)
     except KafkaliteError as error:
         return ResponseGroup(group_id=wanted.group_id, error_code=code_of(error), error_message=str(error))
-    places: dict[str, Sequence[int]] = {}
+    by_topic: dict[str, dict[int, GroupPartition]] = {}
+    for one in info.partitions:
+        by_topic.setdefault(one.topic, {})[one.partition] = one
+    places: Mapping[str, Sequence[int]]
     if wanted.topics is None:
-        for one in info.partitions:
-            places[one.topic] = [*places.get(one.topic, ()), one.partition]
+        places = {name: list(known) for name, known in by_topic.items() if call.allows("TOPIC", name)}
     else:
         places = {topic.topic_name: topic.partitions for topic in wanted.topics}
-    return ResponseGroup(
-        group_id=wanted.group_id, topics=[_topic(info, name, numbers, call) for name, numbers in places.items()]
-    )
+    topics = [_topic(by_topic.get(name, {}), name, numbers, call) for name, numbers in places.items()]
+    return ResponseGroup(group_id=wanted.group_id, topics=topics)
 
 
-def _topic(info: GroupInfo, name: str, numbers: Sequence[int], call: Call) -> ResponseTopic:
+def _topic(known: Mapping[int, GroupPartition], name: str, numbers: Sequence[int], call: Call) -> ResponseTopic:
     topic_id, code, message = NO_UUID, 0, None
     try:
         topic_id = call.topic(name).topic_id
     except KafkaliteError as error:
         code, message = code_of(error), str(error)
-    known = {one.partition: one for one in info.partitions if one.topic == name}
     partitions = []
     for number in numbers:
-        one = known.get(number)
+        one = None if code else known.get(number)
         start, lag = (None, None) if one is None else (one.committed, one.lag)
         partitions.append(
             ResponsePartition(

@@ -32,7 +32,7 @@ async def init_producer_id(request: InitProducerIdRequest, call: Call) -> InitPr
         return InitProducerIdResponse(error_code=INVALID_TRANSACTION_TIMEOUT, producer_epoch=-1)
     claimed = None if request.producer_id < 0 else (request.producer_id, request.producer_epoch)
     try:
-        found = await call.run(call.broker.transactions.claim, name, timeout_ms, claimed)
+        found = await call.write(call.broker.transactions.claim, name, timeout_ms, claimed)
     except KafkaliteError as error:
         code = fencing_code_of(error, knows_fencing=call.version >= KNOWS_FENCING)
         return InitProducerIdResponse(error_code=code, producer_epoch=-1)

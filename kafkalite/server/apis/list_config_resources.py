@@ -10,6 +10,7 @@ from kafkalite.schemas.apis.list_config_resources import (
 from kafkalite.server.apis.describe_configs import BROKER, TOPIC
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.storage.catalogue import UNFINISHED
 
 
 async def list_config_resources(request: ListConfigResourcesRequest, call: Call) -> ListConfigResourcesResponse:
@@ -21,10 +22,11 @@ async def list_config_resources(request: ListConfigResourcesRequest, call: Call)
     if not call.version:
         return ListConfigResourcesResponse(error_code=0, config_resources=())
     names = await call.run(call.broker.engine.topic_names)
-    found = [(TOPIC, name) for name in names] + [(BROKER, str(one)) for one in call.brokers.addresses]
+    found = [(TOPIC, name) for name in names if not name.startswith(UNFINISHED)] + [(BROKER, str(one)) for one in call.brokers.addresses]
+    types = set(request.resource_types)
     resources = [
         ConfigResource(resource_name=name, resource_type=kind)
         for kind, name in found
-        if not request.resource_types or kind in request.resource_types
+        if not types or kind in types
     ]
     return ListConfigResourcesResponse(error_code=0, config_resources=resources)

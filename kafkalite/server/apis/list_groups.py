@@ -11,8 +11,8 @@ async def list_groups(request: ListGroupsRequest, call: Call) -> ListGroupsRespo
     """The groups with the requested states and types, or all."""
     if not call.broker.is_coordinator:  # clients ask every broker
         return ListGroupsResponse(error_code=0, groups=())
-    infos = await call.run(_allowed, call)
-    listed = await call.broker.coordinator.run(lambda groups: [_listed(info, groups.classic) for info in infos])
+    groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
+    listed = await call.run(lambda: [_listed(info, groups) for info in _allowed(call)])
     states = {state.lower() for state in request.states_filter}
     types = {kind.lower() for kind in request.types_filter}
     found = [

@@ -3,6 +3,7 @@
 A store has no remote tier. So the earliest local offset is the earliest one, and there is no latest remote offset.
 """
 
+from collections import Counter
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
@@ -21,18 +22,26 @@ from kafkalite.server.partition_log import EARLIEST
 EARLIEST_LOCAL: Final = -4
 LATEST_REMOTE: Final = -5
 READ_COMMITTED: Final = 1
+INVALID_REQUEST: Final = 42
 
 
 async def list_offsets(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
-    """Each partition has its own outcome."""
+    """Each partition has its own outcome. One that is named twice is refused, as in Kafka."""
     return await call.run(_list, request, call)
 
 
 def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
     reads_committed = request.isolation_level == READ_COMMITTED
+    counts = Counter((topic.name, one.partition_index) for topic in request.topics for one in topic.partitions)
     topics = [
         ListOffsetsTopicResponse(
-            name=topic.name, partitions=[_one(topic.name, one, call, reads_committed) for one in topic.partitions]
+            name=topic.name,
+            partitions=[
+                _one(topic.name, one, call, reads_committed)
+                if counts[topic.name, one.partition_index] == 1
+                else ListOffsetsPartitionResponse(partition_index=one.partition_index, error_code=INVALID_REQUEST)
+                for one in topic.partitions
+            ],
         )
         for topic in request.topics
     ]

@@ -1,16 +1,15 @@
 """ListTransactions, versions 0 to 2: the transactional ids of the store, including those of embedded producers."""
 
-import re
-
 from kafkalite import clock
+from kafkalite.errors import KafkaliteError
 from kafkalite.schemas.apis.list_transactions import (
     ListTransactionsRequest,
     ListTransactionsResponse,
     TransactionState,
 )
 from kafkalite.server.call import Call
-from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.patterns import compiled
+from kafkalite.server.error_code import code_of
+from kafkalite.server.patterns import matching
 from kafkalite.transactions.state_machine import State, TransactionalId
 from kafkalite.transactions.transaction_log import transactional_ids
 
@@ -18,11 +17,9 @@ from kafkalite.transactions.transaction_log import transactional_ids
 async def list_transactions(request: ListTransactionsRequest, call: Call) -> ListTransactionsResponse:
     """The ids that pass all filters of the request."""
     try:
-        pattern = compiled(request.transactional_id_pattern or "")
-    except RefusalError as error:
+        found = await call.run(_listed, request, call)
+    except KafkaliteError as error:
         return ListTransactionsResponse(error_code=code_of(error), unknown_state_filters=(), transaction_states=())
-    known_here = await call.run(_all, call) if call.broker.is_coordinator else ()  # clients ask every broker
-    found = [one for one in known_here if _passes(one, request, pattern)]
     states = [
         TransactionState(transactional_id=one.name, producer_id=one.producer_id, transaction_state=one.state.kafka_name)
         for one in found
@@ -32,18 +29,19 @@ async def list_transactions(request: ListTransactionsRequest, call: Call) -> Lis
     return ListTransactionsResponse(error_code=0, unknown_state_filters=unknown, transaction_states=states)
 
 
-def _all(call: Call) -> list[TransactionalId]:
-    engine = call.broker.engine
-    with engine.reading, engine.snapshot() as transaction:
-        found = list(transactional_ids(transaction))
-    return [one for one in found if call.allows("TRANSACTIONAL_ID", one.name)]
-
-
-def _passes(one: TransactionalId, request: ListTransactionsRequest, pattern: re.Pattern[str]) -> bool:
-    is_old = one.started_ms >= 0 and clock.now_ms() - one.started_ms > request.duration_filter
-    return (
-        (not request.state_filters or one.state.kafka_name in request.state_filters)
-        and (not request.producer_id_filters or one.producer_id in request.producer_id_filters)
-        and (request.duration_filter < 0 or is_old)
-        and (not request.transactional_id_pattern or pattern.fullmatch(one.name) is not None)
-    )
+def _listed(request: ListTransactionsRequest, call: Call) -> list[TransactionalId]:
+    engine, found = call.broker.engine, []
+    if call.broker.is_coordinator:  # clients ask every broker
+        with engine.reading, engine.snapshot() as transaction:
+            found = list(transactional_ids(transaction))
+    states, producers, now_ms = set(request.state_filters), set(request.producer_id_filters), clock.now_ms()
+    by_name = {
+        one.name: one
+        for one in found
+        if (not states or one.state.kafka_name in states)
+        and (not producers or one.producer_id in producers)
+        and (request.duration_filter < 0 or 0 <= one.started_ms < now_ms - request.duration_filter)
+        and call.allows("TRANSACTIONAL_ID", one.name)
+    }
+    pattern = request.transactional_id_pattern
+    return [by_name[name] for name in (matching(pattern, by_name) if pattern else by_name)]

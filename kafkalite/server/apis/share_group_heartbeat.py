@@ -29,9 +29,9 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
         topics = request.subscribed_topic_names
         check_subscription(topics or ())
         if request.member_epoch == JOIN:
-            session = await groups.join(*names, topics or (), Client(call.client_id, call.client_host))
+            session = await groups.join(*names, topics or (), Client(call.client_id, call.client_host), call.stream)
         else:
-            session = await groups.beat(*names, request.member_epoch, topics)
+            session = await groups.beat(*names, request.member_epoch, topics, call.stream)
         changed = await groups.assign(session, call.topic)
     except KafkaliteError as error:
         return ShareGroupHeartbeatResponse(error_code=coordinator_code_of(error), error_message=str(error))

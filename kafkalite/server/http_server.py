@@ -1,0 +1,306 @@
+"""What the HTTP ports of a store share, the registry and the metrics: who may connect, and the limits for a peer.
+
+From the commit of the store's first user on, every request needs a name and a password (HTTP's Basic authentication).
+Web pages get no answer: the browser of a user of this machine could reach a port that asks for no password.
+
+Each connection has a thread. At the limit of connections a newcomer replaces the oldest one that was never accepted, or
+else the idlest one. Passwords are hashed one at a time, and a right one is remembered until the catalogue changes.
+"""
+
+import base64
+import contextlib
+import hmac
+import logging
+import socket
+import ssl
+import threading
+from collections.abc import Iterator
+from http.client import LineTooLong
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from ipaddress import ip_address
+from typing import Any, Final, NamedTuple
+
+from kafkalite import disk
+from kafkalite.errors import ConfigError
+from kafkalite.model import AclOperation, ResourceType
+from kafkalite.server.authentication import ANONYMOUS, is_password
+from kafkalite.server.authorizer import Authorizer, Client
+from kafkalite.server.limits import descriptors
+from kafkalite.server.server import ANYWHERE, listen
+from kafkalite.store import Store
+
+MAX_CONNECTIONS: Final = 256
+CLOSING_CONNECTIONS: Final = 16
+"""Further connections that were replaced, and whose threads have not ended yet."""
+MAX_HEADER_BYTES: Final = 64 * 1024
+MAX_BODY_BYTES: Final = 1 << 20
+MAX_SKIPPED_BYTES: Final = 16 << 20
+"""A refused body up to this size is read, so that the client gets the error and not a reset."""
+MAX_PASSWORDS: Final = 1000
+IDLE_SECONDS: Final = 60
+POLL_SECONDS: Final = 0.05
+LOCAL_NAMES: Final = (".localhost", ".local", ".internal")
+"""The ends of names that nobody can have on the internet. Containers reach their host as host.docker.internal."""
+
+
+class HttpError(Exception):
+    """A request is refused with this status."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class Response(NamedTuple):
+    """The answer to a request."""
+
+    status: int
+    content_type: str
+    body: bytes
+
+
+class Access(NamedTuple):
+    """Who may connect; as the arguments of `kafkalite.serve`."""
+
+    tls: ssl.SSLContext | None
+    insecure: bool
+    super_users: str
+
+
+class HttpServer(ThreadingHTTPServer):
+    """A running server. Raises `ConfigError`, and `OSError` if the address is in use."""
+
+    daemon_threads = True
+
+    def __init__(self, store: Store, address: tuple[str, int], handler: "type[Handler]", access: Access) -> None:
+        self._engine = store._engine
+        self.authorizer = Authorizer(self._engine, access.super_users)
+        has_tls, has_users = access.tls is not None, self.authorizer.had_users
+        listening = listen(*address, has_tls=has_tls, has_users=has_users, insecure=access.insecure)
+        self.host, self.port = listening.getsockname()[:2]
+        self.is_private = has_tls or ip_address(self.host).is_loopback
+        """Whether clients can send passwords."""
+        if has_users and not self.is_private:
+            listening.close()
+            raise ConfigError(
+                f"clients would send their passwords to host={address[0]!r} for all to read: add TLS (tls_cert, "
+                "tls_key), or listen at 127.0.0.1"
+            )
+        super().__init__((self.host, self.port), handler, bind_and_activate=False)
+        self.socket.close()
+        self.socket = listening
+        if access.tls is not None:  # each connection's thread does the handshake
+            self.socket = access.tls.wrap_socket(listening, server_side=True, do_handshake_on_connect=False)
+        host = ANYWHERE.get(self.host, self.host)
+        self.url = f"{'https' if has_tls else 'http'}://{f'[{host}]' if ':' in host else host}:{self.port}"
+        self._log = handler.log
+        self._lock = threading.Lock()
+        self._connections: dict[Any, bool] = {}
+        """Whether each has had a request accepted; the idlest one first."""
+        self._closing: set[Any] = set()
+        self._hashing = threading.Lock()
+        self._key = disk.random_bytes(32)
+        self._passwords: dict[bytes, int] = {}
+        """Digests of right names and passwords, with the catalogue's epoch at their check."""
+        self._thread = threading.Thread(target=self.serve_forever, name="kafkalite-http", daemon=True)
+
+    def start(self) -> None:
+        """Begin to answer, in a thread."""
+        self._thread.start()
+
+    def close(self) -> None:
+        """Close the address and all connections; idempotent."""
+        if self._thread.is_alive():
+            self.socket.shutdown(socket.SHUT_RDWR)  # wakes the thread, which otherwise polls twice a second
+            self.shutdown()
+            self._thread.join()
+        self.server_close()
+        with self._lock:
+            for connection in list(self._connections):
+                self._hang_up(connection)
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        """Start the connection's thread. At the limit, close another connection for it."""
+        with self._lock:
+            has_room = len(self._closing) < CLOSING_CONNECTIONS
+            if len(self._connections) < min(MAX_CONNECTIONS, descriptors().http):
+                has_room = True
+            elif has_room:
+                self._hang_up(min(self._connections, key=self._connections.__getitem__))
+            if has_room:
+                self._connections[request] = False
+        if has_room:
+            super().process_request(request, client_address)
+        else:
+            self.shutdown_request(request)
+
+    def _hang_up(self, connection: Any) -> None:
+        del self._connections[connection]
+        self._closing.add(connection)
+        with contextlib.suppress(OSError):  # not that of TLS, which would stop encrypting under the other thread
+            socket.socket.shutdown(connection, socket.SHUT_RDWR)
+
+    def shutdown_request(self, request: Any) -> None:
+        """End a connection."""
+        with self._lock:
+            self._connections.pop(request, None)
+            self._closing.discard(request)
+        super().shutdown_request(request)
+
+    def handle_error(self, _request: Any, client_address: Any) -> None:
+        """Log what ended a connection."""
+        self._log.info("the connection of %s ended", client_address, exc_info=True)  # noqa: LOG014  (in a handler)
+
+    def record_accepted(self, connection: Any) -> None:
+        """Record that a connection has just had a request accepted."""
+        with self._lock:
+            if self._connections.pop(connection, None) is not None:
+                self._connections[connection] = True
+
+    def is_password(self, name: str, password: str, connection: Any) -> bool:
+        """Whether a user has this password. Returns False if the connection is replaced before its turn."""
+        digest, epoch = hmac.digest(self._key, f"{name}:{password}".encode(), "sha256"), self.authorizer.rules().epoch
+        if self._passwords.get(digest) == epoch:
+            return True
+        while not self._hashing.acquire(timeout=POLL_SECONDS):
+            if connection not in self._connections:
+                return False
+        try:
+            is_right = is_password(self._engine, name, password)
+            if is_right:
+                if len(self._passwords) >= MAX_PASSWORDS:
+                    self._passwords.clear()
+                self._passwords[digest] = epoch
+            return is_right
+        finally:
+            self._hashing.release()
+
+
+class _Headers:
+    """A connection's input while the headers of a request are read. The standard library would accept 6 MB."""
+
+    def __init__(self, file: Any) -> None:
+        self._file = file
+        self._left = MAX_HEADER_BYTES
+
+    def readline(self, size: int) -> bytes:
+        line: bytes = self._file.readline(size)
+        self._left -= len(line)
+        if self._left < 0:
+            raise LineTooLong("headers")
+        return line
+
+
+class Handler(BaseHTTPRequestHandler):
+    """A connection. Subclasses define `answer` and `refusal`."""
+
+    server: HttpServer
+    log = logging.getLogger("kafkalite")
+    protocol_version = "HTTP/1.1"
+    server_version = "kafkalite"
+    sys_version = ""
+    timeout = IDLE_SECONDS
+    wbufsize = -1
+    """An answer is sent as a whole."""
+
+    def answer(self, client: Client, body: bytes) -> Response:
+        """The answer to a client that has logged in, or need not. May raise `HttpError`."""
+        raise NotImplementedError
+
+    def refusal(self, error: HttpError) -> Response:
+        """The answer to a request that is refused."""
+        return Response(error.status, "text/plain; charset=utf-8", f"{error}\n".encode())
+
+    def missing_right(self, client: Client, operation: AclOperation, kind: ResourceType, name: str) -> str | None:
+        """The error message for a client that lacks a right; None if it has it."""
+        if self.server.authorizer.rules().allows(client, operation, kind, name):
+            return None
+        return f"{client.principal} has no right to {operation} on {kind} {name!r}: `kafkalite acl add` can give it"
+
+    def parse_request(self) -> bool:
+        """Read the request's headers, up to `MAX_HEADER_BYTES`."""
+        file: Any = self.rfile
+        self.rfile = _Headers(file)  # type: ignore[assignment]
+        try:
+            return super().parse_request()
+        finally:
+            self.rfile = file
+
+    def do_GET(self) -> None:
+        """Answer a request."""
+        try:
+            with self._body() as size:
+                client = Client(f"User:{self._user()}", self.client_address[0])
+            self.server.record_accepted(self.request)
+            response = self.answer(client, self.rfile.read(size))
+        except HttpError as error:
+            response = self.refusal(error)
+        self.send_response(response.status)
+        if response.status == 401:
+            self.send_header("WWW-Authenticate", 'Basic realm="kafkalite"')
+        if self.close_connection:
+            self.send_header("Connection", "close")
+        self.send_header("Content-Type", response.content_type)
+        self.send_header("Content-Length", str(len(response.body)))
+        self.end_headers()
+        self.wfile.write(response.body)
+
+    do_POST = do_PUT = do_DELETE = do_GET  # noqa: N815  (the standard library's names)
+
+    @contextlib.contextmanager
+    def _body(self) -> Iterator[int]:
+        """Yield the size of the body. If the request is refused, skip the body, so that the next one can be read."""
+        text = self.headers.get("Content-Length", "0")
+        if "Transfer-Encoding" in self.headers or not text.isascii() or not text.isdecimal() or len(text) > 9:
+            self.close_connection = True
+            raise HttpError(411, f"the request needs a Content-Length of at most {MAX_BODY_BYTES}")
+        size = int(text)
+        try:
+            yield size
+        except HttpError:
+            self._skip(size)
+            raise
+        if size > MAX_BODY_BYTES:
+            self._skip(size)
+            raise HttpError(413, f"the body has {size} bytes: at most {MAX_BODY_BYTES} are allowed")
+
+    def _skip(self, size: int) -> None:
+        if size > MAX_SKIPPED_BYTES:
+            self.close_connection = True
+            return
+        while size > 0 and (skipped := self.rfile.read(min(size, MAX_HEADER_BYTES))):
+            size -= len(skipped)
+
+    def _user(self) -> str:
+        """The client's name, once its password is checked."""
+        if "Origin" in self.headers:
+            raise HttpError(403, "this port does not answer web pages")
+        if not self.server.authorizer.requires_login():
+            host = self.headers.get("Host", "")
+            if ip_address(self.server.host).is_loopback and _is_public(host):
+                raise HttpError(403, f"this port needs no password, and does not answer at {host!r}: use 127.0.0.1")
+            return ANONYMOUS
+        if not self.server.is_private:
+            raise HttpError(403, "the store has users now, and this port has no TLS for passwords: restart it with TLS")
+        kind, _, token = self.headers.get("Authorization", "").partition(" ")
+        try:
+            name, _, password = base64.b64decode(token, validate=True).decode().partition(":")
+        except ValueError:
+            name = password = ""
+        if kind.lower() != "basic" or not self.server.is_password(name, password, self.request):
+            raise HttpError(401, "the user name or the password is wrong: `kafkalite user list` shows the names")
+        return name
+
+    def log_message(self, format: str, *given: Any) -> None:  # noqa: A002  (the standard library's name)
+        """Log a request."""
+        self.log.debug(format, *given)
+
+
+def _is_public(host: str) -> bool:
+    """Whether a name may be one of the internet, which a web page can make lead to this machine (DNS rebinding)."""
+    name = host.rsplit(":", 1)[0].strip("[]")
+    try:
+        ip_address(name)
+    except ValueError:
+        return "." in name and not name.endswith(LOCAL_NAMES)
+    return False

@@ -1,0 +1,147 @@
+"""What a request may cost, and where it runs: one table with a row for each API, and the budget of descriptors.
+
+Three rules bound the work of a request:
+
+- Its size is limited, in bytes and in items: array entries and tagged fields, counted while decoding. A request above a
+  limit closes the connection, as one above `socket.request.max.bytes` does in Kafka.
+- A resource that is named twice is handled once (`without_repeats`). So a response is no larger than the request and
+  the description of the store together.
+- It runs in the thread pool of its kind (`aio.threads`). Reads never queue behind writes, and small requests never
+  queue behind large ones. A connection has one request in a pool at a time, so connections take turns.
+"""
+
+import resource
+from collections.abc import Mapping, Sequence
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+from kafkalite.aio.threads import CHORES, COMMITS, READS, SCANS
+from kafkalite.config import MIB
+from kafkalite.schemas.apis import APIS
+from kafkalite.schemas.fields import Array, Struct, fields_of
+from kafkalite.storage.journal import MAX_MAPS
+
+MAX_REQUEST_ITEMS: Final = 1 << 17
+"""Items of a request that lists topics and partitions."""
+MAX_PRODUCE_ITEMS: Final = 1 << 15
+"""Topics and batches of a Produce request. One of the clients' default size, 1 MiB, holds 15,000 batches at most."""
+MAX_ENTRIES: Final = 10_000
+"""Items of a request in which each takes a commit, or describes a whole group."""
+MAX_FILTERS: Final = 1000
+"""Items of a request in which each is compared with everything that is listed."""
+MAX_REQUEST_BYTES: Final = 16 * MIB
+"""Size of a request other than Produce."""
+MAX_JOIN_BYTES: Final = 2 * MIB
+"""Size of a request with a member's subscription, which the server keeps. Kafka stores a whole group in 1 MiB."""
+LARGE_ITEMS: Final = 1000
+LARGE_BYTES: Final = 2 * MIB
+"""A request with more items or bytes than this runs in the pool for large requests."""
+FOR_LARGE: Final = {READS: SCANS, COMMITS: CHORES}
+
+
+class Limits(NamedTuple):
+    """The limits of one API."""
+
+    pool: str
+    """The threads in which `Call.run` works."""
+    max_items: int = MAX_REQUEST_ITEMS
+    max_bytes: int | None = MAX_REQUEST_BYTES
+    """None leaves it to `socket_request_max_bytes`."""
+    merges_repeats: bool = False
+
+    def pool_for(self, items: int, size: int) -> str:
+        """The pool for a request with this many items and bytes."""
+        return FOR_LARGE.get(self.pool, self.pool) if items > LARGE_ITEMS or size > LARGE_BYTES else self.pool
+
+
+_ROWS: Final[Mapping[Limits, str]] = {
+    Limits(READS, MAX_PRODUCE_ITEMS, None): "Produce",
+    Limits(READS, MAX_FILTERS, MAX_JOIN_BYTES): (
+        "ApiVersions SaslHandshake SaslAuthenticate DescribeCluster InitProducerId JoinGroup Heartbeat"
+    ),
+    Limits(READS, max_bytes=MAX_JOIN_BYTES): "ConsumerGroupHeartbeat ShareGroupHeartbeat",
+    Limits(READS, MAX_ENTRIES): "SyncGroup LeaveGroup",
+    Limits(READS): "ListOffsets FindCoordinator OffsetCommit TxnOffsetCommit DescribeTopicPartitions",
+    Limits(READS, merges_repeats=True): "Fetch Metadata OffsetFetch OffsetForLeaderEpoch",
+    Limits(SCANS, merges_repeats=True): (
+        "DescribeConfigs DescribeLogDirs DescribeProducers DescribeQuorum DescribeTransactions ElectLeaders "
+        "DescribeUserScramCredentials"
+    ),
+    Limits(SCANS, MAX_ENTRIES, merges_repeats=True): (
+        "DescribeGroups ConsumerGroupDescribe ShareGroupDescribe DescribeShareGroupOffsets"
+    ),
+    Limits(SCANS, MAX_FILTERS): "ListGroups ListTransactions ListConfigResources DescribeAcls DescribeClientQuotas",
+    Limits(COMMITS): "AddPartitionsToTxn AddOffsetsToTxn EndTxn ShareFetch ShareAcknowledge",
+    Limits(CHORES): "CreateTopics OffsetDelete AlterShareGroupOffsets",
+    Limits(CHORES, MAX_ENTRIES): (
+        "CreatePartitions DeleteTopics AlterConfigs IncrementalAlterConfigs CreateAcls AlterClientQuotas "
+        "AlterUserScramCredentials"
+    ),
+    Limits(CHORES, MAX_ENTRIES, merges_repeats=True): "DeleteGroups DeleteRecords DeleteShareGroupOffsets",
+    Limits(CHORES, MAX_FILTERS): "DeleteAcls",
+}
+_KEYS: Final = {api.request.__name__.removesuffix("Request"): key for key, api in APIS.items()}
+LIMITS: Final[Mapping[int, Limits]] = {_KEYS[name]: row for row, names in _ROWS.items() for name in names.split()}
+"""By the key of the API."""
+
+_NAMING: Final = {
+    *("name", "topic", "topic_name", "topic_id", "partition", "partition_index"),
+    *("group_id", "resource_type", "resource_name"),
+}
+"""The fields that say which resource an array entry is about."""
+
+
+def without_repeats(message: Struct) -> None:
+    """Make the arrays of a request name each resource once. The first entry counts, and gets the arrays of later ones."""
+    for name in _fields(type(message))[1]:
+        items = getattr(message, name)
+        if not items:
+            continue
+        if not isinstance(items[0], Struct):
+            setattr(message, name, tuple(dict.fromkeys(items)))
+            continue
+        if len(items) > 1:
+            items = _merged(items)
+            setattr(message, name, items)
+        if _fields(type(items[0]))[1]:
+            for item in items:
+                without_repeats(item)
+
+
+def _merged(items: Sequence[Struct]) -> list[Struct]:
+    naming, arrays = _fields(type(items[0]))
+    by_resource: dict[tuple[Any, ...], list[Struct]] = {}
+    for item in items:
+        by_resource.setdefault(tuple([getattr(item, name) for name in naming]), []).append(item)
+    for same in by_resource.values():
+        for name in arrays if len(same) > 1 else ():
+            parts = [getattr(item, name) for item in same]
+            setattr(same[0], name, None if None in parts else [one for part in parts for one in part])  # null is "all"
+    return [same[0] for same in by_resource.values()]
+
+
+@cache
+def _fields(kind: type[Struct]) -> tuple[list[str], list[str]]:
+    """The fields of a struct that name its resource, and its arrays."""
+    fields = fields_of(kind)
+    return [one.name for one in fields if one.name in _NAMING], [one.name for one in fields if type(one.type) is Array]
+
+
+RESERVED_DESCRIPTORS: Final = MAX_MAPS + 64
+"""Descriptors that peers cannot use up: for mapped segments, the store's other files, and the application."""
+
+
+class Descriptors(NamedTuple):
+    """How many descriptors peers may occupy, by purpose."""
+
+    connections: int
+    members: int
+    """Each member of a consumer group or share group has a mapped file."""
+    http: int
+
+
+def descriptors() -> Descriptors:
+    """Divide the process's limit of open files (`ulimit -n`)."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    eighth = max(4, (limit - RESERVED_DESCRIPTORS) // 8)
+    return Descriptors(5 * eighth, 2 * eighth, eighth)

@@ -1,0 +1,52 @@
+"""The port of `kafkalite metrics`. Metrics name all topics and groups, as DescribeLogDirs and ListGroups do.
+
+So a scrape needs what these need: a login, and DESCRIBE on the cluster. This module needs the extra `metrics`.
+"""
+
+import threading
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.exposition import choose_encoder
+
+from kafkalite.errors import KafkaliteError
+from kafkalite.server.authorizer import Client
+from kafkalite.server.http_server import Access, Handler, HttpError, HttpServer, Response
+from kafkalite.server.tls import StrPath, server_context
+from kafkalite.storage.acls import CLUSTER
+from kafkalite.store import Store
+
+
+def serve_metrics(
+    store: Store,
+    registry: CollectorRegistry,
+    address: tuple[str, int],
+    tls_cert: StrPath | None = None,
+    tls_key: StrPath | None = None,
+) -> HttpServer:
+    """Serve the metrics in `registry` to the users of a store. Raises `ConfigError`, `OSError`."""
+    tls = None if tls_cert is None else server_context(tls_cert, tls_key)
+    server = _Server(store, address, _Handler, Access(tls, insecure=True, super_users=""))
+    server.registry, server.scraping = registry, threading.Lock()
+    server.start()
+    return server
+
+
+class _Server(HttpServer):
+    registry: CollectorRegistry
+    scraping: threading.Lock
+    """One scrape at a time has all samples in memory."""
+
+
+class _Handler(Handler):
+    server: _Server
+
+    def answer(self, client: Client, _body: bytes) -> Response:
+        """The metrics of this moment, at any path."""
+        if message := self.missing_right(client, "DESCRIBE", "CLUSTER", CLUSTER):
+            raise HttpError(403, message)
+        encode, content_type = choose_encoder(self.headers.get("Accept", ""))
+        try:
+            with self.server.scraping:
+                return Response(200, content_type, encode(self.server.registry))
+        except KafkaliteError as error:
+            raise HttpError(500, str(error)) from error
