@@ -12,7 +12,13 @@ from typing import Final, Literal, NamedTuple
 import lmdb
 
 from kafkalite import clock
-from kafkalite.errors import GroupNotEmptyError, GroupNotFoundError, OffsetOutOfRangeError, StoreBusyError, UnknownTopicError
+from kafkalite.errors import (
+    GroupNotEmptyError,
+    GroupNotFoundError,
+    OffsetOutOfRangeError,
+    StoreBusyError,
+    UnknownTopicError,
+)
 from kafkalite.groups import classic_log
 from kafkalite.groups.group_log import KINDS, Topics, groups, is_of, load, offsets_of
 from kafkalite.groups.heartbeat import members_of_store

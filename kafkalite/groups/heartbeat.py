@@ -190,7 +190,9 @@ class Heartbeat:
             for name in dead - self._remove(dead, Gone, timeout):
                 files.remove(name)  # a member of a share group, or one killed while it joined or left
 
-    def _remove(self, names: Container[str], event: Callable[[str], Removal], timeout: float = DEFAULT_TIMEOUT) -> set[str]:
+    def _remove(
+        self, names: Container[str], event: Callable[[str], Removal], timeout: float = DEFAULT_TIMEOUT
+    ) -> set[str]:
         """Remove the members with files of these names from their groups; returns the names that were found."""
         groups: set[str] = set()
         all_stepped: list[Stepped] = []

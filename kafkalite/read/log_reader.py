@@ -121,6 +121,15 @@ class LogReader:
         if self._markers is not None and offset < self._markers.start:
             self._markers = None
 
+    @property
+    def markers(self) -> Markers | None:
+        """What it has read ahead. Another reader of the log, at `markers.start` or later, can continue with that."""
+        return self._markers
+
+    @markers.setter
+    def markers(self, markers: Markers | None) -> None:
+        self._markers = markers
+
     def begin_with(self, row: BatchRow) -> None:
         """Take the place of the next batch as known."""
         self._rows = [row]

@@ -33,6 +33,8 @@ MAX_EXPANSION: Final = {GZIP: 1032, SNAPPY: 32, LZ4: 256, ZSTD: 128 * KIB // 4}
 """The most bytes that each codec makes of one. A zstd block returns up to 128 KiB and takes at least 4 bytes."""
 SMALLEST_LIMIT: Final = 4 * KIB
 PIECE_BYTES: Final = MIB
+MAX_FRAMES: Final = 1000
+"""Frames of a gzip or LZ4 payload. Clients write one; each copies the rest of the payload."""
 LEVEL: Final = 3
 XERIAL_MAGIC: Final = b"\x82SNAPPY\0"
 XERIAL_HEADER_SIZE: Final = 16
@@ -118,8 +120,11 @@ def _lz4(payload: bytes | memoryview, limit: int) -> bytes:
 
 def _pieces(new: Callable[[], Any], payload: bytes | memoryview) -> Iterator[bytes]:
     """Decompress one frame after another, with the objects of zlib and lz4."""
+    frames = 0
     while payload:
-        one = new()
+        one, frames = new(), frames + 1
+        if frames > MAX_FRAMES:
+            raise ValueError(f"it has more than {MAX_FRAMES} frames")
         while not one.eof:
             piece = one.decompress(payload, PIECE_BYTES)
             payload = getattr(one, "unconsumed_tail", b"")  # lz4 keeps the unused rest itself

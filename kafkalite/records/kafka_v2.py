@@ -20,6 +20,7 @@ proportion to the payload: a record count that the payload cannot hold is refuse
 """
 
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from itertools import count as counting
 from itertools import repeat
 from operator import lt
@@ -40,6 +41,8 @@ from kafkalite.records.envelope import (
 from kafkalite.records.native import NO_HEADERS, Columns, HeaderTuple
 
 LEAST_HEADER_SIZE: Final = 2
+MAX_HEADERS: Final = 100_000
+"""Headers of a client's record."""
 UINT32_MAX: Final = 2**32 - 1
 UINT64_MAX: Final = 2**64 - 1
 LATEST_TIMESTAMP: Final = 2**61
@@ -176,14 +179,30 @@ class Checked(NamedTuple):
     max_timestamp: int
 
 
-def check(batch: SealedBatch, most_bytes: int = compression.MAX_PAYLOAD_BYTES) -> Checked:
+@dataclass(slots=True)
+class Budget:
+    """The work that is left for the batches of one request: a few compressed bytes can hold millions of headers."""
+
+    entries: int = UINT64_MAX
+    """Records and headers."""
+    decompressed_bytes: int = UINT64_MAX
+
+
+def check(batch: SealedBatch, most_bytes: int = compression.MAX_PAYLOAD_BYTES, budget: Budget | None = None) -> Checked:
     """Check that `decode` can decode a client's batch, at half its cost.
 
-    Raises `InvalidRecordError`, and `RecordTooLargeError` if decompressed records take more than `most_bytes`.
+    Raises `InvalidRecordError`, and `RecordTooLargeError` if decompressed records take more than `most_bytes`, or the
+    budget is used up.
     """
+    budget, codec = budget or Budget(), codec_of(batch)
     try:
-        payload = compression.decompress(codec_of(batch), batch.payload, most_bytes)
-        return _check(bytes(payload), batch.count, FIELDS.unpack(batch.fields)[2])
+        if codec and budget.decompressed_bytes <= 0:
+            raise _over_budget("decompressed bytes")
+        charged = most_bytes if codec else 0  # what a failure may cost
+        budget.decompressed_bytes -= charged
+        payload = compression.decompress(codec, batch.payload, most_bytes)
+        budget.decompressed_bytes += charged and charged - len(payload)
+        return _check(bytes(payload), batch.count, FIELDS.unpack(batch.fields)[2], budget)
     except RecordTooLargeError:
         raise
     except IndexError:
@@ -193,8 +212,19 @@ def check(batch: SealedBatch, most_bytes: int = compression.MAX_PAYLOAD_BYTES) -
     raise InvalidRecordError(f"a producer sent a record batch that {trouble}")
 
 
-def _check(data: bytes, count: int, base_timestamp: int) -> Checked:  # noqa: PLR0915  (as `_records`)
+def _over_budget(what: str) -> RecordTooLargeError:
+    return RecordTooLargeError(f"a request holds too many {what} for its size: let the producer make smaller batches")
+
+
+def _spend(budget: Budget, entries: int) -> None:
+    if entries > budget.entries:
+        raise _over_budget("records and headers")
+    budget.entries -= entries
+
+
+def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Checked:  # noqa: PLR0915  (as `_records`)
     """Follow the lengths in the records as `_records` does, without taking anything out."""
+    _spend(budget, min(count, len(data)))
     have_keys = True
     timestamp_deltas = set[int]()  # in zigzag form
     at, previous = 0, -1
@@ -251,7 +281,7 @@ def _check(data: bytes, count: int, base_timestamp: int) -> Checked:  # noqa: PL
         elif number != 1:
             _refuse(number)
         if data[at]:
-            at = _headers(data, at, end)[1]
+            at = _headers(data, at, end, budget)[1]
         else:
             at += 1
         if at != end or length & 1:
@@ -342,11 +372,15 @@ def _records(data: bytes, count: int) -> _Records:  # noqa: PLR0915  (one loop, 
     return timestamps, offsets, keys, values, headers
 
 
-def _headers(data: bytes, at: int, end: int) -> tuple[HeaderTuple, int]:
+def _headers(data: bytes, at: int, end: int, budget: Budget | None = None) -> tuple[HeaderTuple, int]:
     """Read the headers that start with their count at `at`; return them and their end, which is not beyond `end`."""
     number, at = _varint(data, at, UINT32_MAX)
     if number & 1 or (number >> 1) * LEAST_HEADER_SIZE > end - at:
         raise ValueError(f"has a record of {number >> 1} headers in {end - at} bytes")
+    if budget is not None:
+        if number >> 1 > MAX_HEADERS:
+            raise RecordTooLargeError(f"a record has {number >> 1} headers, where {MAX_HEADERS} are allowed")
+        _spend(budget, number >> 1)
     headers: list[tuple[str, bytes | None]] = []
     for _ in range(number >> 1):
         size, at = _varint(data, at, UINT32_MAX)

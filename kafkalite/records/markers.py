@@ -14,6 +14,8 @@ class Markers:
         self.start = first.base_offset
         self.end = first.last_offset + 1  # its first records may be removed by now, so that nobody can begin there
         self._by_producer: dict[int, list[tuple[int, bool]]] = {}
+        self.count = 0
+        """The number of control batches."""
 
     def add(self, last_offset: int, view: bytes | memoryview | None) -> None:
         """Add the next batch. An unreadable one decides nothing; a reader that reaches it reports the damage."""
@@ -25,6 +27,7 @@ class Markers:
         if kind in (control.ABORT, control.COMMIT):
             found = self._by_producer.setdefault(envelope.producer_id, [])
             found.append((last_offset, kind == control.COMMIT))
+            self.count += 1
 
     def verdict(self, envelope: Envelope) -> bool | None:
         """The type of the producer's first control batch behind a batch: commit or abort; None if there is none yet."""

@@ -140,7 +140,9 @@ class _Comparison:
         if keyword == "anyOf":
             branches = [writer] if written is None else written
             by_text = {_text(_bare(each)): _bare(each) for each in limit}
-            return all(_text(one) in by_text and self._is_same(by_text[_text(one)], one) for one in map(_bare, branches))
+            return all(
+                _text(one) in by_text and self._is_same(by_text[_text(one)], one) for one in map(_bare, branches)
+            )
         if not _is_number(limit) or not _is_number(written):
             return False
         return (keyword in LOWER_LIMITS and limit <= written) or (keyword in UPPER_LIMITS and limit >= written)

@@ -214,5 +214,5 @@ def _refuse(length: int, at: int, end: int) -> NoReturn:
 
 def _too_many(count: int, at: int, limit: int) -> NoReturn:
     raise ValueError(
-        f"the length {count} before byte {at} is too large: all arrays and tagged fields together may have {limit} items"
+        f"the length {count} before byte {at} is too large: arrays and tagged fields together may have {limit} items"
     )

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, TypeVar
 
+from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import UnknownTopicError
 from kafkalite.groups.classic_events import Event
 from kafkalite.model import AclOperation, ResourceType
@@ -33,7 +34,7 @@ class Call(NamedTuple):
     client_id: str
     rights: Rights
     """The rights that the request's API needs."""
-    pool: str
+    pool: str = COMMITS
     """The threads for this request; see `limits`."""
 
     @property

@@ -14,7 +14,20 @@ import lmdb
 from kafkalite import clock, disk
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.groups import admin, classic_log
-from kafkalite.groups.classic_events import Answer, Code, Event, Join, Joined, Leave, Leaving, Protocol, State, Sync, Tick, refused
+from kafkalite.groups.classic_events import (
+    Answer,
+    Code,
+    Event,
+    Join,
+    Joined,
+    Leave,
+    Leaving,
+    Protocol,
+    State,
+    Sync,
+    Tick,
+    refused,
+)
 from kafkalite.groups.classic_group import ClassicGroup
 from kafkalite.groups.member import beginning
 from kafkalite.model import TopicPartition

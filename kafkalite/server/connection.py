@@ -11,6 +11,7 @@ from collections import deque
 from typing import Any, Final, NamedTuple
 
 from kafkalite.aio.threads import READS
+from kafkalite.config import KIB
 from kafkalite.errors import AuthenticationError, InvalidRequestError, KafkaliteError, UnsupportedError
 from kafkalite.log import log
 from kafkalite.schemas.api import Api
@@ -41,7 +42,7 @@ MOST_PENDING: Final = 1024 * 1024
 MAX_LOGIN_REQUESTS: Final = 16
 """Most requests of a peer that must log in and has not. A login takes four or five."""
 MAX_TURN_ITEMS: Final = 64
-"""After pipelined requests with this many items, each request counted as one more, other connections get a turn."""
+"""Other connections get a turn after this many pipelined requests, items and KiB together."""
 
 
 class _Pending(NamedTuple):
@@ -138,7 +139,7 @@ class Connection:
         message, items = api.decode_counting(request, at, version, limits.max_items)
         if limits.merges_repeats:
             without_repeats(message)
-        self._turn_items += 1 + items
+        self._turn_items += 1 + items + len(request) // KIB
         return message, limits.pool_for(items, len(request))
 
     async def _respond(self) -> None:

@@ -199,7 +199,12 @@ class ConsumerGroups:
         return client
 
     def _join(
-        self, request: ConsumerGroupHeartbeatRequest, client_id: str, client_host: str, access: Access | None, peer: Peer | None
+        self,
+        request: ConsumerGroupHeartbeatRequest,
+        client_id: str,
+        client_host: str,
+        access: Access | None,
+        peer: Peer | None,
     ) -> Client:
         """A new member, or one that has lost its partitions and joins again."""
         member_id = request.member_id or new_member_id(client_id)
@@ -244,7 +249,9 @@ class ConsumerGroups:
         client = self._clients[group_id, member_id] = Client(member, clock.boot_ms())
         return client
 
-    def _subscribe(self, client: Client, request: ConsumerGroupHeartbeatRequest, access: Access | None, peer: Peer | None) -> None:
+    def _subscribe(
+        self, client: Client, request: ConsumerGroupHeartbeatRequest, access: Access | None, peer: Peer | None
+    ) -> None:
         """Tell the group what the client wants, if that is new. Null and -1 stand for what it said before."""
         said: dict[str, Any] = {
             "subscribed_topic_names": request.subscribed_topic_names,
@@ -394,8 +401,9 @@ def _recorded_wishes(member: Member) -> dict[str, Any]:
     except KafkaliteError:  # the member keeps its topics, and gets the error when it sends the pattern again
         return {}
     names = sorted({*member.topics} - {*found})
+    assignor = next((name for name, ours in ASSIGNORS.items() if ours in member.assignors), None)
     wishes = {"subscribed_topic_regex": regex, "subscribed_topic_names": tuple(names), "matching": found}
-    return wishes | {"server_assignor": name for name, ours in ASSIGNORS.items() if ours in member.assignors}
+    return wishes | {"server_assignor": assignor}
 
 
 def _is_full(request: ConsumerGroupHeartbeatRequest) -> bool:

@@ -56,7 +56,9 @@ class Coordinator:
         self._loop = asyncio.get_running_loop()
         self._ticking = self._loop.create_task(self._tick())
 
-    def ask(self, group_id: str, event_for: "Callable[[asyncio.Future[Any]], Event]", peer: Peer | None = None) -> "asyncio.Future[Any]":
+    def ask(
+        self, group_id: str, event_for: "Callable[[asyncio.Future[Any]], Event]", peer: Peer | None = None
+    ) -> "asyncio.Future[Any]":
         """Pass on a member's request. The future gets its answer, or `InvalidGroupIdError`.
 
         `event_for` makes the event from that future.

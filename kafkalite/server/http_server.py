@@ -149,7 +149,7 @@ class HttpServer(ThreadingHTTPServer):
 
     def handle_error(self, _request: Any, client_address: Any) -> None:
         """Log what ended a connection."""
-        self._log.info("the connection of %s ended", client_address, exc_info=True)  # noqa: LOG014  (in a handler)
+        self._log.info("the connection of %s ended", client_address, exc_info=True)
 
     def record_accepted(self, connection: Any) -> None:
         """Record that a connection has just had a request accepted."""

@@ -75,9 +75,9 @@ _ROWS: Final[Mapping[Limits, str]] = {
     Limits(CHORES): "CreateTopics OffsetDelete AlterShareGroupOffsets",
     Limits(CHORES, MAX_ENTRIES): (
         "CreatePartitions DeleteTopics AlterConfigs IncrementalAlterConfigs CreateAcls AlterClientQuotas "
-        "AlterUserScramCredentials"
+        "AlterUserScramCredentials DeleteRecords"
     ),
-    Limits(CHORES, MAX_ENTRIES, merges_repeats=True): "DeleteGroups DeleteRecords DeleteShareGroupOffsets",
+    Limits(CHORES, MAX_ENTRIES, merges_repeats=True): "DeleteGroups DeleteShareGroupOffsets",
     Limits(CHORES, MAX_FILTERS): "DeleteAcls",
 }
 _KEYS: Final = {api.request.__name__.removesuffix("Request"): key for key, api in APIS.items()}
@@ -92,7 +92,7 @@ _NAMING: Final = {
 
 
 def without_repeats(message: Struct) -> None:
-    """Make the arrays of a request name each resource once. The first entry counts, and gets the arrays of later ones."""
+    """Make the arrays of a request name each resource once. The first entry gets the arrays of later ones."""
     for name in _fields(type(message))[1]:
         items = getattr(message, name)
         if not items:

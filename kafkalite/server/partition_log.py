@@ -14,6 +14,7 @@ Batches of transactions are appended as they come, and a marker decides about th
 transactions, which the client skips.
 """
 
+import threading
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
@@ -34,6 +35,8 @@ from kafkalite.read.log_reader import LogReader
 from kafkalite.records import envelope, kafka_v2
 from kafkalite.records.conversion import ConvertedBatches
 from kafkalite.records.envelope import CODEC_BITS, LOG_APPEND_TIME, TRANSACTIONAL, SealedBatch
+from kafkalite.records.kafka_v2 import Budget, Checked
+from kafkalite.records.markers import Markers
 from kafkalite.server.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.transactions import ProducerOf, Transactions
 from kafkalite.storage import catalogue, index
@@ -53,6 +56,19 @@ MOST_EXPANSION: Final = 16
 """The records of a compressed batch may take this many times the topic's `max_message_bytes`. For more, the Java client
 splits the batch and tries again.
 """
+BASE_ENTRIES: Final = 200_000
+ENTRIES_PER_BYTE: Final = 4
+MAX_ENTRIES: Final = 8_000_000
+"""Records and headers of one Produce request: a base, more for each byte of its batches, and a ceiling."""
+BASE_DECOMPRESSED_BYTES: Final = 64 << 20
+DECOMPRESSED_PER_BYTE: Final = 100
+MAX_DECOMPRESSED_BYTES: Final = 1 << 30
+"""The same for its decompressed bytes."""
+MAX_FETCHED_BATCHES: Final = 10_000
+"""Batches of one fetch. Tiny ones cost far more than their bytes."""
+MAX_READ_AHEADS: Final = 1000
+MAX_KEPT_MARKERS: Final = 200_000
+"""What is kept between fetches of the search for the markers of long transactions."""
 
 MAX_OFFSET: Final = 2**63 - 1
 
@@ -71,6 +87,8 @@ class Produced(NamedTuple):
     batch: bytes | memoryview
     transactional_id: str | None = None
     may_begin: bool = False
+    checked: "tuple[SealedBatch, Checked] | KafkaliteError | None" = None
+    """Set by `check_all`."""
 
 
 class Appended(NamedTuple):
@@ -117,12 +135,45 @@ class ListedOffset(NamedTuple):
     timestamp_ms: int = NO_TIMESTAMP
 
 
+class _Room(NamedTuple):
+    """What a fetch has left for a partition. The first batch of a response may exceed `max_bytes`."""
+
+    max_bytes: int
+    max_batches: int
+    is_first: bool
+
+
+class _ReadAheads:
+    """The markers that earlier fetches found beyond their last batch. Without them each fetch of a long transaction
+    would read to its end again. A fetch takes them out while it uses them.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._kept: list[tuple[int, Markers]] = []
+
+    def take(self, log_id: int, offset: int) -> Markers | None:
+        with self._lock:
+            for at, (kept_log_id, markers) in enumerate(self._kept):
+                if kept_log_id == log_id and markers.start <= offset < markers.end:
+                    return self._kept.pop(at)[1]
+        return None
+
+    def keep(self, log_id: int, markers: Markers) -> None:
+        with self._lock:
+            self._kept.append((log_id, markers))
+            count = sum(one.count for _, one in self._kept)
+            while len(self._kept) > MAX_READ_AHEADS or count > MAX_KEPT_MARKERS:
+                count -= self._kept.pop(0)[1].count
+
+
 class PartitionLogs:
     """The partitions of a store. For any number of threads."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._converted = ConvertedBatches()
+        self._read_aheads = _ReadAheads()
         self._cleaner = cleaner_of(engine)
         self.order = ProducerOrder()
         self.transactions = Transactions(engine)
@@ -165,7 +216,7 @@ class PartitionLogs:
         return outcome
 
     def _operation(self, produced: Produced, batch: SealedBatch) -> Operation:
-        topic, number, _, transactional_id, may_begin = produced
+        topic, number, _, transactional_id, may_begin, _ = produced
         append = Append(topic.log_id(number), batch, topic)
         if transactional_id is None or not batch.fields[1] & TRANSACTIONAL:
             return Operation([append])
@@ -181,17 +232,18 @@ class PartitionLogs:
         With `reads_committed` a partition ends at its last stable offset, before the first transaction that is open.
         """
         outcomes: list[Fetched | KafkaliteError] = []
-        size = 0
+        size = count = 0
         for one in wanted:
-            most = min(one.max_bytes, max_bytes - size)
-            outcomes.append(_outcome(self._fetch, one, most, not size, reads_committed))
+            room = _Room(min(one.max_bytes, max_bytes - size), MAX_FETCHED_BATCHES - count, is_first=not size)
+            outcomes.append(_outcome(self._fetch, one, room, reads_committed))
             if isinstance(outcomes[-1], Fetched):
                 size += sum(map(len, outcomes[-1].batches))
+                count += len(outcomes[-1].batches)
         return outcomes
 
-    def _fetch(self, wanted: Wanted, max_bytes: int, is_first: bool, reads_committed: bool) -> Fetched:
+    def _fetch(self, wanted: Wanted, room: _Room, reads_committed: bool) -> Fetched:
         log_id = wanted.topic.log_id(wanted.partition)
-        found, rows = self._look_up(wanted, log_id, max_bytes, is_first, reads_committed)
+        found, rows = self._look_up(wanted, log_id, room, reads_committed)
         batches: list[bytes | memoryview] = []
         size = 0
         for row in rows:
@@ -199,13 +251,13 @@ class PartitionLogs:
             if batch is not None:
                 converted = self._converted.get(row.position, batch)
                 size += len(converted)  # more than it has in the journal if it was compressed there
-                if size > max_bytes and (batches or not is_first):
+                if size > room.max_bytes and (batches or not room.is_first):
                     break
                 batches.append(converted)
             elif batches:
                 break  # the next fetch begins here
-            elif row not in self._look_up(wanted, log_id, max_bytes, is_first, reads_committed)[1]:
-                return self._fetch(wanted, max_bytes, is_first, reads_committed)  # it was removed meanwhile
+            elif row not in self._look_up(wanted, log_id, room, reads_committed)[1]:
+                return self._fetch(wanted, room, reads_committed)  # it was removed meanwhile
             else:
                 name, number = wanted.topic.name, wanted.partition
                 raise CorruptRecordError(
@@ -228,7 +280,9 @@ class PartitionLogs:
             if header.is_control:
                 aborting.discard(producer_id)
             elif header.is_transactional and producer_id not in aborting:
-                reader = reader or LogReader(self._engine, wanted.topic, wanted.partition, offset)
+                if reader is None:
+                    reader = LogReader(self._engine, wanted.topic, wanted.partition, offset)
+                    reader.markers = self._read_aheads.take(reader.log_id, offset)
                 is_committed = reader.verdict(header)
                 if is_committed is None or not reader.is_undisturbed(header):
                     return fetched._replace(
@@ -237,12 +291,14 @@ class PartitionLogs:
                 if not is_committed:
                     aborting.add(producer_id)
                     aborted.append(AbortedTransaction(producer_id, offset))
+        if reader is not None and reader.markers is not None and reader.markers.end > header.last_offset + 1:
+            self._read_aheads.keep(reader.log_id, reader.markers)
         return fetched._replace(aborted=aborted)
 
     def _look_up(
-        self, wanted: Wanted, log_id: int, max_bytes: int, is_first: bool, reads_committed: bool
+        self, wanted: Wanted, log_id: int, room: _Room, reads_committed: bool
     ) -> tuple[Fetched, Sequence[BatchRow]]:
-        """The partition's bounds, and the next batches that fit: at least one if it `is_first`."""
+        """The partition's bounds, and the next batches that fit: at least one for the first partition."""
         engine, rows, size = self._engine, list[BatchRow](), 0
         with engine.reading, engine.snapshot() as transaction:
             positions = engine.positions(transaction)
@@ -260,10 +316,10 @@ class PartitionLogs:
                 place = TopicPartition(wanted.topic.name, wanted.partition)
                 stable_end = self.transactions.stable_end(transaction, place, end)
             for row in index.batches(transaction, log_id, wanted.offset):
-                if rows and rows[-1].last_offset + 1 >= wanted.end:
+                if len(rows) >= room.max_batches or (rows and rows[-1].last_offset + 1 >= wanted.end):
                     break
                 size += row.length
-                if row.last_offset >= stable_end or (size > max_bytes and (rows or not is_first)):
+                if row.last_offset >= stable_end or (size > room.max_bytes and (rows or not room.is_first)):
                     break
                 rows.append(row)
         return Fetched((), start, end, stable_end), rows
@@ -297,10 +353,24 @@ def _outcome(call: Callable[..., T], *arguments: object) -> T | KafkaliteError:
     try:
         return call(*arguments)
     except KafkaliteError as error:
-        return error
+        error.__context__ = error.__cause__ = None  # their frames may hold a decompressed batch
+        return error.with_traceback(None)
 
 
-def _seal(produced: Produced) -> SealedBatch:
+def check_all(batches: Sequence[Produced]) -> list[Produced]:
+    """Check the records of one request's batches. This is the costly part of an append, and any thread can do it."""
+    budget = _budget(sum(len(one.batch) for one in batches))
+    return [one._replace(checked=_outcome(_check, one, budget)) for one in batches]
+
+
+def _budget(size: int) -> Budget:
+    return Budget(
+        min(BASE_ENTRIES + ENTRIES_PER_BYTE * size, MAX_ENTRIES),
+        min(BASE_DECOMPRESSED_BYTES + DECOMPRESSED_PER_BYTE * size, MAX_DECOMPRESSED_BYTES),
+    )
+
+
+def _check(produced: Produced, budget: Budget) -> tuple[SealedBatch, Checked]:
     topic, partition, batch, *_ = produced
     topic.log_id(partition)  # raises UnknownPartitionError
     most = topic.settings["max_message_bytes"]
@@ -310,7 +380,14 @@ def _seal(produced: Produced) -> SealedBatch:
             "make smaller batches, or raise the setting"
         )
     sealed = envelope.from_client(batch)
-    have_keys, max_timestamp = kafka_v2.check(sealed, MOST_EXPANSION * most)
+    return sealed, kafka_v2.check(sealed, MOST_EXPANSION * most, budget)
+
+
+def _seal(produced: Produced) -> SealedBatch:
+    topic, checked = produced.topic, produced.checked or _check(produced, _budget(len(produced.batch)))
+    if isinstance(checked, KafkaliteError):
+        raise checked
+    sealed, (have_keys, max_timestamp) = checked
     if topic.is_compacted and not have_keys:
         raise missing_key(topic)
     attributes, _, base_timestamp, *_ = envelope.FIELDS.unpack(sealed.fields)

@@ -81,7 +81,7 @@ class RequestStream(asyncio.BufferedProtocol):
     def __init__(
         self, most_bytes: int, idle_seconds: float, buffers: Buffers, on_login: Callable[["RequestStream"], None]
     ) -> None:
-        self.buffers = buffers
+        self._buffers = buffers
         self._on_login = on_login
         self.user: str | None = None
         """The peer's name once it has logged in."""
@@ -101,6 +101,7 @@ class RequestStream(asyncio.BufferedProtocol):
         self._changed: asyncio.Future[None] | None = None
         """What the task waits for: a request, or the peer's reading."""
         self._connected_at = self._waits_since = self._loop.time()
+        self._reserved_bytes = 0
         self._handled_bytes = 0
         """Size of the request that the task is working on."""
         self._is_full = False
@@ -145,7 +146,7 @@ class RequestStream(asyncio.BufferedProtocol):
         if start or self._needed > len(self._buffer) == RECEIVED:
             self._begin_request(self._buffer[start : self._filled])
         if self._filled == len(self._buffer) > SMALL_BYTES:  # `get_buffer` will double it
-            self.buffers.add(self)
+            self._buffers.add(self)
 
     def eof_received(self) -> None:
         """The peer sends no more, and the transport closes itself."""
@@ -192,7 +193,7 @@ class RequestStream(asyncio.BufferedProtocol):
         self.transport.writelines(chunks)
         if self.transport.get_write_buffer_size() > UNREAD:  # `writelines` of Python 3.12.0 to 3.12.8 does not look
             self.transport.set_write_buffer_limits(high=UNREAD)
-            self.buffers.add(self)
+            self._buffers.add(self)
         while self._is_full and not self._is_lost:
             await self._change()
 
@@ -220,6 +221,18 @@ class RequestStream(asyncio.BufferedProtocol):
             self._patient.cancel()
         self._wake()
 
+    @contextlib.contextmanager
+    def reserving(self, size: int) -> Iterator[int]:
+        """A block that reads records for a response. Yields how many of `size` bytes the server has room for."""
+        if size > SMALL_BYTES:
+            size = max(SMALL_BYTES, min(size, self._buffers.free_bytes() // 2))
+            self._reserved_bytes = size
+            self._buffers.add(self)
+        try:
+            yield size
+        finally:
+            self._reserved_bytes = 0
+
     def log_in(self, user: str) -> None:
         """Record that the peer has proved its name."""
         self.user, self.is_trusted = user, True
@@ -230,7 +243,8 @@ class RequestStream(asyncio.BufferedProtocol):
         size = len(self._buffer)
         receiving = min(self._needed, 2 * size) if self._filled == size else size
         sending = 0 if self._is_lost or self.transport.is_closing() else self.transport.get_write_buffer_size()
-        return self._handled_bytes + (0 if self.is_over else receiving + self._waiting_bytes) + sending
+        working = self._handled_bytes + self._reserved_bytes
+        return working + (0 if self.is_over else receiving + self._waiting_bytes) + sending
 
     def is_transferring(self) -> bool:
         """Whether the peer has to send the rest of a request, or to read a response."""

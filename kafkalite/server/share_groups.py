@@ -87,7 +87,9 @@ class ShareGroups:
         session.member_epoch = max(session.member_epoch, 1)
         return session
 
-    async def beat(self, group_id: str, member_id: str, epoch: int, topics: Sequence[str] | None, peer: Peer) -> Session:
+    async def beat(
+        self, group_id: str, member_id: str, epoch: int, topics: Sequence[str] | None, peer: Peer
+    ) -> Session:
         """Note that a member is alive, and what it subscribes to now; raises `RefusalError`."""
         session = self._sessions.get((group_id, member_id))
         if session is None or session.member_epoch == JOIN:

@@ -56,12 +56,12 @@ class Topics:
     def find(self, name: str | None, topic_id: bytes = NO_UUID) -> TopicState:
         """The topic with this id, if one is given, or this name; raises `UnknownTopicError`, `UnknownTopicIdError`."""
         if topic_id == NO_UUID:
-            if name and not name.startswith(UNFINISHED):
-                try:
-                    return self._engine.topic(name)
-                except UnknownTopicError:  # its message has the store's path
-                    pass
-            raise UnknownTopicError(f"there is no topic {repr(name)[:MAX_QUOTED]}: create it, or check the name")
+            trouble = "is an unfinished copy, which is not served: use the topic itself"
+            if not (name or "").startswith(UNFINISHED):
+                with contextlib.suppress(UnknownTopicError):  # its message has the store's path
+                    return self._engine.topic(name or "")
+                trouble = "does not exist: create it, or check the name"
+            raise UnknownTopicError(f"topic {repr(name)[:MAX_QUOTED]} {trouble}")
         known = self._names.get(topic_id)
         if known is None:
             known = self._look_up(topic_id)

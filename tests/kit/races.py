@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
-from kafkalite import Delivery
+from kafkalite import Delivery, Store
 from kafkalite.clock import Deadline
 
 PATIENCE_S: Final = 60.0
@@ -36,6 +36,17 @@ class Pause:
         finally:
             self.resume()
             thread.join()
+
+
+def holding_write(store: Store) -> AbstractContextManager[None]:
+    """Hold the write lock in another thread, as a process that was stopped within a commit does."""
+    pause = Pause()
+
+    def decide(_: object) -> list[Any]:
+        pause()
+        return []
+
+    return pause.running(lambda: store._engine.decide(decide))
 
 
 def paused_after_settling(delivery: Delivery[Any]) -> AbstractContextManager[None]:

@@ -19,7 +19,9 @@ async def create_partitions(request: CreatePartitionsRequest, call: Call) -> Cre
     return CreatePartitionsResponse(results=results)
 
 
-def _outcome(wanted: CreatePartitionsTopic, call: Call, budget: PartitionBudget, *, is_trial: bool) -> CreatePartitionsTopicResult:
+def _outcome(
+    wanted: CreatePartitionsTopic, call: Call, budget: PartitionBudget, *, is_trial: bool
+) -> CreatePartitionsTopicResult:
     try:
         budget.take(call.topic(wanted.name).missing(check_count(wanted.count)))
         if not is_trial:

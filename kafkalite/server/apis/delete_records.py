@@ -10,7 +10,7 @@ from kafkalite.schemas.apis.delete_records import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
-from kafkalite.server.partition_log import LATEST
+from kafkalite.server.partition_log import EARLIEST, LATEST
 
 ALL = -1
 
@@ -37,7 +37,7 @@ def _delete(name: str, wanted: DeleteRecordsPartition, call: Call) -> DeleteReco
         if offset == ALL:
             offset = call.broker.logs.list_offset(found, number, LATEST).offset
         topic.delete_records({number: offset})
-        start = topic.beginning_offsets()[number]
+        start = call.broker.logs.list_offset(found, number, EARLIEST).offset
     except KafkaliteError as error:
         return DeleteRecordsPartitionResult(partition_index=number, low_watermark=-1, error_code=code_of(error))
     return DeleteRecordsPartitionResult(partition_index=number, low_watermark=start, error_code=0)

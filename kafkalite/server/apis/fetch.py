@@ -14,7 +14,6 @@ from kafkalite.errors import KafkaliteError
 from kafkalite.schemas.apis.fetch import (
     AbortedTransaction,
     FetchableTopicResponse,
-    FetchPartition,
     FetchRequest,
     FetchResponse,
     FetchTopic,
@@ -24,7 +23,8 @@ from kafkalite.server.broker import Broker
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 from kafkalite.server.leader_epoch import mismatch
-from kafkalite.server.partition_log import Fetched, Wanted
+from kafkalite.server.partition_log import MAX_FETCHED_BATCHES, Fetched, Wanted
+from kafkalite.server.request_stream import SMALL_BYTES
 from kafkalite.storage import index
 
 FETCH_SESSION_ID_NOT_FOUND: Final = 70
@@ -32,12 +32,16 @@ READ_COMMITTED: Final = 1
 MOST_BYTES: Final = 55 * 1024 * 1024
 """Most bytes of one response, as Kafka's `fetch.max.bytes`."""
 MOST_WAIT_MS: Final = 60_000
+MAX_MIN_BYTES: Final = SMALL_BYTES
+"""A fetch does not wait for more than this, whatever its `min_bytes`: it holds what it has read while it waits."""
 FEW: Final = 10
 """Most partitions that are read in the event loop after a wait. Records that were just appended are in memory, and a
 thread would begin later than the read takes.
 """
 PAUSE: Final = 0.005
 """Seconds between two reads when there are records, but fewer than the client wants."""
+PAUSE_PER_BATCH: Final = 50e-6
+"""A further pause for each partition and batch that the next read visits again."""
 
 
 class _Found(NamedTuple):
@@ -56,16 +60,19 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
     if request.session_id:
         return FetchResponse(error_code=FETCH_SESSION_ID_NOT_FOUND, responses=())
     deadline = Deadline(min(max(request.max_wait_ms, 0), MOST_WAIT_MS) / 1000)
-    found = await call.run(_read, request, call)
-    while found.size < request.min_bytes and found.ends and not deadline.passed():
+    found = await _read_in_thread(request, call)
+    while found.size < min(request.min_bytes, MAX_MIN_BYTES) and found.ends and not deadline.passed():
+        count = sum(len(one.batches) for one in found.outcomes if isinstance(one, Fetched))
+        if count >= MAX_FETCHED_BATCHES:
+            break
         with call.stream.patience():
             if found.size:
-                await asyncio.sleep(PAUSE)
+                await asyncio.sleep(min(PAUSE + PAUSE_PER_BATCH * (count + len(found.ends)), deadline.left()))
             await _change(call.broker, found, deadline)
-        if len(found.ends) <= FEW and call.broker.host.may_look():
-            found = _read(request, call)
+        if len(found.ends) <= FEW and not found.size and call.broker.host.may_look():
+            found = _read(request, call, SMALL_BYTES)
         else:
-            found = await call.run(_read, request, call)
+            found = await _read_in_thread(request, call)
     outcomes = iter(found.outcomes)
     responses = [
         FetchableTopicResponse(
@@ -77,13 +84,22 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
     return FetchResponse(responses=responses)
 
 
-def _read(request: FetchRequest, call: Call) -> _Found:
+async def _read_in_thread(request: FetchRequest, call: Call) -> _Found:
+    with call.stream.reserving(min(request.max_bytes, MOST_BYTES, _asked_bytes(request))) as max_bytes:
+        return await call.run(_read, request, call, max_bytes)
+
+
+def _asked_bytes(request: FetchRequest) -> int:
+    return sum(max(0, one.partition_max_bytes) for topic in request.topics for one in topic.partitions)
+
+
+def _read(request: FetchRequest, call: Call, max_bytes: int) -> _Found:
     broker = call.broker
     epoch = broker.engine.index.positions().catalogue
-    found = [_wanted(call, topic, one) for topic in request.topics for one in topic.partitions]
+    found = [one for topic in request.topics for one in _wanted(call, topic)]
     wanted = [one for one in found if isinstance(one, Wanted)]
     reads_committed = request.isolation_level == READ_COMMITTED
-    most = broker.throttle.most_bytes(call.client.user, call.client_id, min(request.max_bytes, MOST_BYTES))
+    most = broker.throttle.most_bytes(call.client.user, call.client_id, min(request.max_bytes, max_bytes))
     fetched = broker.logs.fetch(wanted, most, reads_committed=reads_committed)
     results = iter([code_of(one) if isinstance(one, KafkaliteError) else one for one in fetched])
     outcomes = [next(results) if isinstance(one, Wanted) else one for one in found]
@@ -96,15 +112,16 @@ def _read(request: FetchRequest, call: Call) -> _Found:
     return _Found(outcomes, sum(len(piece) for one in batches for piece in one.batches), ends, epoch)
 
 
-def _wanted(call: Call, topic: FetchTopic, wanted: FetchPartition) -> Wanted | int:
-    code = mismatch(wanted.current_leader_epoch, call.broker.leader_epoch)
-    if code:
-        return code
+def _wanted(call: Call, topic: FetchTopic) -> list[Wanted | int]:
+    codes = [mismatch(one.current_leader_epoch, call.broker.leader_epoch) for one in topic.partitions]
     try:
         found = call.topic(topic.topic, topic.topic_id)
     except KafkaliteError as error:
-        return code_of(error)
-    return Wanted(found, wanted.partition, wanted.fetch_offset, wanted.partition_max_bytes)
+        return [code or code_of(error) for code in codes]
+    return [
+        code or Wanted(found, one.partition, one.fetch_offset, one.partition_max_bytes)
+        for code, one in zip(codes, topic.partitions, strict=True)
+    ]
 
 
 async def _change(broker: Broker, found: _Found, deadline: Deadline) -> None:

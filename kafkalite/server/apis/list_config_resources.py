@@ -22,11 +22,11 @@ async def list_config_resources(request: ListConfigResourcesRequest, call: Call)
     if not call.version:
         return ListConfigResourcesResponse(error_code=0, config_resources=())
     names = await call.run(call.broker.engine.topic_names)
-    found = [(TOPIC, name) for name in names if not name.startswith(UNFINISHED)] + [(BROKER, str(one)) for one in call.brokers.addresses]
+    found = [(TOPIC, name) for name in names if not name.startswith(UNFINISHED)] + [
+        (BROKER, str(one)) for one in call.brokers.addresses
+    ]
     types = set(request.resource_types)
     resources = [
-        ConfigResource(resource_name=name, resource_type=kind)
-        for kind, name in found
-        if not types or kind in types
+        ConfigResource(resource_name=name, resource_type=kind) for kind, name in found if not types or kind in types
     ]
     return ListConfigResourcesResponse(error_code=0, config_resources=resources)

@@ -4,10 +4,12 @@ A missing topic is created, as in Kafka, if both the server (`auto_create_topics
 gets `num_partitions` partitions. One broker leads every partition; only that one creates topics.
 """
 
+import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
+from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError, NotLeaderError, TopicSettingsError, UnknownTopicError, UnknownTopicIdError
 from kafkalite.schemas.apis.metadata import (
     MetadataRequest,
@@ -19,19 +21,24 @@ from kafkalite.schemas.apis.metadata import (
 )
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
-from kafkalite.server.error_code import code_of
+from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.rights import NOT_ASKED
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.server.topics import MOST_PARTITIONS, PartitionBudget
+from kafkalite.storage.catalogue import TopicState, check_name
 
 LEADER_NOT_AVAILABLE: Final = 5
 """Clients ask again, perhaps another broker."""
 FIRST_WITHOUT_NAME: Final = 12
 """The first version in which the name of a missing topic may be null."""
+MAX_CREATED_TOPICS: Final = 100
+"""Topics that one request creates. The others get `LEADER_NOT_AVAILABLE`, and the client asks again."""
+CREATION_SECONDS: Final = 5.0
+"""How long a response waits for new topics, while another process holds the write lock."""
 
 
 async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
     """All topics if the request names none: null, or in version 0 an empty list."""
-    topics = await call.run(_topics, request, call)
+    topics = await _topics_with_new_ones(request, call)
     rights = NOT_ASKED
     if request.include_cluster_authorized_operations:
         rights = await call.run(call.authorized_operations, "CLUSTER")
@@ -48,7 +55,38 @@ async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
     )
 
 
-def _topics(request: MetadataRequest, call: Call) -> Sequence[MetadataResponseTopic]:
+async def _topics_with_new_ones(request: MetadataRequest, call: Call) -> Sequence[MetadataResponseTopic]:
+    topics = await call.run(_topics, request, call, {})
+    missing = [one.name for one in topics if one.name and one.error_code == LEADER_NOT_AVAILABLE][:MAX_CREATED_TOPICS]
+    if not missing:
+        return topics
+    try:
+        async with asyncio.timeout(CREATION_SECONDS):
+            errors = await call.broker.host.threads.call_unless_canceled(lambda: _create(missing, call), COMMITS)
+    except TimeoutError:
+        return topics
+    return await call.run(_topics, request, call, errors)
+
+
+def _create(names: Sequence[str], call: Call) -> dict[str, KafkaliteError]:
+    """Create topics; return the errors by name."""
+    topics, count = call.broker.topics, call.broker.settings["num_partitions"]
+    budget, errors = PartitionBudget(topics), {}
+    for name in names[: max(1, MOST_PARTITIONS // count)]:
+        try:
+            budget.take(count)
+            with contextlib.suppress(TopicSettingsError):  # another client created it first
+                topics.create(name, count, {})
+        except KafkaliteError as error:
+            errors[name] = error
+            if error.retriable:
+                break
+    return errors
+
+
+def _topics(
+    request: MetadataRequest, call: Call, errors: Mapping[str, KafkaliteError]
+) -> Sequence[MetadataResponseTopic]:
     brokers = call.brokers
 
     def rights(topic: TopicState) -> int:
@@ -59,11 +97,13 @@ def _topics(request: MetadataRequest, call: Call) -> Sequence[MetadataResponseTo
         allowed = [one for one in call.broker.topics.all() if call.allows("TOPIC", one.name, epoch=one.epoch)]
         return [_described(topic, brokers, rights(topic)) for topic in allowed]
     may_create = request.allow_auto_topic_creation and call.broker.settings["auto_create_topics_enable"]
-    found = []
+    found, seen = [], set()
     for wanted in request.topics:
         try:
-            topic = _find(wanted, call, may_create=may_create)
-            found.append(_described(topic, brokers, rights(topic)))
+            topic = _find(wanted, call, errors, may_create=may_create)
+            if topic.topic_id not in seen:  # its id may come with any name
+                seen.add(topic.topic_id)
+                found.append(_described(topic, brokers, rights(topic)))
         except KafkaliteError as error:
             name = wanted.name if call.version >= FIRST_WITHOUT_NAME else wanted.name or ""
             code = LEADER_NOT_AVAILABLE if isinstance(error, NotLeaderError) else code_of(error)
@@ -71,8 +111,9 @@ def _topics(request: MetadataRequest, call: Call) -> Sequence[MetadataResponseTo
     return found
 
 
-def _find(wanted: MetadataRequestTopic, call: Call, *, may_create: bool) -> TopicState:
-    topics = call.broker.topics
+def _find(
+    wanted: MetadataRequestTopic, call: Call, errors: Mapping[str, KafkaliteError], *, may_create: bool
+) -> TopicState:
     try:
         return call.topic(wanted.name, wanted.topic_id)
     except UnknownTopicIdError:
@@ -81,9 +122,8 @@ def _find(wanted: MetadataRequestTopic, call: Call, *, may_create: bool) -> Topi
         if not may_create or wanted.name is None:
             raise
     call.check_creation(wanted.name)
-    with contextlib.suppress(TopicSettingsError):  # another client created it first
-        return topics.create(wanted.name, call.broker.settings["num_partitions"], {})
-    return topics.find(wanted.name)
+    check_name(wanted.name)
+    raise errors.get(wanted.name) or RefusalError(LEADER_NOT_AVAILABLE, "the topic is being created")
 
 
 def _described(topic: TopicState, brokers: Brokers, rights: int) -> MetadataResponseTopic:

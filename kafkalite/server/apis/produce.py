@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import (
     InvalidRequestError,
     InvalidTopicError,
@@ -18,8 +19,8 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnknownTopicIdError,
 )
+from kafkalite.records.envelope import CODEC_BITS, PREFIX_SIZE
 from kafkalite.schemas.apis.produce import (
-    PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     ProduceResponse,
@@ -28,7 +29,7 @@ from kafkalite.schemas.apis.produce import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.partition_log import Appended, Produced
+from kafkalite.server.partition_log import Appended, Produced, check_all
 from kafkalite.server.producer_order import Sequenced
 from kafkalite.storage.catalogue import check_name
 
@@ -36,6 +37,10 @@ INVALID_REQUIRED_ACKS: Final = 21
 UNSUPPORTED_FOR_MESSAGE_FORMAT: Final = 43
 FIRST_WITH_BATCHES: Final = 3
 FIRST_THAT_ADDS: Final = 12
+INLINE_BYTES: Final = 32 * 1024
+"""Uncompressed batches up to this size are checked in the event loop: that takes less time than a thread would."""
+LARGE_COMPRESSED_BYTES: Final = 64 * 1024
+"""A request with more compressed bytes is checked in the pool for large requests."""
 
 
 async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable[ProduceResponse | None]]:
@@ -43,19 +48,27 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
     broker = call.broker
     await broker.host.until_may_look()
     refusal = _refusal(request, call)
-    transaction = request.transactional_id, call.version >= FIRST_THAT_ADDS
-    found = [
-        _produced(call, topic, data, refusal, *transaction)
-        for topic in request.topic_data
-        for data in topic.partition_data
-    ]
-    appending = broker.appender.append([one for one in found if isinstance(one, Produced)])
+    found = [one for topic in request.topic_data for one in _produced(call, topic, refusal, request.transactional_id)]
+    appending = broker.appender.append(await _checked([one for one in found if isinstance(one, Produced)], call))
 
     async def response() -> ProduceResponse | None:
         appended = iter(await appending)
         return _response(request, [next(appended) if isinstance(one, Produced) else one for one in found])
 
     return response
+
+
+async def _checked(batches: Sequence[Produced], call: Call) -> list[Produced]:
+    """Check the records here, and not in the thread that appends for all producers."""
+    size = compressed = 0
+    for one in batches:
+        size += len(one.batch)
+        if len(one.batch) > PREFIX_SIZE + 1 and one.batch[PREFIX_SIZE + 1] & CODEC_BITS:
+            compressed += len(one.batch)
+    if size <= INLINE_BYTES and not compressed:
+        return check_all(batches)
+    pool = SCANS if compressed > LARGE_COMPRESSED_BYTES else call.pool
+    return await call.broker.host.threads.call(lambda: check_all(batches), pool)
 
 
 def _response(request: ProduceRequest, outcomes: Sequence[Appended | KafkaliteError]) -> ProduceResponse | None:
@@ -90,25 +103,25 @@ def _refusal(request: ProduceRequest, call: Call) -> RefusalError | None:
 
 
 def _produced(
-    call: Call,
-    topic: TopicProduceData,
-    data: PartitionProduceData,
-    refusal: KafkaliteError | None,
-    transactional_id: str | None,
-    may_begin: bool,
-) -> Produced | KafkaliteError:
-    batch = data.records or b""
+    call: Call, topic: TopicProduceData, refusal: KafkaliteError | None, transactional_id: str | None
+) -> Sequence[Produced | KafkaliteError]:
     if refusal is None:
         try:
-            return Produced(call.topic(topic.name, topic.topic_id), data.index, batch, transactional_id, may_begin)
+            found, may_begin = call.topic(topic.name, topic.topic_id), call.version >= FIRST_THAT_ADDS
         except KafkaliteError as error:
             refusal = error
+        else:
+            return [
+                Produced(found, one.index, one.records or b"", transactional_id, may_begin)
+                for one in topic.partition_data
+            ]
     with contextlib.suppress(InvalidTopicError, UnknownTopicError, UnknownTopicIdError):  # no batch can ever get there
         name = topic.name or call.broker.topics.find(None, topic.topic_id).name
         check_name(name)
-        if sequenced := Sequenced.of(name, data.index, batch):
-            call.broker.logs.order.refused(sequenced, refusal)
-    return refusal
+        for one in topic.partition_data:
+            if sequenced := Sequenced.of(name, one.index, one.records or b""):
+                call.broker.logs.order.refused(sequenced, refusal)
+    return [refusal] * len(topic.partition_data)
 
 
 def _partition(partition: int, outcome: Appended | KafkaliteError) -> PartitionProduceResponse:

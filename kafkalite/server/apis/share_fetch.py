@@ -125,7 +125,8 @@ async def _take(request: ShareFetchRequest, session: Session, call: Call) -> Fou
     most_bytes = call.broker.throttle.most_bytes(call.client.user, call.client_id, min(request.max_bytes, MOST_BYTES))
     most_records = min(request.max_records, MOST_RECORDS)
     while True:
-        found: Found = await call.run(session.member.take, call.topic, list(session.places), most_records, most_bytes)
+        with call.stream.reserving(most_bytes) as size:
+            found: Found = await call.run(session.member.take, call.topic, list(session.places), most_records, size)
         if call.stream.is_over and session.stream is call.stream:  # else the client goes on in another connection
             await call.broker.share_groups.end(session, is_lost=True)
         if found.taken or deadline.passed():

@@ -4,6 +4,7 @@ import base64
 import contextlib
 import http.client
 import json
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,9 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 import kafkalite
 from kafkalite.registry import Registry
-from kafkalite.registry import server as server_module
+from kafkalite.server import http_server
+from tests.kit.manual_clock import until
+from tests.kit.races import holding_write
 
 USER = '{"type": "record", "name": "User", "fields": [{"name": "name", "type": "string"}]}'
 VALUE = SerializationContext("orders", MessageField.VALUE)
@@ -274,15 +277,52 @@ def test_web_pages_get_no_answer(registry: Registry) -> None:
         assert call(registry, "GET", "/subjects", Host=host)[0] == status, host
 
 
-def test_too_many_connections_are_closed(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_module, "MAX_CONNECTIONS", 1)
+def test_strangers_make_room_for_a_new_connection(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http_server, "MAX_CONNECTIONS", 2)
     with contextlib.closing(connect(registry)) as first:
         first.request("GET", "/")
         first.getresponse().read()
-        with pytest.raises((http.client.RemoteDisconnected, ConnectionResetError)):
-            call(registry, "GET", "/")
+        with socket.create_connection((registry.host, registry.port), 60) as stranger:
+            assert call(registry, "GET", "/") == (200, {})
+            assert stranger.recv(1) == b""
         first.request("GET", "/")
         assert first.getresponse().read() == b"{}"
+
+
+def test_headers_have_a_limit(registry: Registry) -> None:
+    with socket.create_connection((registry.host, registry.port), 60) as peer:
+        peer.sendall(b"GET / HTTP/1.1\r\n" + b"A: %s\r\n" % (b"a" * 33_000) * 2)
+        assert peer.recv(12) == b"HTTP/1.1 431"
+
+
+def test_the_first_user_closes_a_running_registry(store: kafkalite.Store, registry: Registry) -> None:
+    def status(password: str) -> int:
+        token = base64.b64encode(f"alice:{password}".encode()).decode()
+        return call(registry, "GET", "/subjects", Authorization=f"Basic {token}")[0]
+
+    with Registry(store, "0.0.0.0", 0, insecure=True) as plain:
+        store.add_user("alice", "secret")
+        assert call(plain, "GET", "/subjects")[0] == 403  # it does not ask for passwords without TLS
+    assert call(registry, "POST", "/subjects/s/versions", {"schema": '"int"'})[0] == 401
+    assert (status("secret"), status("wrong")) == (200, 401)
+    store.add_user("alice", "changed")
+    assert (status("secret"), status("changed")) == (401, 200)
+
+
+@pytest.mark.real_time
+def test_schemas_are_read_while_a_registration_waits(store: kafkalite.Store, registry: Registry) -> None:
+    with ThreadPoolExecutor(1) as thread:
+        with holding_write(store):
+            waiting = thread.submit(call, registry, "POST", "/subjects/s/versions", {"schema": '"int"'})
+            until(registry._server.schemas._writing.locked, "the registration waits")
+            assert call(registry, "GET", "/subjects") == (200, [])
+        assert waiting.result()[1]["id"] == 1
+
+
+def test_a_json_schema_cannot_make_validation_quadratic(registry: Registry) -> None:
+    schema = json.dumps({"required": [{"a": number} for number in range(50_000)]})
+    status, answer = call(registry, "POST", "/subjects/s/versions", {"schema": schema, "schemaType": "JSON"})
+    assert (status, "pairs" in answer["message"]) == (422, True)
 
 
 def test_registries_on_one_store_give_out_the_same_ids(store: kafkalite.Store) -> None:

@@ -1,5 +1,6 @@
 """Clients that log in, and those that do not get in."""
 
+import base64
 import logging
 import random
 import ssl
@@ -18,6 +19,7 @@ from scramp import ScramClient
 import kafkalite
 from kafkalite import clock
 from kafkalite.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.schemas.apis.fetch import FETCH
 from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest
 from kafkalite.schemas.apis.sasl_authenticate import (
     SASL_AUTHENTICATE,
@@ -25,8 +27,9 @@ from kafkalite.schemas.apis.sasl_authenticate import (
     SaslAuthenticateResponse,
 )
 from kafkalite.schemas.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
-from kafkalite.server import authentication, request_stream
-from tests.default.server.kit import produce, sent
+from kafkalite.server import authentication, connection, request_stream
+from kafkalite.storage import users
+from tests.default.server.kit import BY_NAME, fetch_request, produce, sent
 from tests.kit.wire_client import SIZE, WireClient
 
 PASSWORD = "Zebra, 7 = é"
@@ -135,6 +138,52 @@ def test_the_first_user_closes_a_server_that_was_open(store: kafkalite.Store) ->
         refuses_strangers(server)
         store.delete_user("alice")
         refuses_strangers(server)
+
+
+def test_the_first_user_ends_connections_that_were_open(store: kafkalite.Store) -> None:
+    topic = store.topic("orders")
+    with (
+        kafkalite.serve(store, port=0) as server,
+        WireClient(server.host, server.port) as idle,
+        WireClient(server.host, server.port) as waiting,
+    ):
+        waiting.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000), BY_NAME)
+        assert idle.call(METADATA, MetadataRequest(topics=None)).topics
+        store.add_user("alice", PASSWORD)
+        topic.append(b"secret")
+        idle.send(METADATA, MetadataRequest(topics=None))
+        assert is_closed(idle)
+        assert is_closed(waiting)
+
+
+def test_a_stranger_cannot_stay_by_asking_for_versions(client: WireClient) -> None:
+    ask = ApiVersionsRequest(client_software_name="test", client_software_version="1")
+    for _ in range(connection.MAX_LOGIN_REQUESTS):
+        client.call(API_VERSIONS, ask)
+    client.send(API_VERSIONS, ask)
+    assert is_closed(client)
+
+
+def test_scram_shows_an_unknown_name_as_it_shows_a_user(store: kafkalite.Store) -> None:
+    """Java's tools make salts of base 36, and 4096 iterations. Each mechanism has its own salt."""
+    salts = {"SCRAM-SHA-256": b"abc123" * 4 + b"z", "SCRAM-SHA-512": b"xyz789" * 4 + b"a"}
+    users.change_user(store._engine, "alice", {one: users.derived(b"x", one, salts[one], 4096) for one in salts})
+
+    def shown(name: str) -> list[tuple[bytes, bytes]]:
+        found = []
+        with kafkalite.serve(store, port=0) as server:
+            for mechanism in salts:
+                with WireClient(server.host, server.port) as client:
+                    client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism))
+                    _, salt, iterations = authenticate(client, f"n,,n={name},r=abc".encode()).auth_bytes.split(b",")
+                    found.append((base64.b64decode(salt[2:]), iterations))
+        return found
+
+    unknown = shown("bob")
+    assert shown("alice") == [(salt, b"i=4096") for salt in salts.values()]
+    assert [(len(salt), salt.isalnum(), iterations) for salt, iterations in unknown] == [(25, True, b"i=4096")] * 2
+    assert unknown[0] != unknown[1]
+    assert unknown == shown("bob") != shown("carol")
 
 
 def test_a_login_does_not_stop_the_server_while_the_index_is_copied(

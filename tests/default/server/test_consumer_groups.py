@@ -16,6 +16,7 @@ from kafkalite.groups.assignors import range_assignor
 from kafkalite.groups.classic_events import Code
 from kafkalite.groups.group_log import groups_with_clients
 from kafkalite.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
+from kafkalite.server import patterns
 from kafkalite.server.consumer_groups import Answer, ConsumerGroups
 from kafkalite.server.error_code import RefusalError
 from tests.default.groups.kit import FIRST, SECOND, filled, offsets
@@ -383,15 +384,42 @@ def test_two_clients_never_read_one_partition(open_store: Open, seed: int, round
     groups.close()
 
 
-@pytest.mark.parametrize(
-    "regex", ["(a+)+b", "(?:a|aa)*b", "(a*|c)(a*|c)(a*|c)b", "a?" * 30 + "a" * 30, "(a|a){40}", "(a*a*a*b)|(c)"]
-)
-def test_a_pattern_that_may_take_for_ever_is_refused(groups: ConsumerGroups, regex: str) -> None:
-    assert refused(lambda: Client(groups, "new", subscribed_topic_regex=regex)) == 128
+def test_pythons_re_never_sees_a_clients_pattern(store: kafkalite.Store, groups: ConsumerGroups) -> None:
+    """It would not finish with this one, in the server or in an embedded member that notices a new topic."""
+    store.topic("payments-settled-europe-" + "v" * 60)
+    client = Client(groups, subscribed_topic_names=None, subscribed_topic_regex="((.*)*)*!|t")
+    assert client.partitions == {0, 1}
+    with store.consumer_group("g", ["t"]) as member:
+        store.topic("v" * 60)
+        member.poll(timeout=0)
+        client.beat()
+
+
+def test_a_pattern_has_a_budget_of_cpu_time(groups: ConsumerGroups, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(patterns, "MAX_MATCH_SECONDS", -1)
+    assert refused(lambda: Client(groups, subscribed_topic_regex="t.*")) == 128
+
+
+def test_a_pattern_survives_the_server(store: kafkalite.Store, groups: ConsumerGroups) -> None:
+    store.topic("named")
+    client = Client(groups, subscribed_topic_names=["named"], subscribed_topic_regex="u.*")
+    groups.close()
+    groups.resume()
+    store.topic("users")
+    until(lambda: len(client.beat().assignment or {}) == 2, "it has the named topic and the new one")
 
 
 @pytest.mark.parametrize(
-    "regex", [r"^shop\.(orders|refunds)\..*", "[a-z*+?]+-(?:new|old)", r"a\+\+\*\*b.*", r"(^a\.(b|c)\..*)|(^.*-.*)"]
+    "regex",
+    [
+        r"^shop\.(orders|refunds)\..*",
+        "[a-z*+?]+-(?:new|old)",
+        r"a\+\+\*\*b.*",
+        r"(^a\.(b|c)\..*)|(^.*-.*)",
+        r"^[a-z]+\.[a-z]+\.v[0-9]+$",
+        r"^(shop|bank)\..*\.v[0-9]+",
+        r"(?i)(?s)\Qa.b\E[[:alpha:]]\pL+",
+    ],
 )
 def test_usual_patterns_are_taken(groups: ConsumerGroups, regex: str) -> None:
     assert Client(groups, subscribed_topic_names=None, subscribed_topic_regex=regex)
@@ -402,8 +430,8 @@ def test_a_pattern_may_ignore_case(store: kafkalite.Store, groups: ConsumerGroup
     assert Client(groups, subscribed_topic_names=["u"], subscribed_topic_regex=regex).partitions == {0, 1}
 
 
-@pytest.mark.parametrize("regex", ["(?x)t#", "(?i)(?s)t"])
-def test_flags_that_python_has_not_are_refused(groups: ConsumerGroups, regex: str) -> None:
+@pytest.mark.parametrize("regex", ["(?x)t#", r"(t)\1"])
+def test_what_re2_does_not_have_is_refused(groups: ConsumerGroups, regex: str) -> None:
     assert refused(lambda: Client(groups, subscribed_topic_regex=regex)) == 128
     assert not groups.knows("g", "one")
 

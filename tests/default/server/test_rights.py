@@ -1,5 +1,6 @@
 """Every API that is served asks for its rights. Each request is made from its table, so a new API is tested too."""
 
+import re
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -12,11 +13,19 @@ from kafkalite.schemas.api import Api
 from kafkalite.schemas.apis import APIS
 from kafkalite.schemas.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
 from kafkalite.schemas.apis.add_partitions_to_txn import ADD_PARTITIONS_TO_TXN
+from kafkalite.schemas.apis.consumer_group_describe import CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest
 from kafkalite.schemas.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
+from kafkalite.schemas.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
+from kafkalite.schemas.apis.describe_share_group_offsets import (
+    DESCRIBE_SHARE_GROUP_OFFSETS,
+    DescribeShareGroupOffsetsRequest,
+    RequestGroup,
+)
 from kafkalite.schemas.apis.list_groups import LIST_GROUPS
 from kafkalite.schemas.apis.list_transactions import LIST_TRANSACTIONS
 from kafkalite.schemas.apis.offset_commit import OFFSET_COMMIT
 from kafkalite.schemas.apis.offset_fetch import OFFSET_FETCH
+from kafkalite.schemas.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
 from kafkalite.schemas.apis.txn_offset_commit import TXN_OFFSET_COMMIT
 from kafkalite.schemas.fields import MISSING, NO_UUID, Array, Field, Fixed, Struct, Text, fields_of
 from kafkalite.server.apis import HANDLERS
@@ -131,6 +140,56 @@ def test_a_request_about_several_resources_needs_all_its_rights(
         store.add_acls(*(one for one in rights if one != missing))
         assert REFUSALS[missing.resource_type] in codes(client.call(api, request, version))
         store.delete_acls(*store.acls())
+
+
+def test_no_response_depends_on_resources_that_the_client_may_not_see(
+    store: kafkalite.Store, client: WireClient
+) -> None:
+    """Every API, in its first and last version, before and after its topic, group, id and user exist."""
+    store.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
+    store.delete_topic("t")
+
+    def responses() -> dict[str, Any]:
+        found = {}
+        for api in (APIS[key] for key in sorted(HANDLERS) if RIGHTS[key]):
+            for version in {api.first, min(LAST_FOR_CLIENTS.get(api.key, api.last), api.last)}:
+                request = request_of(api.request, version, NO_UUID)
+                found[f"{api.request.__name__} {version}"] = client.call(api, request, version)
+        return found
+
+    before = responses()
+    store.topic("t").append(b"1")
+    with store.consumer_group("g", ["t"]) as member, store.producer(transactional_id="x"):
+        member.poll(timeout=0)
+        assert responses() == before
+
+
+def test_a_group_does_not_reveal_its_topics(store: kafkalite.Store, client: WireClient) -> None:
+    topic_id = store.topic("secret")._state.topic_id
+    store.topic("secret").append(b"1")
+    store.topic("secret-to-go")
+    store.add_acls(granted("ALL", "GROUP"), Acl("User:ANONYMOUS", "ALL", "TOPIC", "t"))
+    with (
+        store.consumer_group("g", ["secret"]) as member,
+        store.consumer_group("waiting", [re.compile("t"), "secret-to-go"]),
+        store.share_group("s", ["secret"]) as worker,
+    ):
+        store.delete_topic("secret-to-go")
+        for one in (member, worker):
+            one.poll(timeout=0)
+        groups = ["g", "waiting", "s"]
+        for api, request in [
+            (DESCRIBE_GROUPS, DescribeGroupsRequest(groups=groups)),
+            (CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest(group_ids=groups)),
+            (SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest(group_ids=groups)),
+            (
+                DESCRIBE_SHARE_GROUP_OFFSETS,
+                DescribeShareGroupOffsetsRequest(groups=[RequestGroup(group_id="s", topics=None)]),
+            ),
+            (DELETE_TOPICS, DeleteTopicsRequest(topics=[DeleteTopicState(name="t", topic_id=topic_id)], timeout_ms=1)),
+        ]:
+            client.send(api, request)
+            assert b"secret" not in client.receive_frame(), request
 
 
 def test_a_refusal_does_not_tell_the_name_of_a_topic(store: kafkalite.Store, client: WireClient) -> None:

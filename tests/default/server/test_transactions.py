@@ -349,14 +349,14 @@ def test_a_deleted_topic_does_not_keep_a_transaction_from_its_end(
     assert embedded(topic) == [b"b"]
 
 
-@pytest.mark.parametrize(
-    "pattern", ["(a+)+b", "(a|a)" * 40 + "b", "a*a*a*b", r"[\]a]*a*a*b", "x" * 1001, "[", "a{99999999999}"],
-    ids=["nested", "alternatives", "repetitions", "set", "long", "not valid", "too many"],
-)  # fmt: skip
-def test_a_pattern_of_ids_that_could_stop_the_server_is_refused(client: WireClient, pattern: str) -> None:
+def test_no_pattern_of_ids_stops_the_server(client: WireClient) -> None:
     Producer(client, 2, "a" * 40)
-    found = client.call(LIST_TRANSACTIONS, ListTransactionsRequest(transactional_id_pattern=pattern))
-    assert found.error_code == INVALID_REGULAR_EXPRESSION
+    exponential = ["(a+)+b", "(a|a)" * 40 + "b", "(?:a*)*b", "x" * 1001]
+    refused = ["[", "a{1001}", "(?#[)((.*)*)*!(?#])", "(?=a)a*", r"\pL" * 101, "(.{100}){100}", ".{1000}" * 100]
+    for pattern in exponential + refused:
+        found = client.call(LIST_TRANSACTIONS, ListTransactionsRequest(transactional_id_pattern=pattern))
+        code = INVALID_REGULAR_EXPRESSION if pattern in refused else 0
+        assert (found.error_code, found.transaction_states) == (code, ()), pattern
 
 
 def test_tools_see_open_transactions(client: WireClient, topic: Any) -> None:
