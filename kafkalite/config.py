@@ -175,7 +175,7 @@ _ROWS: Final = (
     Setting("server", "group_consumer_session_timeout_ms", int, 45_000, (1, INT64_MAX >> 24),
             "How long such a client may be silent before others get its partitions."),
     Setting("server", "max_connections", int, 1000, (1, 1_000_000),
-            "Most connections at a time; further ones are closed at once."),
+            "Most connections at a time; fewer if the limit of open files (`ulimit -n`) is low."),
     Setting("server", "connections_max_idle_ms", int, 600_000, (1, INT64_MAX),
             "How long a connection without requests is kept."),
     Setting("server", "connections_max_reauth_ms", int, 0, (0, INT64_MAX),

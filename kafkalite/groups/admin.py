@@ -120,9 +120,7 @@ def list_groups(store: StoreHandle) -> list[GroupInfo]:
     """All groups that have members, had some, or have offsets, by name."""
     engine = _engine(store)
     try_remove_dead(engine)
-    with engine.reading, engine.snapshot() as transaction:
-        names = sorted({*groups(transaction), *share_groups.share_groups(transaction)})
-    return [_info(engine, name) for name in names]
+    return [_info(engine, name) for name in group_ids(engine)]
 
 
 def describe_group(store: StoreHandle, group_id: str) -> GroupInfo:
@@ -134,6 +132,28 @@ def describe_group(store: StoreHandle, group_id: str) -> GroupInfo:
         if not _exists(transaction, group_id):
             raise not_found(group_id)
     return _info(engine, group_id)
+
+
+def group_ids(engine: Engine) -> list[str]:
+    """The ids of the groups that `list_groups` describes."""
+    with engine.reading, engine.snapshot() as transaction:
+        return sorted({*groups(transaction), *share_groups.share_groups(transaction)})
+
+
+def outline(engine: Engine, group_id: str) -> GroupInfo | None:
+    """A group without its `partitions`, whose lag takes long to find, and a share group without its members. Returns
+    None if there is no such group.
+    """
+    with engine.reading, engine.snapshot() as transaction:
+        if is_share_group(transaction, group_id):
+            state = "Stable" if living(transaction, engine.member_files, group_id) else "Empty"
+            return GroupInfo(group_id, state, SHARE_EPOCH, "", (), (), "Share")
+        if not _exists(transaction, group_id):
+            return None
+        classic = classic_log.classic_group(transaction, group_id)
+        if classic is not None:
+            return _classic(engine, classic)
+        return _embedded(*living_group(engine, transaction, engine.positions(transaction).catalogue, group_id))
 
 
 def alter_offsets(store: StoreHandle, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:

@@ -72,10 +72,10 @@ _ROWS: Final[Mapping[Limits, str]] = {
     ),
     Limits(SCANS, MAX_FILTERS): "ListGroups ListTransactions ListConfigResources DescribeAcls DescribeClientQuotas",
     Limits(COMMITS): "AddPartitionsToTxn AddOffsetsToTxn EndTxn ShareFetch ShareAcknowledge",
-    Limits(CHORES): "CreateTopics OffsetDelete AlterShareGroupOffsets",
+    Limits(CHORES): "CreateTopics DeleteRecords OffsetDelete AlterShareGroupOffsets",
     Limits(CHORES, MAX_ENTRIES): (
         "CreatePartitions DeleteTopics AlterConfigs IncrementalAlterConfigs CreateAcls AlterClientQuotas "
-        "AlterUserScramCredentials DeleteRecords"
+        "AlterUserScramCredentials"
     ),
     Limits(CHORES, MAX_ENTRIES, merges_repeats=True): "DeleteGroups DeleteShareGroupOffsets",
     Limits(CHORES, MAX_FILTERS): "DeleteAcls",

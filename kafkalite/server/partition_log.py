@@ -188,10 +188,11 @@ class PartitionLogs:
         sealed = [_outcome(_seal, one) for one in batches]
         sequenced = [Sequenced.of(one.topic.name, one.partition, one.batch) for one in batches]
         operations: dict[int, Operation] = {}
+        places: dict[ProducerOf, list[TopicPartition]] = {}
         for number, (one, batch, place) in enumerate(zip(batches, sealed, sequenced, strict=True)):
             is_next = place is None or self.order.receive(place)
             if isinstance(batch, SealedBatch):
-                operations[number] = self._operation(one, batch)
+                operations[number] = self._operation(one, batch, places)
                 operations[number].may_start_sequence = is_next
         failures: dict[int, KafkaliteError] = {}
         try:
@@ -215,14 +216,20 @@ class PartitionLogs:
         self.order.appended(batch)
         return outcome
 
-    def _operation(self, produced: Produced, batch: SealedBatch) -> Operation:
+    def _operation(
+        self, produced: Produced, batch: SealedBatch, places: dict[ProducerOf, list[TopicPartition]]
+    ) -> Operation:
+        """`places` collects the partitions that the batches of one commit add to each transaction."""
         topic, number, _, transactional_id, may_begin, _ = produced
         append = Append(topic.log_id(number), batch, topic)
         if transactional_id is None or not batch.fields[1] & TRANSACTIONAL:
             return Operation([append])
         producer = ProducerOf(transactional_id, batch.producer_id, batch.producer_epoch)
         place = TopicPartition(topic.name, number)
-        return Operation(decide=lambda found: self.transactions.batch(found, producer, place, append, may_begin))
+        others = places.setdefault(producer, [])
+        if may_begin:
+            others.append(place)
+        return Operation(decide=lambda at: self.transactions.batch(at, producer, place, append, may_begin, others))
 
     def fetch(
         self, wanted: Sequence[Wanted], max_bytes: int, *, reads_committed: bool = False

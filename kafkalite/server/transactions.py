@@ -8,7 +8,7 @@ In the first version of the protocol a client adds partitions and groups to its 
 second one, KIP-890, it just uses them (`may_begin`), and every transaction has its own epoch.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 import lmdb
@@ -16,6 +16,7 @@ import lmdb
 from kafkalite import clock
 from kafkalite.errors import InvalidProducerEpochError, KafkaliteError, ProducerFencedError, TransactionStateError
 from kafkalite.groups.admin import Committed
+from kafkalite.groups.group_log import Topics
 from kafkalite.model import TopicPartition
 from kafkalite.schemas.internal_records import TransactionLog
 from kafkalite.storage import index, internal
@@ -103,9 +104,15 @@ class Transactions:
         place: TopicPartition,
         append: Append,
         may_begin: bool,
+        others: Iterable[TopicPartition] = (),
     ) -> list[Append]:
-        """What a batch of a transaction appends. Raises `InvalidProducerEpochError`, `TransactionStateError`."""
-        known = read(transaction, producer.transactional_id)
+        """What a batch of a transaction appends. Raises `InvalidProducerEpochError`, `TransactionStateError`.
+
+        `others` are the partitions of the producer's other batches in this commit. They are added together, because each
+        addition writes the whole transaction again.
+        """
+        name = producer.transactional_id
+        known = (self._remembered(transaction, name) if name in self._open else None) or read(transaction, name)
         try:
             refuse_fenced(known, producer.producer_id, producer.epoch)
         except ProducerFencedError as error:
@@ -117,7 +124,16 @@ class Transactions:
                 f"topic {place.topic!r}, partition {place.partition}, is not part of a transaction of "
                 f"{producer.transactional_id!r}: add it first"
             )
-        event = _added(transaction, producer, {place: append.log_id})
+        topics = Topics(transaction, index.read_positions(transaction).catalogue)
+        logs = {
+            other: topic.log_id(other.partition)
+            for other in others
+            if other not in known.partitions
+            and (topic := topics.named(other.topic)) is not None
+            and other.partition < topic.partition_count
+            and not topic.settings["key_index"]
+        }
+        event = _added(transaction, producer, logs | {place: append.log_id})
         return [append, *self._step(transaction, producer.transactional_id, event)[1]]
 
     def offsets(
@@ -142,18 +158,20 @@ class Transactions:
 
     def open(self, transaction: lmdb.Transaction) -> Iterator[TransactionalId]:
         """The ids with an open transaction."""
-        for name, known in tuple(self._open.items()):
-            key = TransactionLog.key_of(transactional_id=name)
-            raw = internal.state(transaction, TRANSACTION_LOG, key)
-            if raw is None:
-                continue
-            if known is not None and known[0] == raw:
-                state = known[1]
-            else:
-                state = decoded(key, raw)
-                self._open[name] = raw, state
-            if state.state is State.ONGOING:
+        for name in tuple(self._open):
+            state = self._remembered(transaction, name)
+            if state is not None and state.state is State.ONGOING:
                 yield state
+
+    def _remembered(self, transaction: lmdb.Transaction, name: str) -> TransactionalId | None:
+        """The state of an id that may have an open transaction. It is decoded only if it has changed."""
+        key, known = TransactionLog.key_of(transactional_id=name), self._open.get(name)
+        raw = internal.state(transaction, TRANSACTION_LOG, key)
+        if raw is None:
+            return None
+        if known is None or known[0] != raw:
+            known = self._open[name] = raw, decoded(key, raw)
+        return known[1]
 
     def stable_end(self, transaction: lmdb.Transaction, place: TopicPartition, end: int) -> int:
         """The last stable offset of a partition with this published end: no open transaction has a batch before it."""

@@ -25,6 +25,7 @@ CONSUMER_TYPE = 1
 
 async def consumer_group_describe(request: ConsumerGroupDescribeRequest, call: Call) -> ConsumerGroupDescribeResponse:
     """Each group has its own outcome."""
+    await call.run(try_remove_dead, call.broker.engine)
     groups = await call.run(lambda: [_described(group_id, call) for group_id in request.group_ids])
     for group in groups:
         if request.include_authorized_operations and not group.error_code:
@@ -38,7 +39,6 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         call.check("GROUP", group_id)
         call.broker.check_coordinates()
         check_group_id(group_id)
-        try_remove_dead(engine)
         with engine.reading, engine.snapshot() as transaction:
             group, topics = living_group(engine, transaction, engine.positions(transaction).catalogue, group_id)
             if not group.epoch or classic_group(transaction, group_id) is not None:

@@ -1,6 +1,9 @@
 """DeleteRecords, versions 0 to 2: remove the records of partitions before an offset; -1 removes all of them."""
 
-from kafkalite.errors import KafkaliteError
+from collections.abc import Sequence
+
+from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError
+from kafkalite.read.log_reader import bounds
 from kafkalite.schemas.apis.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
@@ -10,7 +13,7 @@ from kafkalite.schemas.apis.delete_records import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
-from kafkalite.server.partition_log import EARLIEST, LATEST
+from kafkalite.storage.catalogue import TopicState
 
 ALL = -1
 
@@ -21,23 +24,42 @@ async def delete_records(request: DeleteRecordsRequest, call: Call) -> DeleteRec
 
 
 def _answer(request: DeleteRecordsRequest, call: Call) -> DeleteRecordsResponse:
-    topics = [
-        DeleteRecordsTopicResult(
-            name=topic.name, partitions=[_delete(topic.name, one, call) for one in topic.partitions]
-        )
-        for topic in request.topics
-    ]
-    return DeleteRecordsResponse(topics=topics)
+    wanted: dict[str, list[DeleteRecordsPartition]] = {}
+    for topic in request.topics:
+        wanted.setdefault(topic.name, []).extend(topic.partitions)
+    return DeleteRecordsResponse(
+        topics=[
+            DeleteRecordsTopicResult(name=name, partitions=_delete(name, some, call)) for name, some in wanted.items()
+        ]
+    )
 
 
-def _delete(name: str, wanted: DeleteRecordsPartition, call: Call) -> DeleteRecordsPartitionResult:
-    number, offset = wanted.partition_index, wanted.offset
+def _delete(name: str, wanted: Sequence[DeleteRecordsPartition], call: Call) -> list[DeleteRecordsPartitionResult]:
+    """Delete from the partitions of a topic in one commit."""
     try:
-        found, topic = call.topic(name), call.broker.store.topic(name, create=False)
-        if offset == ALL:
-            offset = call.broker.logs.list_offset(found, number, LATEST).offset
-        topic.delete_records({number: offset})
-        start = call.broker.logs.list_offset(found, number, EARLIEST).offset
+        topic = call.topic(name)
+        results = [_planned(topic, one, call) for one in wanted]
+        accepted = sorted((one.partition_index, one.low_watermark) for one in results if not one.error_code)
+        if accepted:
+            call.broker.store.topic(name, create=False).delete_records(dict(accepted))
     except KafkaliteError as error:
-        return DeleteRecordsPartitionResult(partition_index=number, low_watermark=-1, error_code=code_of(error))
-    return DeleteRecordsPartitionResult(partition_index=number, low_watermark=start, error_code=0)
+        return [_refused(one, error) for one in wanted]
+    return results
+
+
+def _planned(topic: TopicState, wanted: DeleteRecordsPartition, call: Call) -> DeleteRecordsPartitionResult:
+    number = wanted.partition_index
+    try:
+        start, end = bounds(call.broker.engine, topic, [number])[number]
+        offset = end if wanted.offset == ALL else wanted.offset
+        if not 0 <= offset <= end:
+            raise OffsetOutOfRangeError(f"partition {number} ends at {end}, so {offset} cannot be its start")
+    except KafkaliteError as error:
+        return _refused(wanted, error)
+    return DeleteRecordsPartitionResult(partition_index=number, low_watermark=max(start, offset), error_code=0)
+
+
+def _refused(wanted: DeleteRecordsPartition, error: KafkaliteError) -> DeleteRecordsPartitionResult:
+    return DeleteRecordsPartitionResult(
+        partition_index=wanted.partition_index, low_watermark=-1, error_code=code_of(error)
+    )

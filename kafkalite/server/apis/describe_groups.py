@@ -6,7 +6,7 @@ Consumer groups are also described, in the form of classic groups, so that every
 from collections import defaultdict
 
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
-from kafkalite.groups.admin import GroupInfo, describe_group
+from kafkalite.groups.admin import GroupInfo, not_found, outline, try_remove_dead
 from kafkalite.groups.admin import GroupMember as Embedded
 from kafkalite.groups.classic_group import ClassicGroup
 from kafkalite.schemas.apis.describe_groups import (
@@ -25,6 +25,7 @@ from kafkalite.server.error_code import code_of
 async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:
     """Each group has its own outcome. Before version 6 an unknown group is `Dead`, which is not an error."""
     groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
+    await call.run(try_remove_dead, call.broker.engine)
     found = await call.run(lambda: [_described(group_id, groups, call) for group_id in request.groups])
     if request.include_authorized_operations:
         for group in found:
@@ -41,7 +42,9 @@ def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGro
         classic = groups.get(group_id)
         if classic.members:
             return _classic(classic)
-        info = describe_group(call.broker.store, group_id)
+        info = outline(call.broker.engine, group_id)
+        if info is None:
+            raise not_found(group_id)
         if info.type == "Share":
             raise GroupNotFoundError(f"the group {group_id!r} is a share group")
     except KafkaliteError as error:

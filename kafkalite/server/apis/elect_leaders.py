@@ -17,8 +17,12 @@ ELECTION_NOT_NEEDED: Final = 84
 
 async def elect_leaders(request: ElectLeadersRequest, call: Call) -> ElectLeadersResponse:
     """Each partition that is named has its own outcome. For all partitions Kafka lists only those with a new leader."""
+    return await call.run(_answer, request, call)
+
+
+def _answer(request: ElectLeadersRequest, call: Call) -> ElectLeadersResponse:
     try:
-        await call.run(call.check, "CLUSTER")
+        call.check("CLUSTER")
     except RefusalError as error:
         return ElectLeadersResponse(error_code=code_of(error), replica_election_results=())
     results = [

@@ -1,7 +1,8 @@
 """ListGroups, versions 0 to 5: all groups of the store, including share groups and those of embedded members."""
 
-from kafkalite.groups.admin import GroupInfo
-from kafkalite.groups.admin import list_groups as groups_of
+from collections.abc import Iterator
+
+from kafkalite.groups.admin import GroupInfo, group_ids, outline, try_remove_dead
 from kafkalite.schemas.apis.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 from kafkalite.server.call import Call
 from kafkalite.server.classic_groups import ClassicGroups
@@ -23,10 +24,11 @@ async def list_groups(request: ListGroupsRequest, call: Call) -> ListGroupsRespo
     return ListGroupsResponse(error_code=0, groups=found)
 
 
-def _allowed(call: Call) -> list[GroupInfo]:
+def _allowed(call: Call) -> Iterator[GroupInfo]:
     """All groups with the right to the cluster, else those that the client may describe."""
-    infos = groups_of(call.broker.store)
-    return infos if call.allows("CLUSTER") else [one for one in infos if call.allows("GROUP", one.group_id)]
+    engine, sees_all = call.broker.engine, call.allows("CLUSTER")
+    try_remove_dead(engine)
+    return filter(None, (outline(engine, one) for one in group_ids(engine) if sees_all or call.allows("GROUP", one)))
 
 
 def _listed(info: GroupInfo, groups: ClassicGroups) -> ListedGroup:

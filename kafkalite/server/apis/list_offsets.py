@@ -6,6 +6,8 @@ A store has no remote tier. So the earliest local offset is the earliest one, an
 from collections import Counter
 from typing import Final
 
+from kafkalite import clock
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.schemas.apis.list_offsets import (
     ListOffsetsPartition,
@@ -17,27 +19,34 @@ from kafkalite.schemas.apis.list_offsets import (
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 from kafkalite.server.leader_epoch import mismatch
-from kafkalite.server.partition_log import EARLIEST
+from kafkalite.server.partition_log import EARLIEST, LATEST
 
 EARLIEST_LOCAL: Final = -4
 LATEST_REMOTE: Final = -5
 READ_COMMITTED: Final = 1
 INVALID_REQUEST: Final = 42
+REQUEST_TIMED_OUT: Final = 7
+BOUNDS: Final = (EARLIEST, LATEST, EARLIEST_LOCAL, LATEST_REMOTE)
+MAX_SEARCH_SECONDS: Final = 5.0
+"""CPU time for searches by timestamp, each of which decodes a batch. The client asks again for the other partitions."""
 
 
 async def list_offsets(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
     """Each partition has its own outcome. One that is named twice is refused, as in Kafka."""
+    if any(one.timestamp not in BOUNDS for topic in request.topics for one in topic.partitions):
+        call = call._replace(pool=SCANS)
     return await call.run(_list, request, call)
 
 
 def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
     reads_committed = request.isolation_level == READ_COMMITTED
+    cpu_end = clock.thread_cpu_seconds() + MAX_SEARCH_SECONDS
     counts = Counter((topic.name, one.partition_index) for topic in request.topics for one in topic.partitions)
     topics = [
         ListOffsetsTopicResponse(
             name=topic.name,
             partitions=[
-                _one(topic.name, one, call, reads_committed)
+                _one(topic.name, one, call, reads_committed, cpu_end)
                 if counts[topic.name, one.partition_index] == 1
                 else ListOffsetsPartitionResponse(partition_index=one.partition_index, error_code=INVALID_REQUEST)
                 for one in topic.partitions
@@ -48,9 +57,13 @@ def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
     return ListOffsetsResponse(topics=topics)
 
 
-def _one(name: str, wanted: ListOffsetsPartition, call: Call, reads_committed: bool) -> ListOffsetsPartitionResponse:
+def _one(
+    name: str, wanted: ListOffsetsPartition, call: Call, reads_committed: bool, cpu_end: float
+) -> ListOffsetsPartitionResponse:
     number, timestamp_ms = wanted.partition_index, wanted.timestamp
     code = mismatch(wanted.current_leader_epoch, call.broker.leader_epoch)
+    if not code and timestamp_ms not in BOUNDS and clock.thread_cpu_seconds() > cpu_end:
+        code = REQUEST_TIMED_OUT
     if code or timestamp_ms == LATEST_REMOTE:
         return ListOffsetsPartitionResponse(partition_index=number, error_code=code)
     try:

@@ -8,6 +8,7 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError, UnknownTopicError
 from kafkalite.groups.admin import Committed, read_offsets
 from kafkalite.model import TopicPartition
@@ -25,21 +26,32 @@ from kafkalite.server.error_code import RefusalError, code_of
 NOTHING = Committed(-1)
 UNSTABLE = Committed(-1)
 UNSTABLE_OFFSET_COMMIT = 88
+COORDINATOR_LOAD_IN_PROGRESS = 14
+MAX_RESPONSE_BYTES = 64 << 20
+"""Memory of the offsets in one response. Further groups get a retriable error, and the client asks for them again."""
+OFFSET_BYTES = 400
+"""Memory of an offset besides its metadata."""
 
 
 async def offset_fetch(request: OffsetFetchRequest, call: Call) -> OffsetFetchResponse:
     """Offsets of groups. Before version 8 there is one group, in the response itself."""
     if call.version >= 8:
-        return OffsetFetchResponse(
-            groups=await call.run(
-                lambda: [
-                    _group(one.group_id, one.topics, request.require_stable, call, one.member_id, one.member_epoch)
-                    for one in request.groups
-                ]
-            )
-        )
+        if len(request.groups) > 1:
+            call = call._replace(pool=SCANS)
+        return OffsetFetchResponse(groups=await call.run(_groups, request, call))
     only = await call.run(_group, request.group_id, request.topics, request.require_stable, call)
     return OffsetFetchResponse(topics=only.topics, error_code=only.error_code)
+
+
+def _groups(request: OffsetFetchRequest, call: Call) -> list[OffsetFetchResponseGroup]:
+    found, size = [], 0
+    for one in request.groups:
+        group = OffsetFetchResponseGroup(group_id=one.group_id, topics=(), error_code=COORDINATOR_LOAD_IN_PROGRESS)
+        if size <= MAX_RESPONSE_BYTES:
+            group = _group(one.group_id, one.topics, request.require_stable, call, one.member_id, one.member_epoch)
+            size += sum(OFFSET_BYTES + len(each.metadata or "") for topic in group.topics for each in topic.partitions)
+        found.append(group)
+    return found
 
 
 def _group(

@@ -23,6 +23,7 @@ from kafkalite.schemas.apis.join_group import JOIN_GROUP
 from kafkalite.schemas.apis.list_offsets import LIST_OFFSETS
 from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.schemas.apis.offset_commit import OFFSET_COMMIT
+from kafkalite.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
 from kafkalite.schemas.apis.produce import PRODUCE
 from kafkalite.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
 from kafkalite.schemas.encoder import put_varint
@@ -130,6 +131,19 @@ def test_fetching_a_long_transaction_is_linear(store: kafkalite.Store, monkeypat
     assert len(reads) <= 3 * count
 
 
+def test_one_request_adds_its_partitions_to_a_transaction_once(store: kafkalite.Store, client: WireClient) -> None:
+    """Each addition writes all partitions of the transaction again."""
+    store.topic("t", partitions=200)
+    found = client.call(INIT_PRODUCER_ID, InitProducerIdRequest(transactional_id="x", transaction_timeout_ms=600_000))
+    batch = sent(
+        b"v", producer_id=found.producer_id, producer_epoch=0, base_sequence=0, attributes=envelope.TRANSACTIONAL
+    )
+    before = store._engine.index.positions().tail
+    assert codes(client.call(PRODUCE, produce_request("t", *[batch] * 200, transactional_id="x"), BY_NAME)) == {0}
+    assert store._engine.index.positions().tail - before < 200 * 3 * len(batch)
+    assert fetch(client, "t", 0, isolation_level=1).last_stable_offset == 0
+
+
 def test_a_fetch_has_a_limit_of_batches(
     store: kafkalite.Store, client: WireClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -138,6 +152,17 @@ def test_a_fetch_has_a_limit_of_batches(
     for _ in range(3):
         produce(client, "t", sent(b"v"))
     assert len(b"".join(fetch(client, "t", 0).records)) == 2 * len(sent(b"v"))
+
+
+def test_what_exceeds_the_budget_of_a_lookup_gets_a_retriable_error(
+    store: kafkalite.Store, client: WireClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(importlib.import_module("kafkalite.server.apis.list_offsets"), "MAX_SEARCH_SECONDS", -1)
+    monkeypatch.setattr(importlib.import_module("kafkalite.server.apis.offset_fetch"), "MAX_RESPONSE_BYTES", 1)
+    assert codes(client.call(LIST_OFFSETS, sample(store, LIST_OFFSETS.key))) == {7}
+    client.call(OFFSET_COMMIT, sample(store, OFFSET_COMMIT.key))
+    request = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=name, topics=None) for name in "gh"])
+    assert [one.error_code for one in client.call(OFFSET_FETCH, request).groups] == [0, 14]
 
 
 def test_reads_are_answered_while_writes_wait(
@@ -175,7 +200,10 @@ def test_reads_are_answered_while_writes_wait(
 
 
 def creation(*names: str, partitions: int = 1) -> CreateTopicsRequest:
-    wanted = [CreatableTopic(name=name, num_partitions=partitions, replication_factor=1) for name in names]
+    wanted = [
+        CreatableTopic(name=name, num_partitions=partitions, replication_factor=1, assignments=(), configs=())
+        for name in names
+    ]
     return CreateTopicsRequest(topics=wanted, timeout_ms=1000)
 
 

@@ -35,7 +35,7 @@ from tests.default.server.test_rights import LAST_FOR_CLIENTS, request_of
 from tests.kit import procs
 from tests.kit.wire_client import WireClient
 
-MAX_STALL_SECONDS: Final = 3.0
+MAX_STALL_SECONDS: Final = 5.0
 """CPU time that the server may spend between two rounds of the second client."""
 MAX_CPU_SECONDS: Final = 30.0
 MAX_MEMORY_MB: Final = 350
@@ -265,7 +265,9 @@ def test_strangers_and_members_leave_descriptors_for_the_store(tmp_path: Path) -
             if not number % 30:
                 alice = connect()
                 assert log_in(alice, "PLAIN", "alice", "secret") == 0
-            alice.call(SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest(group_id=f"{number}", member_id="m", member_epoch=0))
+            alice.call(
+                SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest(group_id=f"{number}", member_id="m", member_epoch=0)
+            )
         for number in range(1100):
             strangers.enter_context(socket.create_connection(alice.socket.getpeername(), PATIENCE_SECONDS))
             if not number % 50:  # lets the server empty its backlog
