@@ -121,7 +121,7 @@ def _merged(items: Sequence[Struct]) -> list[Struct]:
 
 
 @cache
-def _fields(kind: type[Struct]) -> tuple[list[str], list[str]]:
+def _fields(kind: Any) -> tuple[list[str], list[str]]:
     """The fields of a struct that name its resource, and its arrays."""
     fields = fields_of(kind)
     return [one.name for one in fields if one.name in _NAMING], [one.name for one in fields if type(one.type) is Array]

@@ -108,8 +108,8 @@ class Transactions:
     ) -> list[Append]:
         """What a batch of a transaction appends. Raises `InvalidProducerEpochError`, `TransactionStateError`.
 
-        `others` are the partitions of the producer's other batches in this commit. They are added together, because each
-        addition writes the whole transaction again.
+        `others` are the partitions of the producer's other batches in this commit. They are added together, because
+        each addition writes the whole transaction again.
         """
         name = producer.transactional_id
         known = (self._remembered(transaction, name) if name in self._open else None) or read(transaction, name)

@@ -79,8 +79,15 @@ def groups(path: str) -> Row:
 
 LONG: Final = "x" * 32_767
 MOST_EXPENSIVE: Final = {
-    "Produce": Row("topic_data.partition_data", lambda n: {"index": n % MOST_PARTITIONS, "records": BOMBS[n % 2] if n < 200 else sent(b"v")}),
-    "Fetch": Row("topics.partitions", lambda n: {"partition": n % MOST_PARTITIONS}, {"min_bytes": 2**31 - 1, "max_wait_ms": 1000, "isolation_level": 1}),
+    "Produce": Row(
+        "topic_data.partition_data",
+        lambda n: {"index": n % MOST_PARTITIONS, "records": BOMBS[n % 2] if n < 200 else sent(b"v")},
+    ),
+    "Fetch": Row(
+        "topics.partitions",
+        lambda n: {"partition": n % MOST_PARTITIONS},
+        {"min_bytes": 2**31 - 1, "max_wait_ms": 1000, "isolation_level": 1},
+    ),
     "ListOffsets": partitions("topics.partitions", timestamp=1),
     "Metadata": named("topics", topic_id=NO_UUID)._replace(fields={"include_topic_authorized_operations": True}),
     "OffsetCommit": partitions("topics.partitions", committed_metadata="m" * 100),
@@ -104,7 +111,15 @@ MOST_EXPENSIVE: Final = {
     "EndTxn": Row(),
     "TxnOffsetCommit": partitions("topics.partitions", committed_metadata="m" * 100),
     "DescribeAcls": Row(fields={"pattern_type_filter": 1}),
-    "CreateAcls": Row("creations", lambda n: {"resource_name": f"name-{n}" if n > 1 else ["kafka-cluster", "*"][n], "resource_type": 2 if n else 4, "principal": "User:ANONYMOUS", "operation": 2}),
+    "CreateAcls": Row(
+        "creations",
+        lambda n: {
+            "resource_name": f"name-{n}" if n > 1 else ["kafka-cluster", "*"][n],
+            "resource_type": 2 if n else 4,
+            "principal": "User:ANONYMOUS",
+            "operation": 2,
+        },
+    ),
     "DeleteAcls": named("filters", "resource_name_filter", pattern_type_filter=2),
     "DescribeConfigs": named("resources", "resource_name", configuration_keys=None),
     "AlterConfigs": named("resources", "resource_name", configs=()),
@@ -123,19 +138,32 @@ MOST_EXPENSIVE: Final = {
     "DescribeCluster": Row(fields={"include_cluster_authorized_operations": True}),
     "DescribeProducers": Row("topics.partition_indexes"),
     "DescribeTransactions": groups("transactional_ids"),
-    "ListTransactions": Row(fields={"transactional_id_pattern": HOSTILE_PATTERN, "state_filters": (), "producer_id_filters": ()}),
-    "ConsumerGroupHeartbeat": Row("subscribed_topic_names", lambda n: f"{n:x}" if n else "t", {"member_id": "m", "rebalance_timeout_ms": 1000, "subscribed_topic_regex": HOSTILE_PATTERN}, 50_000),
+    "ListTransactions": Row(
+        fields={"transactional_id_pattern": HOSTILE_PATTERN, "state_filters": (), "producer_id_filters": ()}
+    ),
+    "ConsumerGroupHeartbeat": Row(
+        "subscribed_topic_names",
+        lambda n: f"{n:x}" if n else "t",
+        {"member_id": "m", "rebalance_timeout_ms": 1000, "subscribed_topic_regex": HOSTILE_PATTERN},
+        50_000,
+    ),
     "ConsumerGroupDescribe": groups("group_ids"),
     "ListConfigResources": Row("resource_types", lambda n: n % 100),
     "DescribeTopicPartitions": named("topics"),
-    "ShareGroupHeartbeat": Row("subscribed_topic_names", lambda n: f"{n:x}" if n else "t", {"group_id": "s", "member_id": "m"}, 50_000),
+    "ShareGroupHeartbeat": Row(
+        "subscribed_topic_names", lambda n: f"{n:x}" if n else "t", {"group_id": "s", "member_id": "m"}, 50_000
+    ),
     "ShareGroupDescribe": groups("group_ids"),
-    "ShareFetch": partitions("topics.partitions", acknowledgement_batches=())._replace(fields={"group_id": "s", "member_id": "m", "max_records": 10**6, "max_wait_ms": 1000}, max_count=100_000),
+    "ShareFetch": partitions("topics.partitions", acknowledgement_batches=())._replace(
+        fields={"group_id": "s", "member_id": "m", "max_records": 10**6, "max_wait_ms": 1000}, max_count=100_000
+    ),
     "ShareAcknowledge": partitions("topics.partitions", acknowledgement_batches=()),
     "DescribeShareGroupOffsets": Row("groups", lambda n: {"group_id": f"group-{n}" if n % 2 else "s", "topics": None}),
-    "AlterShareGroupOffsets": Row("topics.partitions", lambda n: {"partition_index": n % MOST_PARTITIONS}, {"group_id": "s"}),
+    "AlterShareGroupOffsets": Row(
+        "topics.partitions", lambda n: {"partition_index": n % MOST_PARTITIONS}, {"group_id": "s"}
+    ),
     "DeleteShareGroupOffsets": Row("topics", lambda _: {}, {"group_id": "s"}),
-}  # fmt: skip
+}
 BY_NAME: Final = {APIS[key].request.__name__.removesuffix("Request"): APIS[key] for key in HANDLERS}
 
 
