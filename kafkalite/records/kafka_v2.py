@@ -20,7 +20,6 @@ proportion to the payload: a record count that the payload cannot hold is refuse
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from itertools import count as counting
 from itertools import repeat
 from operator import lt
@@ -179,13 +178,13 @@ class Checked(NamedTuple):
     max_timestamp: int
 
 
-@dataclass(slots=True)
 class Budget:
     """The work that is left for the batches of one request: a few compressed bytes can hold millions of headers."""
 
-    entries: int = UINT64_MAX
-    """Records and headers."""
-    decompressed_bytes: int = UINT64_MAX
+    def __init__(self, entries: int = UINT64_MAX, decompressed_bytes: int = UINT64_MAX) -> None:
+        self.entries = entries
+        """Records and headers."""
+        self.decompressed_bytes = decompressed_bytes
 
 
 def check(batch: SealedBatch, most_bytes: int = compression.MAX_PAYLOAD_BYTES, budget: Budget | None = None) -> Checked:

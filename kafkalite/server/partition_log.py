@@ -64,6 +64,9 @@ BASE_DECOMPRESSED_BYTES: Final = 64 << 20
 DECOMPRESSED_PER_BYTE: Final = 100
 MAX_DECOMPRESSED_BYTES: Final = 1 << 30
 """The same for its decompressed bytes."""
+QUICK_ENTRIES: Final = 5000
+QUICK_BYTES: Final = 256 * 1024
+"""The budget of `check_quickly`: a few milliseconds."""
 MAX_FETCHED_BATCHES: Final = 10_000
 """Batches of one fetch. Tiny ones cost far more than their bytes."""
 MAX_READ_AHEADS: Final = 1000
@@ -370,6 +373,13 @@ def check_all(batches: Sequence[Produced]) -> list[Produced]:
     return [one._replace(checked=_outcome(_check, one, budget)) for one in batches]
 
 
+def check_quickly(batches: Sequence[Produced]) -> list[Produced] | None:
+    """As `check_all`, for the event loop. Returns None if the batches hold too much for that."""
+    budget = Budget(QUICK_ENTRIES, QUICK_BYTES)
+    found = [one._replace(checked=_outcome(_check, one, budget, QUICK_BYTES)) for one in batches]
+    return None if any(isinstance(one.checked, RecordTooLargeError) for one in found) else found
+
+
 def _budget(size: int) -> Budget:
     return Budget(
         min(BASE_ENTRIES + ENTRIES_PER_BYTE * size, MAX_ENTRIES),
@@ -377,7 +387,7 @@ def _budget(size: int) -> Budget:
     )
 
 
-def _check(produced: Produced, budget: Budget) -> tuple[SealedBatch, Checked]:
+def _check(produced: Produced, budget: Budget, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> tuple[SealedBatch, Checked]:
     topic, partition, batch, *_ = produced
     topic.log_id(partition)  # raises UnknownPartitionError
     most = topic.settings["max_message_bytes"]
@@ -387,7 +397,7 @@ def _check(produced: Produced, budget: Budget) -> tuple[SealedBatch, Checked]:
             "make smaller batches, or raise the setting"
         )
     sealed = envelope.from_client(batch)
-    return sealed, kafka_v2.check(sealed, MOST_EXPANSION * most, budget)
+    return sealed, kafka_v2.check(sealed, min(MOST_EXPANSION * most, max_bytes), budget)
 
 
 def _seal(produced: Produced) -> SealedBatch:

@@ -29,7 +29,7 @@ from kafkalite.schemas.apis.produce import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.partition_log import Appended, Produced, check_all
+from kafkalite.server.partition_log import Appended, Produced, check_all, check_quickly
 from kafkalite.server.producer_order import Sequenced
 from kafkalite.storage.catalogue import check_name
 
@@ -38,7 +38,7 @@ UNSUPPORTED_FOR_MESSAGE_FORMAT: Final = 43
 FIRST_WITH_BATCHES: Final = 3
 FIRST_THAT_ADDS: Final = 12
 INLINE_BYTES: Final = 32 * 1024
-"""Uncompressed batches up to this size are checked in the event loop: that takes less time than a thread would."""
+"""Batches up to this size are usually checked in the event loop: that takes less time than a thread would."""
 LARGE_COMPRESSED_BYTES: Final = 64 * 1024
 """A request with more compressed bytes is checked in the pool for large requests."""
 
@@ -60,13 +60,10 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
 
 async def _checked(batches: Sequence[Produced], call: Call) -> list[Produced]:
     """Check the records here, and not in the thread that appends for all producers."""
-    size = compressed = 0
-    for one in batches:
-        size += len(one.batch)
-        if len(one.batch) > PREFIX_SIZE + 1 and one.batch[PREFIX_SIZE + 1] & CODEC_BITS:
-            compressed += len(one.batch)
-    if size <= INLINE_BYTES and not compressed:
-        return check_all(batches)
+    if sum(len(one.batch) for one in batches) <= INLINE_BYTES and (found := check_quickly(batches)) is not None:
+        return found
+    at = PREFIX_SIZE + 1  # the low byte of the attributes
+    compressed = sum(len(one.batch) for one in batches if len(one.batch) > at and one.batch[at] & CODEC_BITS)
     pool = SCANS if compressed > LARGE_COMPRESSED_BYTES else call.pool
     return await call.broker.host.threads.call(lambda: check_all(batches), pool)
 
