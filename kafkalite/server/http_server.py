@@ -14,7 +14,7 @@ import logging
 import socket
 import ssl
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from http.client import LineTooLong
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from ipaddress import ip_address
@@ -192,7 +192,7 @@ class _Headers:
 
 
 class Handler(BaseHTTPRequestHandler):
-    """A connection. Subclasses define `answer` and `refusal`."""
+    """A connection. Subclasses define `answer`."""
 
     server: HttpServer
     log = logging.getLogger("kafkalite")
@@ -203,9 +203,8 @@ class Handler(BaseHTTPRequestHandler):
     wbufsize = -1
     """An answer is sent as a whole."""
 
-    def answer(self, client: Client, body: bytes) -> Response:
-        """The answer to a client that has logged in, or need not. May raise `HttpError`."""
-        raise NotImplementedError
+    answer: Callable[[Client, bytes], Response]
+    """Answers a client that has logged in, or need not, given the request's body. May raise `HttpError`."""
 
     def refusal(self, error: HttpError) -> Response:
         """The answer to a request that is refused."""

@@ -12,7 +12,6 @@ Three rules bound the work of a request:
 
 import resource
 from collections.abc import Mapping, Sequence
-from functools import cache
 from typing import Any, Final, NamedTuple
 
 from kafkalite.aio.threads import CHORES, COMMITS, READS, SCANS
@@ -120,11 +119,15 @@ def _merged(items: Sequence[Struct]) -> list[Struct]:
     return [same[0] for same in by_resource.values()]
 
 
-@cache
-def _fields(kind: Any) -> tuple[list[str], list[str]]:
+_FIELDS: Final[dict[type[Struct], tuple[list[str], list[str]]]] = {}
+
+
+def _fields(kind: type[Struct]) -> tuple[list[str], list[str]]:
     """The fields of a struct that name its resource, and its arrays."""
-    fields = fields_of(kind)
-    return [one.name for one in fields if one.name in _NAMING], [one.name for one in fields if type(one.type) is Array]
+    if kind not in _FIELDS:
+        naming = [one.name for one in fields_of(kind) if one.name in _NAMING]
+        _FIELDS[kind] = naming, [one.name for one in fields_of(kind) if type(one.type) is Array]
+    return _FIELDS[kind]
 
 
 RESERVED_DESCRIPTORS: Final = MAX_MAPS + 64
