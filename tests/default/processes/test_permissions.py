@@ -33,8 +33,8 @@ def use_everything(path: Path) -> Iterator[None]:
     """Make a store create each kind of file, and yield while they exist."""
     with kafkalite.connect(path) as store:
         topic, engine = store.topic("t"), store._engine
-        topic.append_many([bytes(400_000)] * 3)
         checkpoint.take(engine.index, engine.here(), lambda _: None)
+        topic.append_many([bytes(400_000)] * 3)
         for name in ("backup.klite", "backup"):
             store.backup(path.with_name(name), progress=lambda *_: None)
         with store.consumer_group("g", topic):
