@@ -10,6 +10,7 @@ import rich_click as click
 from kafkalite.cli import output
 from kafkalite.cli.app import FAILED, LazyGroup, examples
 from kafkalite.cli.options import json_option, settings_option, store_argument
+from kafkalite.cli.serve import raise_open_file_limit
 from kafkalite.cluster.etcd import existing_etcd
 from kafkalite.cluster.etcd_process import own_etcd
 from kafkalite.cluster.host import Host
@@ -84,6 +85,7 @@ def run(
     before the cluster begins (`kafkalite user add`).
     """
     logging.basicConfig(format="%(asctime)s %(message)s")
+    raise_open_file_limit()
     host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: host.stop())

@@ -17,11 +17,16 @@
 
 Each message has an epoch, the position up to which the journal is published, a position, and a body. A connection
 belongs to one epoch. With a `Secret` both hosts prove with TLS that they have it, and all is encrypted.
+Without one, hosts on the same machine must run as the same user, or as root: these can read the store's files anyway.
 """
 
 import contextlib
 import json
+import os
 import socket
+import sys
+from ipaddress import ip_address
+from pathlib import Path
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
@@ -37,6 +42,8 @@ MOST_BYTES: Final = 1 << 31
 """Most bytes of a message: commits are smaller."""
 MOST_GREETING_BYTES: Final = 1 << 12
 """Most bytes of the first message, which may come from anybody."""
+ESTABLISHED, LISTENING = "01", "0A"
+"""States of a socket in Linux's table of TCP sockets."""
 
 
 class Message(NamedTuple):
@@ -111,6 +118,38 @@ def connect(address: tuple[str, int], timeout: float, secret: Secret | None = No
 def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Connection:
     """The other side of `connect`."""
     accepted.settimeout(timeout)
-    if secret is not None:
+    if secret is None:
+        _refuse_other_user(accepted, ESTABLISHED)
+    else:
         accepted = secret.accepting.wrap_socket(accepted, server_side=True)
     return Connection(accepted, timeout)
+
+
+def connect_to_trusted(address: tuple[str, int], timeout: float, secret: Secret | None) -> Connection:
+    """As `connect`, for a connection that will carry the store's data: not to another user who has taken the port."""
+    connection = connect(address, timeout, secret)
+    try:
+        if secret is None:
+            _refuse_other_user(connection.socket, LISTENING)
+    except OSError:
+        connection.close()
+        raise
+    return connection
+
+
+def _refuse_other_user(connected: socket.socket, state: str) -> None:
+    """Raise `PermissionError` if the peer is on loopback, and its socket in that state is neither ours nor root's."""
+    host, port = connected.getpeername()[:2]
+    peer = ip_address(host)
+    if not peer.is_loopback:
+        return
+    words = [peer.packed[at : at + 4] for at in range(0, len(peer.packed), 4)]
+    name = "".join(f"{int.from_bytes(word, sys.byteorder):08X}" for word in words)
+    names = {f"{one}:{port:04X}" for one in (name, "0" * len(name))}
+    table = Path("/proc/self/net", "tcp" if peer.version == 4 else "tcp6")
+    for _ in range(3):  # the kernel may skip a row while other sockets come and go
+        rows = map(str.split, table.read_text(encoding="ascii").splitlines())
+        if users := {int(row[7]) for row in rows if row[1] in names and row[3] == state}:
+            break
+    if not users or users - {0, os.geteuid()}:
+        raise PermissionError(f"the peer at {host}, port {port} is another user's process, and there is no secret")

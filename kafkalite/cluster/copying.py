@@ -16,6 +16,7 @@ from typing import IO, Any, Final
 from kafkalite import disk
 from kafkalite.log import log
 from kafkalite.maintenance.backup import parts_of, superblock_of
+from kafkalite.processes import permissions
 from kafkalite.processes.locks import CleanerLock
 from kafkalite.storage import opening, segment, superblock
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -70,9 +71,12 @@ def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool
     connected.settimeout(TIMEOUT)
     new, old = _beside(path, "received"), _beside(path, "damaged" if keeps_old else "replaced")
     shutil.rmtree(new, ignore_errors=True)
-    disk.make_directory(new)
+    disk.make_directory(new, 0o700)
     try:
         _unpack(connected, new)
+        if path.is_dir():  # otherwise it stays private
+            permissions.correct(new, disk.Access.of(path))
+            resolve(new).correct_access(resolve(path).access())
         opening.adopt(resolve(new), epoch)
         connect(new, create=False).close()  # derives the index, which reads the whole journal: a damaged copy raises
     except BaseException:

@@ -35,7 +35,7 @@ from kafkalite.cluster.connection import (
     START,
     Connection,
     Message,
-    connect,
+    connect_to_trusted,
     facts,
 )
 from kafkalite.cluster.etcd import Etcd, Found, Unanswered
@@ -327,7 +327,7 @@ class _Peer:
 
     def _connect(self) -> None:
         try:
-            self.connection = connect(self.member.replication, LATE, self.member.secret)
+            self.connection = connect_to_trusted(self.member.replication, LATE, self.member.secret)
             self._speak(self.connection)
         except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:
             if isinstance(error, CorruptRecordError):  # the next commits were freed, or this journal is damaged

@@ -32,6 +32,7 @@ from kafkalite.cluster.connection import (
     Message,
     accept,
     connect,
+    connect_to_trusted,
     facts,
 )
 from kafkalite.cluster.etcd import Etcd, Found, Unanswered
@@ -473,7 +474,7 @@ class Node:
         if leader is None or not is_heard or len(envelope.body) > MAX_FORWARDED_BYTES:
             return None
         try:
-            with contextlib.closing(connect(leader.replication, 2 * LATE, leader.secret)) as connection:
+            with contextlib.closing(connect_to_trusted(leader.replication, 2 * LATE, leader.secret)) as connection:
                 connection.send(Message(FORWARD, body=facts(token=self._token)))
                 connection.send(Message(DATA, body=facts(sender=envelope[:-1])))
                 connection.send(Message(DATA, body=envelope.body))

@@ -266,11 +266,18 @@ class DirectorySegments:
         """
         root = self.root.verified()
         try:
-            access = create and of_directory_store(Access.of(root.fd), Access.of(self._superblock, root.fd))
+            access = create and self._access(root.fd)
             file = disk.OpenFile(disk.open_file(self.path(number), write=write, create=access, directory=root.fd))
         finally:
             self.root.verified()
         return file.fd, 0, file
+
+    def _access(self, root: int) -> Access:
+        directory = Access.of(root)
+        try:
+            return of_directory_store(directory, Access.of(self._superblock, root))
+        except FileNotFoundError:
+            return directory
 
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
         fd, _, _held = self._open(number, write=True, create=True)

@@ -111,6 +111,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "os": {
         "disk": "the only module that calls the system for files, maps and locks",
         "processes.permissions": "sets modes and owners without following links",
+        "cluster.connection": "compares a local peer's user with its own",
         "cli.user": "reads KAFKALITE_PASSWORD, since a password must not be an argument",
         "cluster.etcd": "reads the variables of etcdctl, of which one has a password",
         "cluster.etcd_process": "as `signal`",
@@ -119,6 +120,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "fcntl": {"disk": "as `os`"},
     "open": {
         "disk": "as `os`",
+        "cluster.connection": "reads the system's table of sockets",
         "cluster.secret": "reads the secret, a PEM file",
         "cluster.etcd_process": "writes the certificate for etcd, and keeps its log",
     },
