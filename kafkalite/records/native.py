@@ -65,8 +65,11 @@ def encode(
     producer_epoch: int = -1,
     base_sequence: int = -1,
     last_offset_delta: int | None = None,
+    append_time_ms: int | None = None,
 ) -> SealedBatch:
     """Pack and seal columns. Deltas may be given even if all are zero.
+
+    If no record has a timestamp, `append_time_ms` becomes the maximum timestamp, from which retention counts.
 
     Raises `SerializationError` when a header's name is not valid text.
     """
@@ -75,6 +78,8 @@ def encode(
         latest = max(timestamp_deltas)
         if not latest and not any(timestamp_deltas):
             timestamp_deltas = None
+    if append_time_ms is not None and base_timestamp + latest < 0:
+        latest = append_time_ms - base_timestamp
     if offset_deltas and last_offset_delta is None:
         last_offset_delta = offset_deltas[-1]
     try:

@@ -48,7 +48,7 @@ def split(
 
 
 def _sealed(envelope: Envelope, columns: native.Columns) -> SealedBatch:
-    first = columns.timestamps_ms[0]
+    first = columns.timestamps_ms[0] if min(columns.timestamps_ms) >= 0 else 0  # deltas must fit into 64 bits
     return native.encode(
         columns.values,
         keys=columns.keys if any(key is not None for key in columns.keys) else None,
@@ -57,4 +57,5 @@ def _sealed(envelope: Envelope, columns: native.Columns) -> SealedBatch:
         headers=columns.headers if any(columns.headers) else None,
         codec=compression.ZSTD if envelope.codec else compression.NONE,
         attributes=envelope.attributes & LOG_APPEND_TIME,
+        append_time_ms=envelope.max_timestamp,
     )

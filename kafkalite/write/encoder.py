@@ -278,6 +278,7 @@ class TopicEncoder(Generic[K, V]):
             producer_id=producer_id,
             producer_epoch=producer_epoch,
             base_sequence=base_sequence,
+            append_time_ms=clock.now_ms() if base_timestamp < 0 else None,
         )
 
     def many(

@@ -1,6 +1,7 @@
 """Topics: created, found, compared, altered, deleted."""
 
 from dataclasses import dataclass
+from typing import Any
 
 import pytest
 
@@ -80,8 +81,11 @@ def test_removed_records_are_gone_for_everybody(store: kafkalite.Store) -> None:
     orders.delete_records({0: 2})
     assert (orders.beginning_offsets(), orders.end_offsets()) == ({0: 2}, {0: 3})
     assert [record.value for record in orders.read()] == [b"2"]
-    with pytest.raises(kafkalite.OffsetOutOfRangeError):
-        orders.delete_records({0: 9})
+    invalid: Any
+    for invalid in (9, -1, -2, True, 3.0, "3", None):  # Kafka's protocol reads -1 as "all records"
+        with pytest.raises(kafkalite.OffsetOutOfRangeError):
+            orders.delete_records({0: invalid})
+    assert orders.beginning_offsets() == {0: 2}
 
 
 def test_a_program_finds_the_same_classes_everywhere(store: kafkalite.Store) -> None:

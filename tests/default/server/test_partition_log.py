@@ -11,6 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite import clock, errors
+from kafkalite.mirror import Mirror
 from kafkalite.read import log_reader
 from kafkalite.records import batch, compression, control, kafka_v2
 from kafkalite.records.envelope import (
@@ -248,6 +249,20 @@ def test_records_without_a_timestamp_are_retained_from_their_append(
         manual_clock.jump(2)
         store.compact()
         assert not list(topic.read())
+
+
+def test_records_without_a_timestamp_survive_a_repartition_and_a_mirror(
+    store: kafkalite.Store, logs: PartitionLogs, tmp_path: Path
+) -> None:
+    topic = store.topic("untimed", retention_ms=86_400_000)
+    keys = [b"%d" % number for number in range(8)]
+    logs.append([Produced(state(store, "untimed"), 0, sent(*keys, keys=keys, base_timestamp=-1))])
+    topic.repartition(4)
+    store.compact()
+    Mirror(store.path, tmp_path / "copy.klite", ["untimed"]).run(until="end")
+    with kafkalite.connect(tmp_path / "copy.klite") as copy:
+        copy.compact()
+        assert sorted(record.value for record in copy.topic("untimed").read()) == keys
 
 
 # Fetching

@@ -385,3 +385,13 @@ def test_script_that_starts_its_pool_on_import_is_told_why(tmp_path: Path) -> No
     ended = subprocess.run([sys.executable, script], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert 'call run() under `if __name__ == "__main__":`' in ended.stderr
     assert "AttributeError" not in ended.stderr
+
+
+def test_a_pool_that_retention_overtakes_continues(store: kafkalite.Store) -> None:
+    store.alter(segment_bytes=1 << 19, durability="none")
+    topic = store.topic("jobs", retention_bytes=2_000_000)
+    for _ in range(150):
+        topic.append(b"old".ljust(10_000), key=str(store.path).encode())
+    store.consumer_group("g", topic).run(handlers.overtake_at_first, until="end")
+    assert topic.beginning_offsets()[0] > 150
+    assert 0 < values("handled").count("old") < 150

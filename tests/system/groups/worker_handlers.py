@@ -131,3 +131,14 @@ def wait_for_the_last(record: Any) -> None:
         assert time.monotonic() < patience
         time.sleep(0.005)
     note("handled", record)
+
+
+def overtake_at_first(record: Any) -> None:
+    """At the first record, retention removes the next ones, and their space is freed. The key is the store's path."""
+    import kafkalite
+
+    if record.offset == 0:
+        with kafkalite.connect(record.key.decode()) as store:
+            store.topic(record.topic).append_many([b"new".ljust(10_000)] * 400)
+            store.compact()
+    note("handled", record)

@@ -208,3 +208,16 @@ def test_offsets_of_a_topic_that_is_deleted_meanwhile_are_left_out(
     module = importlib.import_module("kafkalite.server.apis.offset_fetch")
     monkeypatch.setattr(module, "read_offsets", read_offsets)
     assert committed(client) == [(3, "m")]
+
+
+@pytest.mark.parametrize("offset", [-1, -2, -(2**63), 2**63 - 1])
+def test_any_committed_offset_can_be_listed(client: WireClient, store: kafkalite.Store, offset: int) -> None:
+    """kafkajs commits -1 or -2 to reset a group. Kafka stores them, and its clients read them as "no offset"."""
+    topic = store.topic("orders")
+    topic.append(b"a")
+    assert commit(client, offset) == [0]
+    assert committed(client, 0) == [(offset, "m")]
+    ((partition,),) = [one.partitions for one in store.groups()]
+    assert (partition.committed, partition.lag) == ((None, None) if offset < 0 else (offset, 0))
+    with store.consumer_group("g", topic) as group:
+        assert [record.value for record in group.poll(timeout=60)] == [b"a"]
