@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, overload
 
 from kafkalite import config, disk
+from kafkalite.cleaning import cleaner_of, keep_clean
 from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
 from kafkalite.errors import (
     ConfigError,
@@ -41,7 +42,7 @@ if TYPE_CHECKING:  # imported when first used, with the groups: half of what thi
     from kafkalite.groups.consumer_group import Callback, ConsumerGroup
     from kafkalite.maintenance.backup import BackupReport
     from kafkalite.maintenance.check import Report
-    from kafkalite.maintenance.cleaner import Cleaner, CompactReport
+    from kafkalite.maintenance.cleaner import CompactReport
     from kafkalite.maintenance.salvage import Progress
     from kafkalite.maintenance.stats import Stats
     from kafkalite.share_groups.share_group import ShareGroup
@@ -98,17 +99,11 @@ def _opened(path: str | Path, settings: dict[str, Any], *, create: bool = True, 
     engine = open_engine(path, create=create, read_only=read_only, durability=durability, settings=settings)
     try:
         if not read_only:
-            _cleaner_of(engine).keep_clean()
+            keep_clean(engine)
     except BaseException:
         engine.close()
         raise
     return engine
-
-
-def _cleaner_of(engine: Engine) -> "Cleaner":
-    from kafkalite.maintenance.cleaner import cleaner_of  # noqa: PLC0415  (only writers need it)
-
-    return cleaner_of(engine)
 
 
 def given_store_settings(
@@ -272,7 +267,7 @@ class Store(StoreHandle):
 
         topic_id = self._engine.topic(name).topic_id
         self._engine.delete_topic(name, lambda transaction: forget_topic(transaction, name, topic_id))
-        _cleaner_of(self._engine).free_space()
+        cleaner_of(self._engine).free_space()
 
     def read(
         self, topics: Sequence[str | Topic[Any, Any]], *, start: Position = "earliest", until: Until = "end"
@@ -602,7 +597,7 @@ class Store(StoreHandle):
         if not found:
             raise ConfigError('alter() was given no setting: name at least one, such as durability="commit"')
         self._engine.alter(found)
-        _cleaner_of(self._engine).keep_clean()
+        keep_clean(self._engine)
 
     @property
     def settings(self) -> Mapping[str, Any]:
@@ -671,7 +666,7 @@ class Store(StoreHandle):
         backs up the store, `StoreFullError`, `StoreFailedError`, `StorePermissionError`, `ClosedError`.
         """
         self._use_to_write()
-        return _cleaner_of(self._engine).clean(is_asked=True, progress=progress)
+        return cleaner_of(self._engine).clean(is_asked=True, progress=progress)
 
     def close(self) -> None:
         """Flush the store's producers and close it. Idempotent. Raises what could not be delivered or flushed.

@@ -10,9 +10,8 @@ A cleaning has five steps. It can be stopped after any write; the next cleaning 
     5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`, and
                    transactional ids that have been for `transactional_id_expiration_ms`
 
-Every process that has the store open for writing cleans it when a cleaning is due: `log_retention_check_interval_ms`
-after the last one of any process. A process that is too short-lived for its timer does so when it closes the store. A
-failure is logged, and affects neither other partitions nor later cleanings.
+`kafkalite.cleaning` decides when a regular cleaning is due. A failure is logged, and affects neither other partitions
+nor later cleanings.
 
 In a replicated store the leader's cleaner appends. The other copies get its records, and free their own space.
 
@@ -23,7 +22,6 @@ Two functions over index rows decide what retention removes: `expired` and `exce
 """
 
 import contextlib
-import math
 import weakref
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -66,8 +64,6 @@ Progress = Callable[[int, int], object]
 THREAD: Final = "kafkalite-cleaner"
 LATER_SECONDS: Final = 10.0
 """Seconds until a requested cleaning is tried again."""
-POLL_SECONDS: Final = 60.0
-"""The longest time between two checks of whether a cleaning is due. Another process may change the interval."""
 REST: Final = 9
 """A cleaning that is not yet due waits at least this many times the duration of the last one."""
 MOST_AT_ONCE: Final = 100_000
@@ -168,58 +164,15 @@ class Cleaner:
     def _reset(self) -> None:
         """Start without tasks and a thread. A forked child does not have its parent's."""
         self._thread = background.BackgroundThread(THREAD)
-        self._check_at: float | None = None
-        """When the next check is scheduled, on the monotonic clock; None before `keep_clean`."""
-        self._first_tail: int | None = None
-        """The journal's end when this process opened the store; None once its timer has fired."""
         self._is_owed = False
         """Whether the space of removed records is still to be freed."""
-        self._waits_at_close = False
 
     # When
 
-    def keep_clean(self) -> None:
-        """Clean regularly, as long as the store is open. Call it again after a change of the store's settings."""
-        engine = self._engine()
-        if engine is None or engine.is_read_only:
-            return
-        if self._check_at is None:
-            self._first_tail = engine.index.positions().tail
-        engine.on_new_segment = self._clean_for_space
-        engine.on_reopen = self.keep_clean
-        engine.before_close = self._catch_up
-        self._check_after(engine.settings()["log_retention_check_interval_ms"] / 1000)
-
-    def _check_after(self, seconds: float) -> None:
-        """Schedule a check, unless an earlier one is scheduled."""
-        seconds = min(seconds, POLL_SECONDS)
-        at = clock.monotonic() + seconds
-        if self._check_at is None or at < self._check_at:
-            self._check_at = at
-            background.after(seconds, partial(self._fire, at))
-
-    def _fire(self, at: float) -> None:
-        """Hand over to the cleaner's own thread, because the background thread must not be held up."""
-        engine = self._engine()
-        if at == self._check_at and engine is not None and engine.is_open:
-            self._check_at = math.inf
-            self._first_tail = None
-            self._thread.after(0, self._run_if_due)
-
-    def _run_if_due(self) -> None:
-        engine, seconds = self._engine(), POLL_SECONDS
-        if engine is None:
-            return
-        try:
-            seconds = _seconds_until_due(engine)
-            if seconds <= 0:
-                seconds = engine.settings()["log_retention_check_interval_ms"] / 1000
-                self._run_once()
-        except ClosedError:
-            pass
-        finally:
-            if engine.is_open:
-                self._check_after(seconds)
+    def start(self, then: Callable[[], object]) -> None:
+        """Clean in the cleaner's own thread, then call `then` there."""
+        self._thread.after(0, self._run_once)
+        self._thread.after(0, then)
 
     def _clean_for_space(self) -> None:
         """Clean early, because the journal needs another segment. This takes at most a tenth of all time."""
@@ -252,21 +205,20 @@ class Cleaner:
         except (KafkaliteError, OSError):  # the caller's records are removed in any case
             self._put_off(engine, LATER_SECONDS)
 
+    def clean_now(self) -> None:
+        """Clean in this thread, after a cleaning that is under way. Errors are logged."""
+        self._is_owed = True
+        self._catch_up()
+
     def _put_off(self, engine: Engine, seconds: float) -> None:
         """Clean later, or before the store is closed."""
-        self._is_owed = self._waits_at_close = True
+        self._is_owed = True
         engine.before_close = self._catch_up
         self._thread.after(seconds, self._run_once)
 
     def _catch_up(self) -> None:
-        """Before the store is closed: do a cleaning that was put off, or one that a short-lived writer would miss."""
-        engine = self._engine()
-        if engine is not None and self._first_tail is not None:
-            with contextlib.suppress(KafkaliteError, OSError):
-                has_grown = engine.index.positions().tail != self._first_tail
-                self._is_owed |= has_grown and _seconds_until_due(engine) <= 0
-        if self._is_owed or self._waits_at_close:
-            self._thread.finish(None)
+        """Wait for a cleaning that is under way, and do one that was put off."""
+        self._thread.finish(None)
         if self._is_owed:
             self._run_once()
 
@@ -330,7 +282,7 @@ class Cleaner:
         if old:
             self._warn(engine, removed)
         with self._isolated("unused groups and transactional ids are not removed", problems):
-            _forget_groups(engine)
+            engine.expire_groups(engine)
             _forget_transactional_ids(engine)
         logs = [(topic, *one) for topic in topics if topic.is_compacted for one in enumerate(topic.log_ids)]
         for done, (topic, number, log_id) in enumerate(logs):
@@ -378,16 +330,6 @@ def cleaner_of(engine: Engine) -> Cleaner:
     if not isinstance(engine.cleaner, Cleaner):
         engine.cleaner = Cleaner(engine)
     return engine.cleaner
-
-
-def _seconds_until_due(engine: Engine) -> float:
-    """The time until the next regular cleaning. The first one counts from the beginning of the journal."""
-    with engine.reading, engine.snapshot() as transaction:
-        last_ms = index.cleaned(transaction, CATALOGUE_LOG).time_ms
-        first_segment = index.SEGMENT_KEY.unpack(next(index.rows(transaction, index.SEGMENTS))[0])[1]
-    elapsed_ms = clock.now_ms() - (last_ms or engine.journal.header(first_segment).created_ms)
-    interval_ms: int = engine.settings()["log_retention_check_interval_ms"]
-    return 0 if elapsed_ms < 0 else (interval_ms - elapsed_ms) / 1000  # the clock may have been set back
 
 
 def _record_cleaning(engine: Engine, time_ms: int) -> None:
@@ -447,15 +389,7 @@ def _records_of(engine: Engine, log_id: int, topic: _Cleanable, row: BatchRow) -
     return None if envelope.is_control else columns
 
 
-# Groups and producers
-
-
-def _forget_groups(engine: Engine) -> None:
-    minutes = engine.settings()["offsets_retention_minutes"]
-    if minutes >= 0:
-        from kafkalite.groups.admin import delete_unused  # noqa: PLC0415  (slow to import, and off by default)
-
-        delete_unused(engine, clock.now_ms() - 60_000 * minutes)
+# Producers
 
 
 def _forget_producers(engine: Engine) -> None:

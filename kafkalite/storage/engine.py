@@ -76,6 +76,8 @@ class Engine:
         """Called when a forked child has opened the store again."""
         self.on_damage: Callable[[], object] = bool
         """Called when a Kafka client asks for a batch that is damaged."""
+        self.expire_groups: Callable[[Engine], object] = bool
+        """Called by the cleaner, to delete abandoned groups."""
         self.before_close: Callable[[], object] = bool
         """Called before the last handle is closed."""
         self.on_undecided: Callable[[Engine], bool] = lambda _: False

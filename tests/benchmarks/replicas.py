@@ -28,8 +28,9 @@ from tests.benchmarks import report
 from tests.benchmarks.experiments import Row, percentile
 from tests.benchmarks.server import VALUE, acknowledge, produce
 from tests.kit.apache_kafka import KAFKA, VARIABLE, formatted, free_port
-from tests.kit.cluster import NAMES, free_ports
+from tests.kit.cluster import free_ports
 
+NAMES = "abc"
 MARK: Final = "<!-- replicas: `python -m tests.benchmarks.replicas --markdown` writes what follows -->"
 TOPIC: Final = "benchmark"
 LARGE: Final = os.urandom(10_000)

@@ -404,11 +404,11 @@ class Machine:
         with self._lock:
             return DEVICE, INDEX_INODE if _DERIVED.search(path.name) else self._inode(status)
 
-    def _open_file(self, path: Path, *, write: bool, create: bool = False, directory: int | None = None) -> int:
+    def _open_file(self, path: Path, *, create: bool | disk.Access = False, **options: Any) -> int:
         with self._lock:
             name = self._name(path)
             is_new = create and name is not None and not path.exists()
-            fd: int = self._real["open_file"](path, write=write, create=create, directory=directory)
+            fd: int = self._real["open_file"](path, create=create, **options)
             if is_new and name is not None:
                 status = os.fstat(fd)
                 self._inodes.pop((status.st_dev, status.st_ino), None)  # of a file that was removed

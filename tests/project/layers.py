@@ -41,7 +41,7 @@ LAYERS: Final = (
     "groups",
     "transactions",
     "producer",
-    "sql metrics",
+    "sql metrics cleaning",
     "store",
     "aio remote copying",
     "server",

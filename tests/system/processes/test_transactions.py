@@ -64,7 +64,7 @@ def life(path: Path, acks: Path, step: int, at_a_time: int) -> int:
 def keep_at_once_but_rounds() -> None:
     """As `keep_at_once`, and nobody looks after the members or cleans, which would be steps at any time."""
     keep_at_once()
-    Cleaner.keep_clean = lambda _: None  # type: ignore[method-assign]
+    Cleaner._run_once = lambda _: None  # type: ignore[method-assign]
     heartbeat.BackgroundThread = lambda _: Mock()  # type: ignore[assignment,misc]
 
 
