@@ -44,14 +44,22 @@ class _Schedule:
     """The timer of one engine."""
 
     def __init__(self, engine: Engine) -> None:
-        self._engine = reference = weakref.ref(engine)
+        self._engine = weakref.ref(engine)
         self._guard = Guard(f"starting to clean {engine.place.path}")
         self._reset()
         engine.after_fork(self._reset)
         engine.expire_groups = _expire_groups
         engine.before_close = self._before_close
-        engine.on_reopen = lambda: (found := reference()) and self.start(found)
-        engine.on_new_segment = lambda: (found := reference()) and cleaner_of(found)._clean_for_space()
+        engine.on_reopen = self._on_reopen
+        engine.on_new_segment = self._on_new_segment
+
+    def _on_reopen(self) -> None:
+        if engine := self._engine():
+            self.start(engine)
+
+    def _on_new_segment(self) -> None:
+        if engine := self._engine():
+            cleaner_of(engine)._clean_for_space()
 
     def _reset(self) -> None:
         """Start without a timer. A forked child does not have its parent's."""

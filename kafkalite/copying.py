@@ -2,7 +2,7 @@
 
 import contextlib
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from kafkalite import config
@@ -51,16 +51,18 @@ def copy_topics(
         source._use()
         names = matching(source._engine, patterns, left_out)
         if not isinstance(target, Store):
-            target = stack.enter_context(_opened_or_created(target, source.settings))
+            target = stack.enter_context(_opened_or_created(target, source))
         target._use_to_write()
         return copy(source._engine, target._engine, names, append=append, progress=progress)
 
 
-def _opened_or_created(path: str | os.PathLike[str], settings: Mapping[str, Any]) -> Store:
-    """Open the store at a path, or create one with these settings."""
+def _opened_or_created(path: str | os.PathLike[str], source: Store) -> Store:
+    """Open the store at a path, or create one with the source's settings and permissions."""
     try:
         return connect(path, create=False)
     except StoreNotFoundError:
         defaults = config.defaults("store")
-        chosen: dict[str, Any] = {name: value for name, value in settings.items() if value != defaults[name]}
-        return connect(path, **chosen)
+        chosen: dict[str, Any] = {name: value for name, value in source.settings.items() if value != defaults[name]}
+        created = connect(path, **chosen)
+        created._take_access_of(source)
+        return created

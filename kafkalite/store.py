@@ -27,7 +27,7 @@ from kafkalite.errors import (
     noted_on,
 )
 from kafkalite.model import Acl, Durability, Position, Raw, Record, TopicPartition, Until
-from kafkalite.processes import background
+from kafkalite.processes import background, permissions
 from kafkalite.processes.wakeup import Wait
 from kafkalite.producer import Producer
 from kafkalite.read.iterators import Batches, BatchIterator, Source, records
@@ -689,6 +689,12 @@ class Store(StoreHandle):
             # Groups are closed first: their callbacks may use producers, and no transaction has to rewind them then.
             for made in sorted(self._made, key=lambda made: hasattr(made, "group_id")):
                 stack.callback(made.close)
+
+    def _take_access_of(self, source: "Store") -> None:
+        """Give this new store the mode, group and owner of the local store whose records it will receive."""
+        if isinstance(source._engine, Engine) and source._private_pid is None:
+            permissions.correct(self.path, source._engine.here().access())
+            self._engine.place.correct_access(self._engine.place.access())
 
     def _remove_private(self) -> None:
         import shutil  # noqa: PLC0415  (rarely used)

@@ -487,7 +487,13 @@ def _check_offsets(engine: Engine, offsets: Mapping[TopicPartition, int]) -> Non
         state = engine.topic(name)
         state.log_id(number)
         first, end = log_reader.bounds(engine, state, [number])[number]
-        if type(offset) is not int or not first <= offset <= end:
-            raise OffsetOutOfRangeError(
-                f"offset {offset!r} is outside of {name!r}, partition {number}, which has offsets {first} to {end}"
-            )
+        check_offset(TopicPartition(name, number), offset, first, end)
+
+
+def check_offset(place: TopicPartition, offset: int, first: int, end: int) -> None:
+    """Raise `OffsetOutOfRangeError` unless a group could continue at this offset of a partition."""
+    if type(offset) is not int or not first <= offset <= end:
+        raise OffsetOutOfRangeError(
+            f"offset {offset!r} is outside of {place.topic!r}, partition {place.partition}, which has offsets {first} "
+            f"to {end}"
+        )

@@ -109,7 +109,11 @@ class Mirror:
                 with ExitStack() as stack:
                     config, target_config = self._configs
                     source = stack.enter_context(connect(self._source, create=False, read_only=True, config=config))
-                    target = stack.enter_context(connect(self._target, config=target_config))
+                    try:
+                        target = stack.enter_context(connect(self._target, create=False, config=target_config))
+                    except StoreNotFoundError:
+                        target = stack.enter_context(connect(self._target, config=target_config))
+                        target._take_access_of(source)
                     session = Session(source, target, self._chooses, self._tell)
                     has_begun = True
                     session.run(self._stop, until)

@@ -36,6 +36,7 @@ from kafkalite.storage.engine import Engine
 
 SAMPLED: Final = 500
 """So many of a topic's first records, and of its last, say which fields there are, if its type does not."""
+EARLIEST_MS: Final = int(datetime(1, 1, 2, tzinfo=UTC).timestamp()) * 1000
 LATEST_MS: Final = int(datetime(9999, 12, 31, tzinfo=UTC).timestamp()) * 1000
 """Python's dates end here. A later timestamp is shown as this one."""
 
@@ -254,6 +255,6 @@ def _header_map(headers: HeaderTuple) -> list[tuple[str, str | None]]:
 
 
 def _times(timestamps_ms: Sequence[int]) -> pa.Array:
-    if max(timestamps_ms) > LATEST_MS:
-        timestamps_ms = [min(stamp, LATEST_MS) for stamp in timestamps_ms]
+    if max(timestamps_ms) > LATEST_MS or min(timestamps_ms) < EARLIEST_MS:
+        timestamps_ms = [min(max(stamp, EARLIEST_MS), LATEST_MS) for stamp in timestamps_ms]
     return pa.array(timestamps_ms, pa.timestamp("ms", tz="UTC")).cast(OWN["_timestamp"])

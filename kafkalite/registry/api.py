@@ -4,6 +4,7 @@ It returns the answer, and the records to append.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from time import thread_time
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
@@ -12,6 +13,8 @@ from kafkalite.registry.api_error import ApiError
 from kafkalite.registry.schema import Fields
 from kafkalite.registry.subjects import Change, Subjects, Version, encoded, key_of, new_version
 
+MAX_COMPARISON_SECONDS: Final = 1.0
+"""CPU time for the compatibility checks of one request, during which other requests wait."""
 LEVELS: Final[Mapping[str, tuple[bool, bool]]] = {
     "NONE": (False, False),
     "BACKWARD": (True, False),
@@ -249,13 +252,20 @@ def _differences(subjects: Subjects, subject: str, fields: Fields, versions: Seq
     """Why a new schema breaks the subject's level, beside those of its versions that count there."""
     level = _level(subjects, subject)
     reads_old, is_read_by_old = LEVELS[level]
-    found = []
+    found: list[str] = []
+    end = thread_time() + MAX_COMPARISON_SECONDS
+
+    def is_late() -> bool:
+        return thread_time() > end
+
     for version in versions if level.endswith("_TRANSITIVE") else versions[-1:]:
+        if is_late():
+            return [*found, f"the schemas are too large to be compared in {MAX_COMPARISON_SECONDS:g} s"]
         if reads_old:
-            difference = schema.difference(fields, version.fields, subjects.referenced_by)
+            difference = schema.difference(fields, version.fields, subjects.referenced_by, is_late)
             found += [f"the new schema cannot read version {version.number}: {difference}"] if difference else []
         if is_read_by_old:
-            difference = schema.difference(version.fields, fields, subjects.referenced_by)
+            difference = schema.difference(version.fields, fields, subjects.referenced_by, is_late)
             found += [f"version {version.number} cannot read the new schema: {difference}"] if difference else []
     return found
 

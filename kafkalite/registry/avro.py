@@ -5,7 +5,7 @@ one of its branches does. So a pair of records counts as compatible until a diff
 repeated until it finds no more.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from fastavro.schema import SchemaParseException, parse_schema
@@ -79,13 +79,14 @@ def in_full(schema: Any, namespace: str = "") -> Any:
     return found | {part: in_full(found[part], namespace) for part in ("items", "values") if part in found}
 
 
-def difference(reader: AvroSchema, writer: AvroSchema) -> str | None:
+def difference(reader: AvroSchema, writer: AvroSchema, is_late: Callable[[], bool] = bool) -> str | None:
     """Why a reader with one schema cannot read records that were written with the other; None if it can."""
-    return _Resolution(reader, writer).run()
+    return _Resolution(reader, writer, is_late).run()
 
 
 class _Resolution:
-    def __init__(self, reader: AvroSchema, writer: AvroSchema) -> None:
+    def __init__(self, reader: AvroSchema, writer: AvroSchema, is_late: Callable[[], bool]) -> None:
+        self._is_late = is_late
         self._reader = reader
         self._writer = writer
         self._steps = 0
@@ -104,7 +105,7 @@ class _Resolution:
         """The differences; of unions only the first."""
         self._steps += 1
         reader, writer = _in_full(reader, self._reader.names), _in_full(writer, self._writer.names)
-        if self._steps > MAX_STEPS:
+        if self._steps > MAX_STEPS or self._is_late():
             yield "the schemas are too large to be compared"
         elif isinstance(writer, list):
             for branch in writer:
@@ -126,7 +127,8 @@ class _Resolution:
         elif kind == "map":
             yield from self._compare(reader["values"], writer["values"], f"{path}/values")
         elif kind == "enum":
-            absent = [symbol for symbol in writer["symbols"] if symbol not in reader["symbols"]]
+            known = set(reader["symbols"])
+            absent = [symbol for symbol in writer["symbols"] if symbol not in known]
             if absent and "default" not in reader:
                 yield f"{place}: the reader's enum has neither a default nor the symbols {absent}"
         elif kind in ("record", "error"):

@@ -12,7 +12,7 @@ Titles, descriptions and other annotations may change.
 """
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from jsonschema.exceptions import SchemaError
@@ -72,13 +72,14 @@ def _pairs(value: Any) -> int:
     return len(value) * (len(value) - 1) // 2 + sum(map(_pairs, value))
 
 
-def difference(reader: JsonSchema, writer: JsonSchema) -> str | None:
+def difference(reader: JsonSchema, writer: JsonSchema, is_late: Callable[[], bool] = bool) -> str | None:
     """Why the reader's schema may refuse a document that the writer's accepts; None if it accepts them all."""
-    return next(_Comparison(reader, writer).run(), None)
+    return next(_Comparison(reader, writer, is_late).run(), None)
 
 
 class _Comparison:
-    def __init__(self, reader: JsonSchema, writer: JsonSchema) -> None:
+    def __init__(self, reader: JsonSchema, writer: JsonSchema, is_late: Callable[[], bool]) -> None:
+        self._is_late = is_late
         self._reader = reader
         self._writer = writer
         self._has_same_definitions = _text(_definitions(reader)) == _text(_definitions(writer))
@@ -93,7 +94,7 @@ class _Comparison:
         if writer is False or reader is True or reader == {} or (id(reader), id(writer)) in self._compared:
             return
         self._compared.add((id(reader), id(writer)))
-        if len(self._compared) > MAX_STEPS:
+        if len(self._compared) > MAX_STEPS or self._is_late():
             yield "the schemas are too large to be compared"
         elif reader is False:
             yield f"{path}: nothing is allowed here any more"

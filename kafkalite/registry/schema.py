@@ -67,8 +67,10 @@ def check(fields: Fields, referenced: Iterable[str]) -> None:
     _parsed(fields.get("schemaType", AVRO), fields["schema"], tuple(referenced))
 
 
-def difference(reader: Fields, writer: Fields, referenced_by: Callable[[Fields], Iterable[str]]) -> str | None:
-    """Why one schema cannot read what was written with another; None if it can."""
+def difference(
+    reader: Fields, writer: Fields, referenced_by: Callable[[Fields], Iterable[str]], is_late: Callable[[], bool] = bool
+) -> str | None:
+    """Why one schema cannot read what was written with another; None if it can. It gives up once `is_late()`."""
     kind, written = (each.get("schemaType", AVRO) for each in (reader, writer))
     if identity(reader) == identity(writer):
         return None
@@ -76,7 +78,7 @@ def difference(reader: Fields, writer: Fields, referenced_by: Callable[[Fields],
         return f"{kind} cannot read {written}"
     schemas = [_parsed(kind, each["schema"], tuple(referenced_by(each))) for each in (reader, writer)]
     try:
-        found: str | None = LANGUAGES[kind].difference(*schemas)
+        found: str | None = LANGUAGES[kind].difference(*schemas, is_late)
     except (TypeError, AttributeError, LookupError, RecursionError):
         return "the schemas cannot be compared: they have parts that are not valid"
     return found

@@ -424,6 +424,7 @@ class Member:
         """Commit offsets, the next ones; raises `FencedMemberError`."""
         if not offsets:
             return
+        self.refuse_replaced(offsets)
         said = metadata or {}
         asked = [TopicPartition(*place, offset, said.get(place, "")) for place, offset in offsets.items()]
         try:
@@ -434,6 +435,21 @@ class Member:
             if answer.error is not None:
                 raise failure(answer.error, f"{self._cluster.name}: committing offsets of group {self._group_id!r}")
         self.noted(offsets)
+
+    def refuse_replaced(self, places: Iterable[Place]) -> None:
+        """Raise `FencedMemberError` if a topic was created again since it was read. The cluster would take its old
+        offsets.
+        """
+        read = {name: self._topics[name] for name, _ in places if name in self._topics}
+        identified = self._identified
+        self._restart_replaced(read)
+        self._identified = identified  # other topics may still be due
+        for name, topic in read.items():
+            if self._topics[name] is not topic:
+                raise FencedMemberError(
+                    f"topic {name!r} was deleted and created again since group {self._group_id!r} read it: nothing "
+                    "was committed, and the group continues at the beginning of the new topic"
+                )
 
     def noted(self, offsets: Mapping[Place, int]) -> None:
         """Note that offsets were committed."""

@@ -91,6 +91,10 @@ class Sender:
         self._cluster.refresh(encoder.state)
         if partition is not None:
             encoder.check_partition(partition)
+        if columns.stamps and 0 in columns.stamps:
+            raise ConfigError(
+                "timestamp_ms=0 cannot be sent to a cluster, whose client reads it as now: give 1 or more"
+            )
         sent = []
         limit = encoder.state.settings["max_message_bytes"]
         produce = partial(self._produce_within, limit) if limit < self._batch_size + BATCH_OVERHEAD else self._produce

@@ -9,9 +9,9 @@ from kafkalite import store as local
 from kafkalite.config import ConfigMapping
 from kafkalite.errors import UnsupportedError, missing_extra
 from kafkalite.groups import consumer_group as local_group
-from kafkalite.groups.admin import GroupInfo
+from kafkalite.groups.admin import GroupInfo, check_offset
 from kafkalite.model import TopicPartition, Until
-from kafkalite.read.iterators import Batches, Source
+from kafkalite.read.iterators import Batches, Source, check_partition
 from kafkalite.remote.refusal import SQL, refused, refuses
 from kafkalite.schemas.internal_records import check_group_id
 from kafkalite.serde import BatchSerde
@@ -157,6 +157,11 @@ class Store(local.Store):
         """Set the committed offsets of a group without members: the *next* ones, where it continues."""
         self._use_to_write()
         check_group_id(group_id)
+        for name in {name for name, _ in offsets}:
+            topic = self._engine.topic(name)
+            wanted = {check_partition(topic, number): at for (one, number), at in offsets.items() if one == name}
+            for number, (first, end) in self._engine.bounds(topic, list(wanted)).items():
+                check_offset(TopicPartition(name, number), wanted[number], first, end)
         self._engine.alter_offsets(group_id, offsets)
 
     def delete_group(self, group_id: str) -> None:

@@ -127,6 +127,7 @@ class Transaction(local.Transaction):
             sender.flush(deadline)
             offsets: Any = {} if self._group is None else group_transaction.handed_out(self._group, self._member)
             if offsets:
+                self._member.refuse_replaced(offsets)
                 places = [TopicPartition(name, number, offset) for (name, number), offset in offsets.items()]
                 member = self._member.consumer.consumer_group_metadata()
                 sender.client.send_offsets_to_transaction(places, member, deadline.left())

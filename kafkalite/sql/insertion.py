@@ -78,7 +78,11 @@ def copied(chunk: Chunk, rows: Sequence[tuple[int, int]]) -> Results:
     """The records of a chunk with these partitions and offsets."""
     places = {place: number for number, place in enumerate(zip(chunk.partitions, chunk.columns.offsets, strict=True))}
     columns = chunk.pick([places[row] for row in rows]).columns
-    return Results(columns.values, columns.keys, columns.timestamps_ms, columns.headers)
+    timestamps_ms = columns.timestamps_ms
+    if min(timestamps_ms, default=0) < 0:  # Kafka clients can send records without a timestamp
+        now = clock.now_ms()
+        timestamps_ms = [now if stamp < 0 else stamp for stamp in timestamps_ms]
+    return Results(columns.values, columns.keys, timestamps_ms, columns.headers)
 
 
 def as_records(database: duckdb.DuckDBPyConnection, query: str) -> str:
@@ -115,7 +119,7 @@ def results(rows: Sequence[tuple[Any, ...]]) -> Results:
     return Results(
         [_encoded(value) for value, *_ in rows],
         [_encoded(key) for _, key, *_ in rows],
-        [now if time is None else time for *_, time, _ in rows],
+        [now if time in (None, -1) else time for *_, time, _ in rows],  # -1: a record without a timestamp
         [[(name, _encoded(value)) for name, value in (headers or {}).items()] for *_, headers in rows],
     )
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from kafkalite.read import log_reader
-from kafkalite.read.arrow import LATEST_MS
+from kafkalite.read.arrow import EARLIEST_MS, LATEST_MS
 from kafkalite.read.chunk import Chunk, ChunkIterator, latest
 from kafkalite.read.iterators import Range, Source
 from kafkalite.read.table import latest_of_all
@@ -50,7 +50,7 @@ def narrowed(engine: Engine, source: Source, wanted: Range, condition: Condition
         if (
             row is not None
             and row.last_offset < end
-            and not condition.may_hold(partition, start, row.last_offset + 1, 0, row.max_timestamp)
+            and not condition.may_hold(partition, start, row.last_offset + 1, EARLIEST_MS, row.max_timestamp)
         ):
             low = row.last_offset + 1
         else:
@@ -58,7 +58,7 @@ def narrowed(engine: Engine, source: Source, wanted: Range, condition: Condition
     first, high = low, end
     while low < high:
         middle = (low + high) // 2
-        if condition.may_hold(partition, middle, end, 0, LATEST_MS):
+        if condition.may_hold(partition, middle, end, EARLIEST_MS, LATEST_MS):
             low = middle + 1
         else:
             high = middle

@@ -17,7 +17,7 @@ import pyarrow.dataset as ds
 from pyarrow.fs import LocalFileSystem
 
 from kafkalite.errors import QueryError
-from kafkalite.read.arrow import LATEST_MS, OWN, Layout
+from kafkalite.read.arrow import EARLIEST_MS, LATEST_MS, OWN, Layout
 from kafkalite.read.chunk import Chunk
 from kafkalite.read.fields import REAL
 
@@ -148,4 +148,4 @@ def _number(offset: int | None) -> pa.Scalar:
 
 
 def _time(timestamp_ms: int) -> pa.Scalar:
-    return pa.scalar(min(timestamp_ms, LATEST_MS) * 1000, OWN["_timestamp"])
+    return pa.scalar(min(max(timestamp_ms, EARLIEST_MS), LATEST_MS) * 1000, OWN["_timestamp"])

@@ -20,8 +20,8 @@ from kafkalite.storage.segment import DirectorySegments, Segments, SingleFileSeg
 SUPERBLOCK_NAME: Final = "superblock"
 BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
 """What Kafka's clients take for `bootstrap.servers`."""
-URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):/|(file|kafka):")
-"""The beginning of a URL, also after a `Path` has made one slash of two."""
+URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):/|(file|kafka):|[\w.-]+@[\w.-]+:")
+"""The beginning of a URL, also after a `Path` has made one slash of two, or of an address for `scp`."""
 
 
 class Place(NamedTuple):

@@ -157,6 +157,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "cli.console": "as `cli.serve`",
     },
     "time": {
+        "registry.api": "limits the CPU time of a compatibility check",
         "clock": "the only module that reads the time",
         "cli": "prints durations",
         "mirror": "looks for new topics now and then",

@@ -12,7 +12,7 @@ from tests.default.cli.conftest import Run
 from tests.kit.table import check_each
 
 URLS = ["s3://bucket/shop.klite", "gs://b/shop", "kafka+ssl://broker:9092", "KAFKA://broker:9092", "file:///x/s.klite"]
-URLS += ["sqlite:///s.klite", "file:s.klite", " kafka://broker:9092", "kafka:broker:9092", "~/shop.klite"]
+URLS += ["sqlite:///s.klite", "file:s.klite", " kafka://broker:9092", "kafka:broker:9092", "~/shop.klite", "me@host:/x"]
 
 
 @pytest.fixture(autouse=True)

@@ -197,3 +197,11 @@ def test_bad_use_is_refused(store: kafkalite.Store, topic: kafkalite.Topic[bytes
         store.consumer_group("g", topic, auto_ofset_reset="latest")  # type: ignore[call-overload]
     with pytest.raises(ClosedError, match="outside of its block"):
         store.consumer_group("g", topic).poll()
+
+
+def test_a_group_cannot_be_moved_outside_of_a_partition(
+    store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]
+) -> None:
+    for offset in (-1, topic.end_offsets()[0] + 1):
+        with pytest.raises(OffsetOutOfRangeError):
+            store.alter_offsets("g", {PLACE: offset})

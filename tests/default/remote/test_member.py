@@ -1,5 +1,6 @@
 """A member of a group of a cluster, when the cluster fails at a bad moment."""
 
+import contextlib
 from unittest.mock import Mock
 
 import pytest
@@ -45,3 +46,29 @@ def test_a_member_leaves_although_the_group_refuses_its_last_commit(
     with cluster.consumer_group("g", cluster.topic("t")):
         monkeypatch.setattr(Member, "commit", Mock(side_effect=kafkalite.FencedMemberError("the group is changing")))
     assert "handed out again" in caplog.text
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_offsets_of_a_deleted_topic_are_not_committed_for_its_successor(
+    cluster: kafkalite.Store, served: kafkalite.Store, in_transaction: bool
+) -> None:
+    served.topic("t").append(b"old")
+    with cluster.consumer_group("g", "t", enable_auto_commit=False) as group:
+
+        def read_and_replace() -> None:
+            assert group.poll(timeout=60)
+            served.delete_topic("t")
+            served.topic("t").append_many([b"a", b"b"])
+            if not in_transaction:
+                group.commit()
+
+        block = cluster.transaction(group) if in_transaction else contextlib.nullcontext()
+        with pytest.raises(kafkalite.FencedMemberError, match="created again"), block:
+            read_and_replace()
+    with served.consumer_group("g", "t") as group:
+        assert [record.value for record in group.records(until="end")] == [b"a", b"b"]
+
+
+def test_the_timestamp_that_the_client_would_replace_is_refused(cluster: kafkalite.Store) -> None:
+    with pytest.raises(kafkalite.ConfigError, match="timestamp_ms=0"):
+        cluster.topic("t").append(b"x", timestamp_ms=0)

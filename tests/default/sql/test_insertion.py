@@ -13,7 +13,7 @@ import kafkalite
 pytest.importorskip("duckdb")
 
 from kafkalite import clock
-from kafkalite.records import control
+from kafkalite.records import control, native
 from kafkalite.storage.commit import Append, Operation
 from tests.kit.manual_clock import until
 
@@ -221,3 +221,18 @@ def test_what_is_refused(store: kafkalite.Store) -> None:
         store.sql("INSERT INTO x SELECT amount AS n, _offset AS N FROM orders EMIT CHANGES")
     with pytest.raises(kafkalite.UnsupportedError, match="EMIT CHANGES"):
         store.sql("INSERT INTO large SELECT * FROM orders")
+
+
+@pytest.mark.parametrize("columns", ["*", "amount, _timestamp"])
+def test_a_record_without_a_timestamp_gets_the_current_time(store: kafkalite.Store, columns: str) -> None:
+    log_id = store.topic("orders")._state.log_id(0)
+    store._engine.append([Append(log_id, native.encode([b'{"amount": 60}'], base_timestamp=-1))])
+    assert catch_up(store, LARGE.replace("*", columns))["written"] == 1
+    assert [record.timestamp_ms for record in store.topic("large").read()] == [clock.now_ms()]
+
+
+def test_the_earliest_timestamp_of_a_kafka_client_can_be_queried(store: kafkalite.Store) -> None:
+    log_id = store.topic("orders")._state.log_id(0)
+    store._engine.append([Append(log_id, native.encode([b'{"amount": 60}'], base_timestamp=-(2**61)))])
+    assert len(list(store.sql("SELECT * FROM orders WHERE _timestamp < TIMESTAMPTZ '1960-01-01 00:00:00Z'"))) == 1
+    assert catch_up(store, LARGE)["written"] == 1
