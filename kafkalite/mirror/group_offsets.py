@@ -7,7 +7,7 @@ between. Share groups are left out, since they have more than an offset.
 
 from collections.abc import Iterable, Mapping
 
-from kafkalite import GroupInfo, GroupNotEmptyError, Store, TopicPartition
+from kafkalite import GroupInfo, GroupNotEmptyError, OffsetOutOfRangeError, Store, TopicPartition
 from kafkalite.mirror.mirrored_topic import MirroredTopic
 
 Committed = dict[str, dict[TopicPartition, int]]
@@ -76,7 +76,7 @@ class GroupOffsets:
         if wanted:
             try:
                 self._target.alter_offsets(group_id, wanted)
-            except GroupNotEmptyError:
+            except (GroupNotEmptyError, OffsetOutOfRangeError):  # the latter after an open transaction in the target
                 return
             given |= wanted
         self._done.setdefault(group_id, {}).update(done)

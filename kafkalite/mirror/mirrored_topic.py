@@ -109,9 +109,11 @@ class MirroredTopic:
 
     def _check_bounds(self, high_watermarks: Mapping[int, int]) -> dict[int, int]:
         """Raise `OffsetConflictError` if the source's offsets show another log; return its log start offsets."""
-        begins = self.source.beginning_offsets()
+        begins, stable_ends = self.source.beginning_offsets(), self.source.end_offsets()
         for number, progress in enumerate(self.partitions):
             end = high_watermarks.get(number, -1)
+            if number in begins:  # in a backup, a transaction whose records were copied may still be open
+                end = min(end, max(begins[number], stable_ends.get(number, -1)))
             if progress.next_offset > end or number not in begins:
                 raise self._conflict(number, RESTORED, end)
             is_far = begins[number] >= progress.next_offset + REPARTITION_GAP

@@ -22,3 +22,10 @@ def test_no_reader_loses_or_repeats_a_record(number: int, tmp_path: Path) -> Non
     Round(number, tmp_path, counts).run()
     assert counts["restores"]
     assert counts["repartitions"] or not number
+
+
+def test_a_mirror_notices_a_restore_that_reopens_transactions(tmp_path: Path) -> None:
+    """In this round the restored log has the same records and the same end, but they are undecided again."""
+    counts = Counter[str]()
+    Round(3761079871, tmp_path, counts).run()
+    assert counts["mirror conflicts"]
