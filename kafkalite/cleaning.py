@@ -59,7 +59,8 @@ class _Schedule:
 
     def _on_new_segment(self) -> None:
         if engine := self._engine():
-            cleaner_of(engine)._clean_for_space()
+            with contextlib.suppress(ImportError, OSError):  # the append must not fail; the timer reports it
+                cleaner_of(engine)._clean_for_space()
 
     def _reset(self) -> None:
         """Start without a timer. A forked child does not have its parent's."""
@@ -101,7 +102,7 @@ class _Schedule:
         engine = self._engine()
         if engine is None or self._first_tail is None:
             return
-        with contextlib.suppress(KafkaliteError, OSError):
+        with contextlib.suppress(KafkaliteError, ImportError, OSError):
             if engine.index.positions().tail != self._first_tail and _seconds_until_due(engine) <= 0:
                 cleaner_of(engine).clean_now()
 

@@ -48,7 +48,7 @@ class Wakeup:
         """
         sleepers = [log_id for log_id in log_ids if self.page.disarm(log_id)]
         if sleepers:
-            with contextlib.suppress(OSError, StoreFailedError):
+            with contextlib.suppress(OSError, ImportError, StoreFailedError):  # the commit has succeeded
                 self._poke_all()
 
     def _poke_all(self) -> None:
@@ -103,7 +103,7 @@ class Wakeup:
             receiver = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
             receiver.bind(_address(directory, name))
             permissions.correct(Path(name), disk.Access.of(directory.fd), directory.fd)
-        except OSError:  # no room for a socket: poll
+        except (OSError, ImportError):  # no room for a socket, or the process has dropped its privileges: poll
             if receiver is not None:
                 receiver.close()
             return None, None, ""

@@ -1,6 +1,7 @@
 """Waiting for a log to grow, in one process: no wake-up is lost, and nothing is left lying about."""
 
 import errno
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -187,3 +188,15 @@ def test_a_follower_gets_each_record_as_it_is_committed(path: Path, durability: 
         thread.join(PATIENCE)
         assert seen == [b"%d" % number for number in range(20)]
         assert store.check().ok
+
+
+def test_an_append_succeeds_although_its_process_can_import_nothing_more(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A service that drops its privileges may lose access to the standard library."""
+    with kafkalite.connect(tmp_path / "s.klite", segment_bytes=1 << 19) as store:
+        topic = store.topic("t")
+        store._engine.wakeup.page.arm(topic._state.log_id(0))
+        monkeypatch.setitem(sys.modules, "socket", None)
+        monkeypatch.setitem(sys.modules, "kafkalite.maintenance", None)
+        assert [topic.append(bytes(400_000)).offset for _ in range(2)] == [0, 1]

@@ -287,7 +287,8 @@ class Round:
                     rows = zip(columns.offsets, columns.keys, columns.values, strict=True)
                     found += [(key, value) for offset, key, value in rows if offset >= positions[number]]
                 positions[number] = header.last_offset + 1
-            if self.pace.random() < 0.02:
+            # As in Kafka, a reader misses a tombstone if it takes longer than `delete_retention_ms`.
+            if self.pace.random() < 0.02 and topic.settings["delete_retention_ms"]:
                 self.store.compact()
 
     def read_assigned(self) -> None:
