@@ -135,7 +135,9 @@ class Round:
                 ["compact"] * 3 + ["repartition"] * 2 + ["back_up", "restore", "vacuum", "rebuild"]
             )
             getattr(self, kind)()
-            if kind != "restore" or self.random.random() < 0.3:  # mostly it is written past the mirror's position first
+            # A restored store is mostly written past the mirror's position first. But a mirror notices reopened
+            # transactions only while they are open.
+            if kind != "restore" or self.random.random() < 0.3 or self.state.pending:
                 self.compare()
 
     # Writers
