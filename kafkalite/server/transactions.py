@@ -59,6 +59,8 @@ class Transactions:
             found = [one.name for one in transactional_ids(transaction) if one.state is State.ONGOING]
         self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(found)
         """The ids that may have an open transaction, with their last record and what it says."""
+        self._firsts: tuple[int, dict[TopicPartition, int]] = -1, {}
+        """An end offset of the transaction log, and where the first open transaction of each partition began then."""
 
     def claim(self, name: str, timeout_ms: int, claimed: tuple[int, int] | None) -> TransactionalId:
         """Let a producer begin with an id; this aborts the transaction of the one before. See `state_machine.Claim`."""
@@ -178,7 +180,14 @@ class Transactions:
 
     def stable_end(self, transaction: lmdb.Transaction, place: TopicPartition, end: int) -> int:
         """The last stable offset of a partition with this published end: no open transaction has a batch before it."""
-        return min([end, *(one.partitions[place] for one in self.open(transaction) if place in one.partitions)])
+        version, (known, firsts) = index.log_end(transaction, TRANSACTION_LOG)[0], self._firsts
+        if version != known:
+            firsts = {}
+            for one in self.open(transaction):
+                for added, offset in one.partitions.items():
+                    firsts[added] = min(offset, firsts.get(added, offset))
+            self._firsts = version, firsts
+        return min(end, firsts.get(place, end))
 
     def unstable(self, group_id: str) -> set[TopicPartition]:
         """Partitions whose offset an open transaction may change."""

@@ -462,3 +462,13 @@ def test_the_first_batch_of_a_producer_is_not_lost_in_a_repartition(
     assert isinstance(send(0), Appended)
     assert isinstance(send(1), Appended)
     assert [record.value for record in store.topic("t").read()] == [b"0", b"1"]
+
+
+def test_a_committed_fetch_reads_the_open_transactions_once_for_all_partitions(
+    store: kafkalite.Store, logs: PartitionLogs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store.topic("wide", partitions=50)
+    scans = Mock(wraps=logs.transactions.open)
+    monkeypatch.setattr(logs.transactions, "open", scans)
+    logs.fetch([Wanted(state(store, "wide"), number, 0, MOST) for number in range(50)], MOST, reads_committed=True)
+    assert scans.call_count == 1

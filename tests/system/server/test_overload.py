@@ -78,7 +78,7 @@ def groups(path: str) -> Row:
 
 
 LONG: Final = "x" * 32_767
-MOST_EXPENSIVE: Final = {
+COSTLIEST: Final = {
     "Produce": Row(
         "topic_data.partition_data",
         lambda n: {"index": n % MOST_PARTITIONS, "records": BOMBS[n % 2] if n < 200 else sent(b"v")},
@@ -236,14 +236,14 @@ def wide_store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[kafkalite.S
 
 
 def test_every_api_has_its_most_expensive_request() -> None:
-    assert MOST_EXPENSIVE.keys() == BY_NAME.keys()
+    assert COSTLIEST.keys() == BY_NAME.keys()
 
 
-@pytest.mark.parametrize("name", MOST_EXPENSIVE)
+@pytest.mark.parametrize("name", COSTLIEST)
 def test_a_second_client_continues(wide_store: kafkalite.Store, tmp_path: Path, name: str) -> None:
     api = BY_NAME[name]
     version = LAST_FOR_CLIENTS.get(api.key, api.last)
-    request = most_expensive(api, version, MOST_EXPENSIVE[name], wide_store.topic("t")._state.topic_id)
+    request = most_expensive(api, version, COSTLIEST[name], wide_store.topic("t")._state.topic_id)
     wide_store.backup(tmp_path / "copy.klite")
     with ThreadPoolExecutor(1) as thread, served(tmp_path / "copy.klite") as (pid, connect):
         greedy, other = connect(), connect()
@@ -272,7 +272,7 @@ def test_a_second_client_continues(wide_store: kafkalite.Store, tmp_path: Path, 
 
 def test_one_more_item_is_refused(tmp_path: Path) -> None:
     with served(tmp_path / "shop.klite") as (_, connect):
-        for name, row in MOST_EXPENSIVE.items():
+        for name, row in COSTLIEST.items():
             api = BY_NAME[name]
             if row.path and "." not in row.path and not row.max_count and LIMITS[api.key].max_items <= 10_000:
                 request, client = most_expensive(api, api.last, row, NO_UUID), connect()
