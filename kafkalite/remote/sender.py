@@ -213,6 +213,17 @@ class Sender:
                 found.setdefault(batch.topic, {})[batch.partition] = offset
         return found
 
+    def await_registration(self, seconds: float) -> None:
+        """Before an abort: wait until the client knows that the cluster has opened its transaction.
+
+        If librdkafka aborts while it is adding its first partition, the cluster can be left with an open transaction.
+        That would hide all later records of its partitions until it times out.
+        """
+        deadline = Deadline(seconds)
+        while self._in_flight and not self._held and not self.is_broken and not deadline.passed():
+            if not self._work(self.client.flush, min(SERVE_SECONDS, deadline.left())):
+                return
+
     def end_transaction(self, error: BaseException | None) -> None:
         """Give the records of a transaction their outcomes: their own, or its error."""
         held, self._held, self.missing = self._held, [], None

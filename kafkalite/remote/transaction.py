@@ -6,7 +6,7 @@ states are those of the base class.
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from confluent_kafka import KafkaException, TopicPartition
 
@@ -26,6 +26,8 @@ from kafkalite.write.encoder import TopicEncoder
 
 if TYPE_CHECKING:
     from kafkalite.groups.consumer_group import ConsumerGroup
+
+REGISTRATION_SECONDS: Final = 5.0
 
 
 @refuses({"send_offsets": "give the group to transaction(group), which commits its offsets"})
@@ -173,6 +175,7 @@ class Transaction(local.Transaction):
             return
         assert self._sender is not None
         try:
+            self._sender.await_registration(min(self._max_block, REGISTRATION_SECONDS))
             self._sender.client.abort_transaction(self._max_block)
             self._sender.flush(Deadline(self._max_block))  # for the outcomes of the records
         except (KafkaException, KafkaliteError):
