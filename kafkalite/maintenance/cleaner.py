@@ -182,8 +182,9 @@ class Cleaner:
     def _run_if_any_expires(self) -> None:
         """A store that keeps all records gains too little to slow down its appends."""
         engine = self._engine()
-        with contextlib.suppress(ClosedError):
-            if engine is not None and any(_cleanable(engine)):
+        with contextlib.suppress(ClosedError, StoreBusyError):
+            # Under WRITE: beside a fast writer, even a short snapshot makes the index grow by megabytes.
+            if engine is not None and engine.locks.write.holding(DEFAULT_TIMEOUT, lambda: any(_cleanable(engine))):
                 self._run_once()
 
     def free_space(self) -> None:
