@@ -117,8 +117,7 @@ def _seconds_until_due(engine: Engine) -> float:
         last_ms = index.cleaned(transaction, CATALOGUE_LOG).time_ms
         first_segment = index.SEGMENT_KEY.unpack(next(index.rows(transaction, index.SEGMENTS))[0])[1]
     elapsed_ms = clock.now_ms() - (last_ms or engine.journal.header(first_segment).created_ms)
-    interval_ms: int = engine.settings()["log_retention_check_interval_ms"]
-    return 0 if elapsed_ms < 0 else (interval_ms - elapsed_ms) / 1000  # the clock may have been set back
+    return 0 if elapsed_ms < 0 else _interval(engine) - elapsed_ms / 1000  # the clock may have been set back
 
 
 def _expire_groups(engine: Engine) -> None:
