@@ -334,7 +334,10 @@ class Engine:
         self.committer.wants_segment = False
 
     def _prepare_next(self, needed: int, deadline: Deadline, smallest: bool) -> None:
-        positions = self.index.positions()  # raises when the engine was closed before the lock was free
+        self.use()  # the engine may have been closed before the lock was free
+        write = self.locks.write
+        # Read under WRITE: beside a fast writer, even a short snapshot makes the index grow by megabytes.
+        positions = write.holding(deadline.timeout(), self.index.positions)
         wanted = segment.HEADER_SIZE + needed + FRAME_HEADER_SIZE
         if positions.spare_size >= max(wanted, 1):
             return
@@ -342,8 +345,7 @@ class Engine:
         before = 0 if smallest else positions.segment_size
         size = segment.next_size(before, needed + FRAME_HEADER_SIZE, settings["segment_bytes"])
         number = segment.number_of(positions.tail) + 1
-        write, timeout = self.locks.write, deadline.timeout()
-        if not write.holding(timeout, self.announce_spare, number, 0):  # no roll into it while it is overwritten
+        if not write.holding(deadline.timeout(), self.announce_spare, number, 0):  # no roll while it is overwritten
             return
         self.journal.segments.prepare(number, size, zeros=settings["durability"] != "none")
         self.journal.forget(number)
