@@ -14,7 +14,11 @@ kafkalite is not affiliated with the Apache Software Foundation; Apache Kafka is
 import importlib
 from typing import TYPE_CHECKING, Any
 
-from kafkalite.copying import copy_topics
+from kafkalite.api.copying import copy_topics
+from kafkalite.api.delivery import Delivery
+from kafkalite.api.producer import Producer
+from kafkalite.api.store import Store, connect
+from kafkalite.api.topic import Topic
 from kafkalite.errors import (
     AuthenticationError,
     ClosedError,
@@ -68,30 +72,26 @@ from kafkalite.errors import (
     UnsupportedError,
     WorkerError,
 )
+from kafkalite.formats.serde import JSON, MSGPACK, Serde, json, optional
+from kafkalite.local.read.iterators import RecordBatch
 from kafkalite.model import Acl, GroupMetadata, Record, RecordMetadata, TopicPartition
-from kafkalite.producer import Producer
-from kafkalite.read.iterators import RecordBatch
-from kafkalite.serde import JSON, MSGPACK, Serde, json, optional
-from kafkalite.store import Store, connect
-from kafkalite.topic import Topic
-from kafkalite.write.delivery import Delivery
 
 if TYPE_CHECKING:
-    from kafkalite.groups.admin import GroupInfo, GroupMember, GroupPartition
-    from kafkalite.groups.consumer_group import ConsumerGroup
-    from kafkalite.maintenance.backup import BackupReport
-    from kafkalite.maintenance.check import Report
-    from kafkalite.maintenance.cleaner import CompactReport
-    from kafkalite.maintenance.copy_topics import CopiedTopic
-    from kafkalite.maintenance.repair import RepairReport, repair
-    from kafkalite.maintenance.repair import check_store as check
-    from kafkalite.maintenance.stats import Stats
-    from kafkalite.maintenance.vacuum import VacuumReport, vacuum
+    from kafkalite.api.consumer_group import ConsumerGroup
+    from kafkalite.api.share_group import ShareGroup
+    from kafkalite.api.transaction import Transaction
+    from kafkalite.local.groups.admin import GroupInfo, GroupMember, GroupPartition
+    from kafkalite.local.share_groups.records import ShareRecord
     from kafkalite.server.server import Server, serve
-    from kafkalite.share_groups.records import ShareRecord
-    from kafkalite.share_groups.share_group import ShareGroup
     from kafkalite.sql.result import QueryResult
-    from kafkalite.transactions.transaction import Transaction
+    from kafkalite.storage.maintenance.backup import BackupReport
+    from kafkalite.storage.maintenance.check import Report
+    from kafkalite.storage.maintenance.cleaner import CompactReport
+    from kafkalite.storage.maintenance.copy_topics import CopiedTopic
+    from kafkalite.storage.maintenance.repair import RepairReport, repair
+    from kafkalite.storage.maintenance.repair import check_store as check
+    from kafkalite.storage.maintenance.stats import Stats
+    from kafkalite.storage.maintenance.vacuum import VacuumReport, vacuum
 
 __version__ = "0.1.0"
 
@@ -188,25 +188,25 @@ __all__ = [
 ]
 
 _LATER = {
-    "BackupReport": "kafkalite.maintenance.backup",
-    "CompactReport": "kafkalite.maintenance.cleaner",
-    "ConsumerGroup": "kafkalite.groups.consumer_group",
-    "CopiedTopic": "kafkalite.maintenance.copy_topics",
-    "GroupInfo": "kafkalite.groups.admin",
-    "GroupMember": "kafkalite.groups.admin",
-    "GroupPartition": "kafkalite.groups.admin",
+    "BackupReport": "kafkalite.storage.maintenance.backup",
+    "CompactReport": "kafkalite.storage.maintenance.cleaner",
+    "ConsumerGroup": "kafkalite.api.consumer_group",
+    "CopiedTopic": "kafkalite.storage.maintenance.copy_topics",
+    "GroupInfo": "kafkalite.local.groups.admin",
+    "GroupMember": "kafkalite.local.groups.admin",
+    "GroupPartition": "kafkalite.local.groups.admin",
     "QueryResult": "kafkalite.sql.result",
-    "RepairReport": "kafkalite.maintenance.repair",
-    "VacuumReport": "kafkalite.maintenance.vacuum",
-    "Report": "kafkalite.maintenance.check",
+    "RepairReport": "kafkalite.storage.maintenance.repair",
+    "VacuumReport": "kafkalite.storage.maintenance.vacuum",
+    "Report": "kafkalite.storage.maintenance.check",
     "Server": "kafkalite.server.server",
-    "ShareGroup": "kafkalite.share_groups.share_group",
-    "ShareRecord": "kafkalite.share_groups.records",
-    "Stats": "kafkalite.maintenance.stats",
-    "Transaction": "kafkalite.transactions.transaction",
-    "check": "kafkalite.maintenance.repair",
-    "repair": "kafkalite.maintenance.repair",
-    "vacuum": "kafkalite.maintenance.vacuum",
+    "ShareGroup": "kafkalite.api.share_group",
+    "ShareRecord": "kafkalite.local.share_groups.records",
+    "Stats": "kafkalite.storage.maintenance.stats",
+    "Transaction": "kafkalite.api.transaction",
+    "check": "kafkalite.storage.maintenance.repair",
+    "repair": "kafkalite.storage.maintenance.repair",
+    "vacuum": "kafkalite.storage.maintenance.vacuum",
     "serve": "kafkalite.server.server",
 }
 """Names that are imported on first use (PEP 562): groups and maintenance take as long to import as all the rest."""

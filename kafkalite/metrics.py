@@ -16,9 +16,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from kafkalite.errors import missing_extra
-from kafkalite.groups.admin import GroupInfo, list_groups
-from kafkalite.maintenance.stats import PartitionStats, PartitionWatch, Stats, gather
+from kafkalite.local.groups.admin import GroupInfo, list_groups
 from kafkalite.storage.handle import StoreHandle
+from kafkalite.storage.maintenance.stats import PartitionStats, PartitionWatch, Stats, gather
 
 try:
     from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily

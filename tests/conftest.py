@@ -34,9 +34,9 @@ import hypothesis
 import pytest
 
 import kafkalite
-from kafkalite import disk
-from kafkalite.maintenance.check import check
 from kafkalite.storage.engine import Engine, open_engine
+from kafkalite.storage.maintenance.check import check
+from kafkalite.system import disk
 from tests.kit.ledger import Reporter
 
 SEED_VARIABLE = "KAFKALITE_SEED"

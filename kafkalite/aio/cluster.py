@@ -13,16 +13,16 @@ from functools import cache, partial
 from typing import Any, Literal, Self, TypeVar, Unpack
 
 from kafkalite import config as settings_table
-from kafkalite import store as sync
-from kafkalite import topic as sync_topic
 from kafkalite.aio import consumer_group, producer, steps, store, topic, transaction
 from kafkalite.aio import host as hosts
 from kafkalite.aio.threads import OwnThread, Threads, tell_loop
 from kafkalite.aio.topic import handle_of
+from kafkalite.api import store as sync
+from kafkalite.api import topic as sync_topic
+from kafkalite.api.delivery import Delivery
 from kafkalite.config import ConfigMapping, ProducerSettings
+from kafkalite.local.read.iterators import BatchIterator
 from kafkalite.model import Headers, Position, RecordMetadata, Until
-from kafkalite.read.iterators import BatchIterator
-from kafkalite.write.delivery import Delivery
 
 C = TypeVar("C", bound=type)
 K = TypeVar("K")

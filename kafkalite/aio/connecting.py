@@ -6,10 +6,10 @@ from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Unpack
 
-from kafkalite import store as sync
 from kafkalite.aio import cluster
 from kafkalite.aio.store import Store
 from kafkalite.aio.threads import Threads, outcome
+from kafkalite.api import store as sync
 from kafkalite.config import ConfigMapping, StoreSettings
 from kafkalite.model import Durability
 

@@ -17,12 +17,12 @@ from kafkalite.aio.host import Host
 from kafkalite.aio.iteration import RECORDS_A_TURN
 from kafkalite.aio.steps import CANCELLED, NothingYet, Steps, nothing_yet
 from kafkalite.aio.threads import CALLBACKS, COMMITS
-from kafkalite.clock import Deadline
+from kafkalite.api import consumer_group as sync
 from kafkalite.errors import noted_on
-from kafkalite.groups import consumer_group as sync
-from kafkalite.groups.subscription import Subscription
+from kafkalite.local.groups.subscription import Subscription
+from kafkalite.local.read.iterators import RecordBatch
 from kafkalite.model import Record, TopicPartition
-from kafkalite.read.iterators import RecordBatch
+from kafkalite.system.clock import Deadline
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -4,12 +4,12 @@ import asyncio
 import contextlib
 from typing import Final
 
-from kafkalite import store as sync
 from kafkalite.aio.threads import READS, Threads
 from kafkalite.aio.waiting import Watch
+from kafkalite.api import store as sync
 from kafkalite.errors import ClosedError
-from kafkalite.processes.locks import is_free_within
 from kafkalite.storage.engine import Engine
+from kafkalite.system.locks import is_free_within
 
 TURNS: Final = 3
 """How many turns of the loop a look-up waits for another thread's, before a thread waits for it. Look-ups take

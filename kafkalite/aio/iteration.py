@@ -16,11 +16,11 @@ from typing import Any, Final, Generic, TypeVar
 from kafkalite.aio.host import Host
 from kafkalite.aio.steps import CANCELLED, NothingYet
 from kafkalite.aio.threads import OwnThread, outcome
-from kafkalite.clock import Deadline
 from kafkalite.errors import ConcurrentUseError
+from kafkalite.local.read import iterators
+from kafkalite.local.read.iterators import RecordBatch
 from kafkalite.model import Record
-from kafkalite.read import iterators
-from kafkalite.read.iterators import RecordBatch
+from kafkalite.system.clock import Deadline
 
 K = TypeVar("K")
 V = TypeVar("V")

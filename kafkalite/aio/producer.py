@@ -14,18 +14,18 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, Self, TypeVar, overload
 
-from kafkalite import producer as sync
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.host import Host
 from kafkalite.aio.threads import tell_loop
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
-from kafkalite.clock import Deadline
+from kafkalite.api import producer as sync
+from kafkalite.api.commit_queue import RETRY_SECONDS
+from kafkalite.api.delivery import Delivery, PendingBatch
 from kafkalite.errors import ClosedError, KafkaTimeoutError, noted_on
+from kafkalite.local.transactions.transactional_id import Identity
 from kafkalite.model import Headers, Raw, RecordMetadata
-from kafkalite.transactions.transactional_id import Identity
-from kafkalite.write.commit_queue import RETRY_SECONDS
-from kafkalite.write.delivery import Delivery, PendingBatch
+from kafkalite.system.clock import Deadline
 
 K = TypeVar("K")
 V = TypeVar("V")

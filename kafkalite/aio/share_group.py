@@ -13,10 +13,10 @@ from typing import Generic, Literal, Self, TypeVar
 from kafkalite.aio.host import Host
 from kafkalite.aio.iteration import RECORDS_A_TURN
 from kafkalite.aio.steps import CANCELLED, Steps, nothing_yet
+from kafkalite.api import share_group as sync
 from kafkalite.errors import ClosedError, noted_on
+from kafkalite.local.share_groups.records import ShareRecord
 from kafkalite.model import Record, TopicPartition
-from kafkalite.share_groups import share_group as sync
-from kafkalite.share_groups.records import ShareRecord
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -14,8 +14,8 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from kafkalite.aio.host import Host
 from kafkalite.aio.threads import COMMITS, outcome
-from kafkalite.clock import Deadline
 from kafkalite.errors import ClosedError, ConcurrentUseError
+from kafkalite.system.clock import Deadline
 
 T = TypeVar("T")
 

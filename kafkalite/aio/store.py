@@ -15,8 +15,6 @@ from pathlib import Path
 from typing import Any, Self, TypeVar, Unpack, overload
 
 from kafkalite import config as settings_table
-from kafkalite import store as sync
-from kafkalite import topic as sync_topic
 from kafkalite.aio.appending import Appender
 from kafkalite.aio.consumer_group import Callback, ConsumerGroup
 from kafkalite.aio.host import Host
@@ -28,19 +26,21 @@ from kafkalite.aio.steps import nothing_yet
 from kafkalite.aio.threads import CHORES, Threads, outcome, tell_loop
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
+from kafkalite.api import share_group as sync_share_group
+from kafkalite.api import store as sync
+from kafkalite.api import topic as sync_topic
 from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
-from kafkalite.groups.admin import GroupInfo
-from kafkalite.groups.subscription import given_group_settings, subscription
-from kafkalite.maintenance.backup import BackupReport, Progress
-from kafkalite.maintenance.check import Report
-from kafkalite.maintenance.cleaner import CompactReport
-from kafkalite.maintenance.stats import Stats
+from kafkalite.formats.serde import Serde, resolve, resolve_key
+from kafkalite.local.groups.admin import GroupInfo
+from kafkalite.local.groups.subscription import given_group_settings, subscription
+from kafkalite.local.read import iterators
+from kafkalite.local.read.iterators import source
 from kafkalite.model import Acl, Durability, Position, Raw, Record, TopicPartition, Until
-from kafkalite.read import iterators
-from kafkalite.read.iterators import source
-from kafkalite.serde import Serde, resolve, resolve_key
-from kafkalite.share_groups import share_group as sync_share_group
+from kafkalite.storage.maintenance.backup import BackupReport, Progress
+from kafkalite.storage.maintenance.check import Report
+from kafkalite.storage.maintenance.cleaner import CompactReport
+from kafkalite.storage.maintenance.stats import Stats
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -22,7 +22,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
 from kafkalite.errors import ClosedError
-from kafkalite.processes.background import BackgroundThread
+from kafkalite.system.background import BackgroundThread
 
 T = TypeVar("T")
 

@@ -7,16 +7,16 @@ raise at once. A thread commits.
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
-from kafkalite import topic as sync
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
 from kafkalite.aio.steps import nothing_yet
 from kafkalite.aio.threads import CHORES
+from kafkalite.api import topic as sync
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError
+from kafkalite.formats.serde import BatchSerde
+from kafkalite.local.read import iterators
+from kafkalite.local.read.iterators import RecordBatch
 from kafkalite.model import Headers, Position, Record, RecordMetadata, Until
-from kafkalite.read import iterators
-from kafkalite.read.iterators import RecordBatch
-from kafkalite.serde import BatchSerde
 from kafkalite.storage.commit import Append, Operation
 
 if TYPE_CHECKING:

@@ -16,10 +16,10 @@ from kafkalite.aio.host import Host
 from kafkalite.aio.steps import Steps
 from kafkalite.aio.threads import settled
 from kafkalite.aio.topic import Topic, handle_of
+from kafkalite.api import transaction as sync
+from kafkalite.api.delivery import Delivery
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
 from kafkalite.model import GroupMetadata, Headers, Raw, RecordMetadata, TopicPartition
-from kafkalite.transactions import transaction as sync
-from kafkalite.write.delivery import Delivery
 
 K = TypeVar("K")
 V = TypeVar("V")

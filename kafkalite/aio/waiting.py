@@ -9,9 +9,9 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kafkalite.clock import Deadline
-from kafkalite.processes.wakeup import Sleeper
 from kafkalite.storage.engine import Engine
+from kafkalite.system.clock import Deadline
+from kafkalite.system.wakeup import Sleeper
 
 MANY_LOGS: Final = 100
 SECONDS_PER_LOG: Final = 20e-6

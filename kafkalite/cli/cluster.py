@@ -11,13 +11,13 @@ from kafkalite.cli import output
 from kafkalite.cli.app import FAILED, LazyGroup, examples
 from kafkalite.cli.options import json_option, settings_option, store_argument
 from kafkalite.cli.serve import raise_open_file_limit
-from kafkalite.cluster.etcd import existing_etcd
-from kafkalite.cluster.etcd_process import own_etcd
-from kafkalite.cluster.host import Host
-from kafkalite.cluster.member import parse_peers
-from kafkalite.cluster.recovery import recover as recover_cluster
-from kafkalite.cluster.secret import Secret, make_secret
-from kafkalite.cluster.status import ask, summarize
+from kafkalite.replication.etcd import existing_etcd
+from kafkalite.replication.etcd_process import own_etcd
+from kafkalite.replication.host import Host
+from kafkalite.replication.member import parse_peers
+from kafkalite.replication.recovery import recover as recover_cluster
+from kafkalite.replication.secret import Secret, make_secret
+from kafkalite.replication.status import ask, summarize
 
 PEERS = "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
 

@@ -7,7 +7,6 @@ from typing import Any, Final
 import rich_click as click
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
 from kafkalite.cli.journal_walk import OpenJournal, open_journal
@@ -18,6 +17,7 @@ from kafkalite.storage import segment, superblock
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.index import Positions
 from kafkalite.storage.place import Place
+from kafkalite.system import disk
 
 STATES: Final = {
     "sealed": "closed cleanly",

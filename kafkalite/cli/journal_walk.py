@@ -13,15 +13,16 @@ from typing import NamedTuple
 
 import msgpack
 
-from kafkalite import CorruptRecordError, NotAStoreError, StoreNotFoundError, disk
+from kafkalite import CorruptRecordError, NotAStoreError, StoreNotFoundError
+from kafkalite.formats.records import batch
 from kafkalite.model import INTERNAL_TOPICS
-from kafkalite.records import batch
 from kafkalite.storage import catalogue, index, segment, superblock
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import Place, resolve
 from kafkalite.storage.segment import Extent, Header
 from kafkalite.storage.superblock import State, Superblock
+from kafkalite.system import disk
 
 
 class Damage(NamedTuple):

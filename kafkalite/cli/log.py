@@ -14,9 +14,9 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
 from kafkalite.cli.journal_walk import Damage, Logs, OpenJournal, open_journal
 from kafkalite.cli.options import json_option, store_argument
-from kafkalite.records import batch
-from kafkalite.records.compression import CODEC_NAMES
-from kafkalite.records.envelope import Envelope, parse
+from kafkalite.formats.records import batch
+from kafkalite.formats.records.compression import CODEC_NAMES
+from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.storage import frame, segment
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.storage.frame import Frame

@@ -26,12 +26,12 @@ from rich.table import Table
 from rich.text import Text
 
 import kafkalite
+from kafkalite.api.workers import pool
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.group import complete_group
 from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_or_cluster_argument
 from kafkalite.cli.verb import Verb
-from kafkalite.groups import worker_pool as pool
 
 FORMAT: Final = "[%(asctime)s] [PID %(process)d] [%(name)s] [%(levelname)s] %(message)s"
 TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSON, "msgpack": kafkalite.MSGPACK}

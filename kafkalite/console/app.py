@@ -24,7 +24,7 @@ from kafkalite.console.access import Access
 from kafkalite.console.live import Live
 from kafkalite.console.query import Queries
 from kafkalite.console.shown import shown
-from kafkalite.read.registered import is_registered, schemas_of
+from kafkalite.local.read.registered import is_registered, schemas_of
 
 STATIC: Final = Path(__file__).parent / "static"
 MOST_RECORDS: Final = 100

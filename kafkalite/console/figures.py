@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 import kafkalite
-from kafkalite.maintenance.stats import PartitionStats, PartitionWatch
 from kafkalite.model import REPARTITION_GAP
+from kafkalite.storage.maintenance.stats import PartitionStats, PartitionWatch
 
 
 class Look(NamedTuple):

@@ -11,7 +11,7 @@ from itertools import groupby
 from typing import Any, Final
 
 from kafkalite import Delivery, Store, Topic, Transaction
-from kafkalite.write.encoder import RawColumns, TopicEncoder
+from kafkalite.storage.encoder import RawColumns, TopicEncoder
 
 log: Final = logging.getLogger("kafkalite.mirror")
 

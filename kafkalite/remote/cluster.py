@@ -33,8 +33,7 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
-from kafkalite import clock, config, disk, model
-from kafkalite.clock import Deadline
+from kafkalite import config, model
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     ClosedError,
@@ -53,6 +52,8 @@ from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.remote.failure import failure
 from kafkalite.remote.refusal import refused
 from kafkalite.storage.catalogue import TopicState
+from kafkalite.system import clock, disk
+from kafkalite.system.clock import Deadline
 
 T = TypeVar("T")
 

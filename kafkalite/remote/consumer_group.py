@@ -9,17 +9,17 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kafkalite import model
-from kafkalite.clock import Deadline
+from kafkalite.api import consumer_group as local
+from kafkalite.api.in_flight import Write
 from kafkalite.errors import ConfigError, DeserializationError
-from kafkalite.groups import consumer_group as local
-from kafkalite.groups.in_flight import Write
-from kafkalite.groups.step import resolved
-from kafkalite.groups.subscription import Subscription
-from kafkalite.read.iterators import RecordBatch
-from kafkalite.records.checksum import hash64
+from kafkalite.formats.records.checksum import hash64
+from kafkalite.local.groups.step import resolved
+from kafkalite.local.groups.subscription import Subscription
+from kafkalite.local.read.iterators import RecordBatch
+from kafkalite.local.share_groups.records import letter_headers
 from kafkalite.remote.member import Member
 from kafkalite.remote.reading import Place, Run
-from kafkalite.share_groups.records import letter_headers
+from kafkalite.system.clock import Deadline
 
 if TYPE_CHECKING:
     from kafkalite.remote.store import Store

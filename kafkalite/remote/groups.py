@@ -7,11 +7,11 @@ from confluent_kafka import ConsumerGroupTopicPartitions
 
 from kafkalite import model
 from kafkalite.errors import UnknownTopicError
-from kafkalite.groups.admin import GroupInfo, GroupMember, GroupPartition, not_found
+from kafkalite.formats.schemas.internal_records import check_group_id
+from kafkalite.local.groups.admin import GroupInfo, GroupMember, GroupPartition, not_found
 from kafkalite.remote.cluster import Cluster
 from kafkalite.remote.failure import failure
 from kafkalite.remote.reading import Place
-from kafkalite.schemas.internal_records import check_group_id
 
 NO_EPOCH: Final = -1
 """Clients are not told a group's epoch."""

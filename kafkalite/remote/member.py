@@ -17,7 +17,7 @@ from typing import Any, Final, Self
 
 from confluent_kafka import ConsumerGroupState, KafkaError, KafkaException, TopicPartition
 
-from kafkalite import clock, model
+from kafkalite import model
 from kafkalite.errors import (
     CorruptRecordError,
     FencedMemberError,
@@ -26,15 +26,16 @@ from kafkalite.errors import (
     OffsetOutOfRangeError,
     UnknownTopicError,
 )
-from kafkalite.groups.step import resolved
-from kafkalite.groups.subscription import Subscription
+from kafkalite.local.groups.step import resolved
+from kafkalite.local.groups.subscription import Subscription
+from kafkalite.local.read.iterators import Source
 from kafkalite.log import log
-from kafkalite.read.iterators import Source
 from kafkalite.remote.cluster import CALL_SECONDS, Cluster, Consumer
 from kafkalite.remote.failure import failure
 from kafkalite.remote.reading import GROWTH_SECONDS, IDENTITY_SECONDS, Place, Run, fetched, place_of, run_of
 from kafkalite.remote.refusal import refused
 from kafkalite.storage.catalogue import TopicState
+from kafkalite.system import clock
 
 SERVE_SECONDS: Final = 1.0
 MAX_POLL_INTERVAL_MS: Final = 86_400_000

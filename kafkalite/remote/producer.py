@@ -4,19 +4,19 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from kafkalite import producer as local
-from kafkalite.clock import Deadline
+from kafkalite.api import producer as local
+from kafkalite.api.delivery import Delivery, PendingBatch, PendingGroup, delivery_of
+from kafkalite.api.topic import Topic
 from kafkalite.errors import ForkedError
 from kafkalite.model import Headers, Raw, RecordMetadata
 from kafkalite.remote.cluster import Cluster
 from kafkalite.remote.sender import Sender, SenderPool, encoder_of, one_record
 from kafkalite.remote.transaction import Transaction
-from kafkalite.topic import Topic
-from kafkalite.write.delivery import Delivery, PendingBatch, PendingGroup, delivery_of
-from kafkalite.write.encoder import TopicEncoder
+from kafkalite.storage.encoder import TopicEncoder
+from kafkalite.system.clock import Deadline
 
 if TYPE_CHECKING:
-    from kafkalite.groups.consumer_group import ConsumerGroup
+    from kafkalite.api.consumer_group import ConsumerGroup
 
 
 class Producer(local.Producer):

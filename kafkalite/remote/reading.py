@@ -17,7 +17,6 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, KafkaError, TopicPartition
 
-from kafkalite import clock
 from kafkalite.errors import (
     CorruptRecordError,
     DeserializationError,
@@ -26,11 +25,12 @@ from kafkalite.errors import (
     KafkaTimeoutError,
     OffsetOutOfRangeError,
 )
+from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
+from kafkalite.local.read.iterators import OneByOne, RecordBatch, Source, TimestampType, batch_of
 from kafkalite.model import Record
-from kafkalite.read.iterators import OneByOne, RecordBatch, Source, TimestampType, batch_of
-from kafkalite.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.remote.cluster import CALL_SECONDS, Cluster, Consumer
 from kafkalite.remote.failure import failure
+from kafkalite.system import clock
 
 K = TypeVar("K")
 V = TypeVar("V")

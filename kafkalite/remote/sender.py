@@ -12,20 +12,20 @@ from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException
 
-from kafkalite import clock, disk
-from kafkalite.clock import Deadline
+from kafkalite.api.callbacks import Callbacks
+from kafkalite.api.delivery import NO_OFFSET, PendingBatch, tokens
+from kafkalite.api.topic import Topic
 from kafkalite.errors import ConfigError, KafkaliteError, KafkaTimeoutError, SequenceError, TransactionStateError
+from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.log import Guard
 from kafkalite.model import Headers, RecordMetadata
-from kafkalite.processes.background import BackgroundThread
-from kafkalite.records.native import HeaderTuple
 from kafkalite.remote.cluster import Cluster, Producer
 from kafkalite.remote.failure import failure
 from kafkalite.storage.catalogue import TopicState
-from kafkalite.topic import Topic
-from kafkalite.write.callbacks import Callbacks
-from kafkalite.write.delivery import NO_OFFSET, PendingBatch, tokens
-from kafkalite.write.encoder import RawColumns, TopicEncoder
+from kafkalite.storage.encoder import RawColumns, TopicEncoder
+from kafkalite.system import clock, disk
+from kafkalite.system.background import BackgroundThread
+from kafkalite.system.clock import Deadline
 
 SERVE_SECONDS: Final = 0.1
 PATIENCE: Final = 0.02

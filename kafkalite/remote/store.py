@@ -5,18 +5,18 @@ from functools import partial
 from typing import Any, Final
 
 from kafkalite import config as settings_table
-from kafkalite import store as local
+from kafkalite.api import consumer_group as local_group
+from kafkalite.api import store as local
 from kafkalite.config import ConfigMapping
 from kafkalite.errors import UnsupportedError, missing_extra
-from kafkalite.groups import consumer_group as local_group
-from kafkalite.groups.admin import GroupInfo, check_offset
+from kafkalite.formats.schemas.internal_records import check_group_id
+from kafkalite.formats.serde import BatchSerde
+from kafkalite.local.groups.admin import GroupInfo, check_offset
+from kafkalite.local.read.iterators import Batches, Source, check_partition
+from kafkalite.local.transactions.transactional_id import check_transactional_id
 from kafkalite.model import TopicPartition, Until
-from kafkalite.read.iterators import Batches, Source, check_partition
 from kafkalite.remote.refusal import SQL, refused, refuses
-from kafkalite.schemas.internal_records import check_group_id
-from kafkalite.serde import BatchSerde
 from kafkalite.storage.catalogue import TopicState, check_name
-from kafkalite.transactions.transactional_id import check_transactional_id
 
 try:
     from kafkalite.remote.cluster import Cluster

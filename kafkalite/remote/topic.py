@@ -4,15 +4,15 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from kafkalite import config as settings_table
-from kafkalite import topic as local
+from kafkalite.api import topic as local
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError
+from kafkalite.formats.serde import BatchSerde
+from kafkalite.local.read.iterators import Batches, Source, check_partition, resolve_range
 from kafkalite.model import Headers, Position, RecordMetadata, Until
-from kafkalite.read.iterators import Batches, Source, check_partition, resolve_range
 from kafkalite.remote.reading import ClusterBatches
 from kafkalite.remote.refusal import SQL, refuse_expectations, refuses
 from kafkalite.remote.sender import one_record
-from kafkalite.serde import BatchSerde
 from kafkalite.storage.catalogue import TopicState
 
 if TYPE_CHECKING:

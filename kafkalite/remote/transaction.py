@@ -10,22 +10,22 @@ from typing import TYPE_CHECKING, Any, Final
 
 from confluent_kafka import KafkaException, TopicPartition
 
-from kafkalite.clock import Deadline
+from kafkalite.api import transaction as local
+from kafkalite.api.delivery import Delivery, PendingGroup, delivery_of
+from kafkalite.api.topic import Topic
+from kafkalite.api.transaction import Phase
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError
+from kafkalite.local.transactions import offsets as group_transaction
 from kafkalite.model import Headers, Raw, RecordMetadata
 from kafkalite.remote.cluster import Cluster
 from kafkalite.remote.failure import failure
 from kafkalite.remote.refusal import refuse_expectations, refuses
 from kafkalite.remote.sender import Sender, SenderPool, encoder_of, one_record
-from kafkalite.topic import Topic
-from kafkalite.transactions import offsets as group_transaction
-from kafkalite.transactions import transaction as local
-from kafkalite.transactions.transaction import Phase
-from kafkalite.write.delivery import Delivery, PendingGroup, delivery_of
-from kafkalite.write.encoder import TopicEncoder
+from kafkalite.storage.encoder import TopicEncoder
+from kafkalite.system.clock import Deadline
 
 if TYPE_CHECKING:
-    from kafkalite.groups.consumer_group import ConsumerGroup
+    from kafkalite.api.consumer_group import ConsumerGroup
 
 REGISTRATION_SECONDS: Final = 5.0
 

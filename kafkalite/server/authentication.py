@@ -16,7 +16,6 @@ from functools import partial
 from ipaddress import ip_address
 from typing import Any, Final
 
-from kafkalite import clock, disk
 from kafkalite.aio.threads import LOGINS
 from kafkalite.errors import AuthenticationError, UnsupportedError, missing_extra
 from kafkalite.server.authorizer import Client
@@ -25,6 +24,7 @@ from kafkalite.server.request_stream import RequestStream
 from kafkalite.storage import users
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.users import Credential
+from kafkalite.system import clock, disk
 
 ANONYMOUS: Final = "ANONYMOUS"
 PLAIN: Final = "PLAIN"

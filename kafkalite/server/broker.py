@@ -4,6 +4,7 @@ from typing import Any
 
 from kafkalite.aio.host import Host
 from kafkalite.aio.threads import Threads
+from kafkalite.api.store import Store
 from kafkalite.errors import ConfigError
 from kafkalite.server.appending import Appender
 from kafkalite.server.authorizer import Authorizer
@@ -15,7 +16,6 @@ from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.share_groups import ShareGroups
 from kafkalite.server.throttle import Throttle
 from kafkalite.server.topics import Topics
-from kafkalite.store import Store
 
 
 class Broker:

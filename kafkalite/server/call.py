@@ -6,9 +6,9 @@ from typing import Any, NamedTuple, TypeVar
 
 from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import UnknownTopicError
-from kafkalite.groups.classic_events import Event
+from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.local.groups.classic_events import Event
 from kafkalite.model import AclOperation, ResourceType
-from kafkalite.schemas.fields import NO_UUID
 from kafkalite.server.authentication import Authentication
 from kafkalite.server.authorizer import Client
 from kafkalite.server.broker import Broker

@@ -11,10 +11,10 @@ from functools import partial
 
 import lmdb
 
-from kafkalite import clock, disk
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
-from kafkalite.groups import admin, classic_log
-from kafkalite.groups.classic_events import (
+from kafkalite.formats.schemas.internal_records import check_group_id
+from kafkalite.local.groups import admin, classic_log
+from kafkalite.local.groups.classic_events import (
     Answer,
     Code,
     Event,
@@ -28,18 +28,18 @@ from kafkalite.groups.classic_events import (
     Tick,
     refused,
 )
-from kafkalite.groups.classic_group import ClassicGroup
-from kafkalite.groups.member import beginning
+from kafkalite.local.groups.classic_group import ClassicGroup
+from kafkalite.local.groups.member import beginning
+from kafkalite.local.share_groups.membership import is_share_group
 from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
-from kafkalite.schemas.internal_records import check_group_id
 from kafkalite.server.admission import Admission, MemberKey, Peer
 from kafkalite.server.offsets import Offsets, Write, commit
-from kafkalite.share_groups.membership import is_share_group
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.system import clock, disk
 
 
 def new_member_id(client_id: str) -> str:

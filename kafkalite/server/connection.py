@@ -13,17 +13,17 @@ from typing import Any, Final, NamedTuple
 from kafkalite.aio.threads import READS
 from kafkalite.config import KIB
 from kafkalite.errors import AuthenticationError, InvalidRequestError, KafkaliteError, UnsupportedError
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.apis import APIS
+from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.formats.schemas.apis.fetch import FETCH
+from kafkalite.formats.schemas.apis.produce import PRODUCE
+from kafkalite.formats.schemas.apis.sasl_authenticate import SASL_AUTHENTICATE
+from kafkalite.formats.schemas.apis.sasl_handshake import SASL_HANDSHAKE
+from kafkalite.formats.schemas.apis.share_fetch import SHARE_FETCH
+from kafkalite.formats.schemas.message import Chunk
+from kafkalite.formats.schemas.request_header import decode_header
 from kafkalite.log import log
-from kafkalite.schemas.api import Api
-from kafkalite.schemas.apis import APIS
-from kafkalite.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.schemas.apis.fetch import FETCH
-from kafkalite.schemas.apis.produce import PRODUCE
-from kafkalite.schemas.apis.sasl_authenticate import SASL_AUTHENTICATE
-from kafkalite.schemas.apis.sasl_handshake import SASL_HANDSHAKE
-from kafkalite.schemas.apis.share_fetch import SHARE_FETCH
-from kafkalite.schemas.message import Chunk
-from kafkalite.schemas.request_header import decode_header
 from kafkalite.server.apis import HANDLERS
 from kafkalite.server.authentication import Authentication
 from kafkalite.server.broker import Broker

@@ -22,18 +22,17 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 
-from kafkalite import clock, config
+from kafkalite import config
 from kafkalite.errors import ConfigError, FencedMemberError, KafkaliteError, StaleMemberEpochError
-from kafkalite.groups.classic_events import Code
-from kafkalite.groups.group_log import groups_with_clients, load
-from kafkalite.groups.heartbeat import LATE_MS, members_of_store
-from kafkalite.groups.member import Membership
-from kafkalite.groups.state_machine import LEAVE_EPOCH, NONE, STATIC_LEAVE_EPOCH, GroupError, Member, Partitions
+from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from kafkalite.formats.schemas.internal_records import MAX_MEMBER_ID_SIZE, check_group_id
+from kafkalite.local.groups.classic_events import Code
+from kafkalite.local.groups.group_log import groups_with_clients, load
+from kafkalite.local.groups.heartbeat import LATE_MS, members_of_store
+from kafkalite.local.groups.member import Membership
+from kafkalite.local.groups.state_machine import LEAVE_EPOCH, NONE, STATIC_LEAVE_EPOCH, GroupError, Member, Partitions
 from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
-from kafkalite.processes.member_file import HEARTBEAT, file_name
-from kafkalite.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from kafkalite.schemas.internal_records import MAX_MEMBER_ID_SIZE, check_group_id
 from kafkalite.server.admission import Admission, MemberKey, Peer, subscription_bytes
 from kafkalite.server.classic_groups import new_member_id
 from kafkalite.server.error_code import RefusalError
@@ -43,6 +42,8 @@ from kafkalite.server.patterns import matching
 from kafkalite.storage.catalogue import UNFINISHED
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import read_positions
+from kafkalite.system import clock
+from kafkalite.system.member_file import HEARTBEAT, file_name
 
 ASSIGNORS: Final = {None: None, "uniform": "cooperative-sticky", "range": "range"}
 """Kafka's names for the strategies of a server; without a name the group chooses."""

@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, cast
 
 from kafkalite.errors import NotLeaderError
-from kafkalite.schemas.api import Api
-from kafkalite.schemas.apis import APIS
-from kafkalite.schemas.message import decode, encode
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.apis import APIS
+from kafkalite.formats.schemas.message import decode, encode
 from kafkalite.server.authorizer import Client
 from kafkalite.server.broker import Broker
 from kafkalite.server.brokers import Envelope

@@ -20,14 +20,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
-from kafkalite import disk
+from kafkalite.api.store import Store
 from kafkalite.errors import ConfigError
 from kafkalite.model import AclOperation, ResourceType
 from kafkalite.server.authentication import ANONYMOUS, is_password
 from kafkalite.server.authorizer import Authorizer, Client
 from kafkalite.server.limits import descriptors
 from kafkalite.server.server import ANYWHERE, listen
-from kafkalite.store import Store
+from kafkalite.system import disk
 
 MAX_CONNECTIONS: Final = 256
 CLOSING_CONNECTIONS: Final = 16

@@ -9,8 +9,8 @@ epoch that it read last.
 from typing import Final
 
 from kafkalite.errors import CorruptRecordError
-from kafkalite.read.log_reader import bounds, read_batch
-from kafkalite.records.envelope import Envelope, parse
+from kafkalite.formats.records.envelope import Envelope, parse
+from kafkalite.local.read.log_reader import bounds, read_batch
 from kafkalite.storage import index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine

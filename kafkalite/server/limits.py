@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 
 from kafkalite.aio.threads import CHORES, COMMITS, READS, SCANS
 from kafkalite.config import MIB
-from kafkalite.schemas.apis import APIS
-from kafkalite.schemas.fields import Array, Struct, fields_of
+from kafkalite.formats.schemas.apis import APIS
+from kafkalite.formats.schemas.fields import Array, Struct, fields_of
 from kafkalite.storage.journal import MAX_MAPS
 
 MAX_REQUEST_ITEMS: Final = 1 << 17

@@ -13,13 +13,13 @@ import weakref
 from collections import Counter
 from typing import Final, NamedTuple
 
-from kafkalite import disk
 from kafkalite.errors import KafkaliteError
 from kafkalite.log import log
 from kafkalite.server.broker import Broker
 from kafkalite.server.connection import Connection
 from kafkalite.server.limits import descriptors
 from kafkalite.server.request_stream import TRANSFER_SECONDS, Buffers, RequestStream
+from kafkalite.system import disk
 
 SWEEP_SECONDS: Final = 1.0
 """Seconds between two checks for silent peers. Also the pause before it accepts clients again after a failure."""

@@ -8,12 +8,12 @@ import threading
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
 
+from kafkalite.api.store import Store
 from kafkalite.errors import KafkaliteError
 from kafkalite.server.authorizer import Client
 from kafkalite.server.http_server import Access, Handler, HttpError, HttpServer, Response
 from kafkalite.server.tls import StrPath, server_context
 from kafkalite.storage.acls import CLUSTER
-from kafkalite.store import Store
 
 
 def serve_metrics(

@@ -19,9 +19,9 @@ from kafkalite.errors import (
     TransactionStateError,
     UnknownTransactionalIdError,
 )
-from kafkalite.groups import admin
-from kafkalite.groups.admin import Committed
-from kafkalite.groups.classic_events import Code
+from kafkalite.local.groups import admin
+from kafkalite.local.groups.admin import Committed
+from kafkalite.local.groups.classic_events import Code
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append

@@ -18,7 +18,6 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
-from kafkalite import clock
 from kafkalite.errors import (
     CorruptRecordError,
     InvalidRecordError,
@@ -28,22 +27,23 @@ from kafkalite.errors import (
     OffsetOutOfRangeError,
     RecordTooLargeError,
 )
+from kafkalite.formats.records import envelope, kafka_v2
+from kafkalite.formats.records.conversion import ConvertedBatches
+from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, TRANSACTIONAL, SealedBatch
+from kafkalite.formats.records.kafka_v2 import Budget, Checked
+from kafkalite.formats.records.markers import Markers
+from kafkalite.local.read import log_reader
+from kafkalite.local.read.log_reader import LogReader
 from kafkalite.model import TopicPartition
-from kafkalite.read import log_reader
-from kafkalite.read.log_reader import LogReader
-from kafkalite.records import envelope, kafka_v2
-from kafkalite.records.conversion import ConvertedBatches
-from kafkalite.records.envelope import CODEC_BITS, LOG_APPEND_TIME, TRANSACTIONAL, SealedBatch
-from kafkalite.records.kafka_v2 import Budget, Checked
-from kafkalite.records.markers import Markers
 from kafkalite.server.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.transactions import ProducerOf, Transactions
 from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.encoder import missing_key
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import BatchRow
-from kafkalite.write.encoder import missing_key
+from kafkalite.system import clock
 
 LATEST: Final = -1
 EARLIEST: Final = -2

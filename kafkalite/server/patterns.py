@@ -6,10 +6,10 @@ Python's `re` must never see one: it can take years for a short text, and no oth
 from collections.abc import Iterable
 from typing import Any, Final
 
-from kafkalite import clock
 from kafkalite.config import MIB
 from kafkalite.errors import UnsupportedError, missing_extra
 from kafkalite.server.error_code import RefusalError
+from kafkalite.system import clock
 
 INVALID_REGULAR_EXPRESSION: Final = 128
 MAX_PATTERN_MEMORY: Final = MIB

@@ -15,10 +15,10 @@ import threading
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from kafkalite import clock
 from kafkalite.errors import KafkaliteError, SequenceError
-from kafkalite.records.envelope import FIELDS, HEADER_SIZE, MAGIC_V2, PREFIX_SIZE
+from kafkalite.formats.records.envelope import FIELDS, HEADER_SIZE, MAGIC_V2, PREFIX_SIZE
 from kafkalite.storage.commit import SEQUENCE_LIMIT, next_sequence
+from kafkalite.system import clock
 
 MAX_GAPS: Final = 50_000
 """Beyond this many, the oldest gap is forgotten."""

@@ -17,8 +17,8 @@ from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Final
 
+from kafkalite.formats.schemas.message import Chunk
 from kafkalite.log import log
-from kafkalite.schemas.message import Chunk
 
 SIZE: Final = Struct(">i")
 SMALLEST: Final = 8

@@ -15,11 +15,11 @@ from ipaddress import ip_address
 from typing import Any, Final, Self, Unpack
 
 from kafkalite import config as settings_table
-from kafkalite import disk
 from kafkalite.aio.threads import tell_loop
+from kafkalite.api.store import Store, connect
 from kafkalite.config import ConfigMapping, ServerSettings
 from kafkalite.errors import ConfigError, StoreBusyError, noted_on
-from kafkalite.records.checksum import crc32c
+from kafkalite.formats.records.checksum import crc32c
 from kafkalite.server import forwarding
 from kafkalite.server.apis import HANDLERS
 from kafkalite.server.broker import Broker
@@ -27,7 +27,7 @@ from kafkalite.server.brokers import Cluster, Envelope
 from kafkalite.server.listener import Listener
 from kafkalite.server.tls import server_context
 from kafkalite.storage.engine import Engine
-from kafkalite.store import Store, connect
+from kafkalite.system import disk
 
 PORT: Final = 9092
 """Kafka's."""

@@ -11,19 +11,19 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from kafkalite import clock
 from kafkalite.aio.host import Host
 from kafkalite.errors import KafkaliteError, UnknownTopicError
+from kafkalite.formats.schemas.internal_records import check_group_id
+from kafkalite.local.share_groups.membership import Client
 from kafkalite.log import Guard
-from kafkalite.schemas.internal_records import check_group_id
 from kafkalite.server.admission import Admission, MemberKey, Peer, subscription_bytes
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.limits import descriptors
 from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.share_member import Place, ServedMember
-from kafkalite.share_groups.membership import Client
 from kafkalite.storage.catalogue import TopicState
+from kafkalite.system import clock
 
 SESSION_TIMEOUT_S: Final = 45.0
 TICK_SECONDS: Final = 0.1

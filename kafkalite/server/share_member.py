@@ -12,22 +12,22 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from kafkalite import clock
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
+from kafkalite.formats.records import envelope
+from kafkalite.formats.records.envelope import Envelope
+from kafkalite.local.share_groups.member import report_archived
+from kafkalite.local.share_groups.membership import Client
+from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, Visit
+from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acknowledgement, Acquired, Verb
 from kafkalite.model import TopicPartition
-from kafkalite.processes.member_file import MemberFile, new_name
-from kafkalite.records import envelope
-from kafkalite.records.envelope import Envelope
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.partition_log import Fetched, PartitionLogs, Wanted
-from kafkalite.share_groups.member import report_archived
-from kafkalite.share_groups.membership import Client
-from kafkalite.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, Visit
-from kafkalite.share_groups.state_machine import MAX_OFFSET, Acknowledgement, Acquired, Verb
 from kafkalite.storage import index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
+from kafkalite.system import clock
+from kafkalite.system.member_file import MemberFile, new_name
 
 GROUP_ID_NOT_FOUND: Final = 69
 INVALID_RECORD_STATE: Final = 121

@@ -9,9 +9,9 @@ import math
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from kafkalite import clock
 from kafkalite.server.authorizer import Authorizer
 from kafkalite.storage.quotas import CLIENT_ID, CONSUMER, USER, Entity
+from kafkalite.system import clock
 
 WINDOW_SECONDS: Final = 10
 """Also the longest wait, which clients survive without a timeout. What is left of it is added to the next one."""

@@ -8,11 +8,11 @@ import threading
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from kafkalite.api.store import Store
 from kafkalite.errors import TopicSettingsError, UnknownTopicError, UnknownTopicIdError
-from kafkalite.schemas.fields import NO_UUID
+from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.error_code import RefusalError
 from kafkalite.storage.catalogue import UNFINISHED, TopicState, check_partitions
-from kafkalite.store import Store
 
 MOST_PARTITIONS: Final = 10_000
 """Most partitions that a client may give a topic at once, and add with one request, as in Kafka."""

@@ -14,18 +14,11 @@ from typing import NamedTuple
 
 import lmdb
 
-from kafkalite import clock
 from kafkalite.errors import InvalidProducerEpochError, KafkaliteError, ProducerFencedError, TransactionStateError
-from kafkalite.groups.admin import Committed
-from kafkalite.groups.group_log import Topics
-from kafkalite.log import Guard
-from kafkalite.model import TopicPartition
-from kafkalite.schemas.internal_records import TransactionLog
-from kafkalite.storage import index, internal
-from kafkalite.storage.commit import Append, new_producer_id
-from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import TRANSACTION_LOG
-from kafkalite.transactions.state_machine import (
+from kafkalite.formats.schemas.internal_records import TransactionLog
+from kafkalite.local.groups.admin import Committed
+from kafkalite.local.groups.group_log import Topics
+from kafkalite.local.transactions.state_machine import (
     Add,
     Claim,
     End,
@@ -35,8 +28,15 @@ from kafkalite.transactions.state_machine import (
     TransactionalId,
     refuse_fenced,
 )
-from kafkalite.transactions.transaction_log import decoded, read, step, transactional_ids
-from kafkalite.transactions.transactional_id import check_transactional_id
+from kafkalite.local.transactions.transaction_log import decoded, read, step, transactional_ids
+from kafkalite.local.transactions.transactional_id import check_transactional_id
+from kafkalite.log import Guard
+from kafkalite.model import TopicPartition
+from kafkalite.storage import index, internal
+from kafkalite.storage.commit import Append, new_producer_id
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.internal import TRANSACTION_LOG
+from kafkalite.system import clock
 
 EventFor = Callable[[lmdb.Transaction], Event]
 

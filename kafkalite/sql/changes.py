@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any, Final, NoReturn
 
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError, UnknownTopicError, UnsupportedError
-from kafkalite.read.chunk import Chunk
+from kafkalite.local.read.chunk import Chunk
 from kafkalite.sql.aggregation import Aggregation, Groups, is_aggregated
 from kafkalite.sql.database import Guard, add_table, connect
 from kafkalite.sql.insertion import NOTHING, Insertion, as_records, copied, is_copy, name_of, results

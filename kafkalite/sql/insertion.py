@@ -19,21 +19,22 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 import duckdb
 
-from kafkalite import clock, config
+from kafkalite import config
+from kafkalite.api.transaction import Transaction
 from kafkalite.errors import OffsetOutOfRangeError, QueryError, UnknownTopicError
-from kafkalite.groups.admin import read_offsets
-from kafkalite.maintenance.repartition import REPEATS
+from kafkalite.local.groups.admin import read_offsets
+from kafkalite.local.read.arrow import OWN
+from kafkalite.local.read.chunk import Chunk, ChunkIterator, latest
+from kafkalite.local.read.iterators import source
+from kafkalite.local.transactions.transactional_id import Identity
 from kafkalite.model import GroupMetadata, TopicPartition
-from kafkalite.read.arrow import OWN
-from kafkalite.read.chunk import Chunk, ChunkIterator, latest
-from kafkalite.read.iterators import source
 from kafkalite.sql.aggregation import Groups
 from kafkalite.sql.names import AnyTopic, handle
 from kafkalite.sql.statement import Parameters
 from kafkalite.sql.syntax import Node, quoted
 from kafkalite.storage.handle import StoreHandle
-from kafkalite.transactions.transaction import Transaction
-from kafkalite.transactions.transactional_id import Identity
+from kafkalite.storage.maintenance.repartition import REPEATS
+from kafkalite.system import clock
 
 LONGEST_TARGET: Final = 200
 """Characters of the target's name that are in a statement's name, which may have 249."""

@@ -9,7 +9,7 @@ from typing import Final
 import duckdb
 
 from kafkalite.errors import OffsetOutOfRangeError, UnknownTopicError
-from kafkalite.read.chunk import latest
+from kafkalite.local.read.chunk import latest
 from kafkalite.sql.database import add_table
 from kafkalite.sql.names import AnyTopic
 from kafkalite.sql.stream import TopicStream

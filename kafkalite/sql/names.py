@@ -8,10 +8,10 @@ from typing import Any, Final
 
 import duckdb
 
+from kafkalite.api.topic import Topic
 from kafkalite.errors import QueryError, UnsupportedError
-from kafkalite.serde import resolve, resolve_key
+from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.storage.handle import StoreHandle
-from kafkalite.topic import Topic
 
 AnyTopic = Topic[Any, Any]
 

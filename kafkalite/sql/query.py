@@ -6,8 +6,8 @@ from typing import Any, Final, TypeVar
 import duckdb
 
 from kafkalite.errors import QueryError, UnsupportedError
-from kafkalite.read.arrow import OWN, layout
-from kafkalite.read.iterators import source
+from kafkalite.local.read.arrow import OWN, layout
+from kafkalite.local.read.iterators import source
 from kafkalite.sql import changes
 from kafkalite.sql.database import Guard, add_table, connect
 from kafkalite.sql.names import AnyTopic, explained, handle, mentioned

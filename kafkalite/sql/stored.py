@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable
 
-from kafkalite.read import log_reader
-from kafkalite.read.arrow import EARLIEST_MS, LATEST_MS
-from kafkalite.read.chunk import Chunk, ChunkIterator, latest
-from kafkalite.read.iterators import Range, Source
-from kafkalite.read.table import latest_of_all
+from kafkalite.local.read import log_reader
+from kafkalite.local.read.arrow import EARLIEST_MS, LATEST_MS
+from kafkalite.local.read.chunk import Chunk, ChunkIterator, latest
+from kafkalite.local.read.iterators import Range, Source
+from kafkalite.local.read.table import latest_of_all
 from kafkalite.sql.table import Condition
 from kafkalite.storage.engine import Engine
 

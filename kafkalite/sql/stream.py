@@ -3,18 +3,18 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from kafkalite.clock import Deadline
 from kafkalite.errors import OffsetOutOfRangeError
+from kafkalite.formats.serde.typed import TypedSerde
+from kafkalite.local.read import log_reader
+from kafkalite.local.read.arrow import layout
+from kafkalite.local.read.chunk import Chunk, ChunkIterator
+from kafkalite.local.read.iterators import Range, Source, source
 from kafkalite.log import log
-from kafkalite.read import log_reader
-from kafkalite.read.arrow import layout
-from kafkalite.read.chunk import Chunk, ChunkIterator
-from kafkalite.read.iterators import Range, Source, source
-from kafkalite.serde.typed import TypedSerde
 from kafkalite.sql.names import AnyTopic
 from kafkalite.sql.stored import narrowed
 from kafkalite.sql.table import Condition, TopicTable
 from kafkalite.storage.handle import StoreHandle
+from kafkalite.system.clock import Deadline
 
 
 class TopicStream(Iterator[Chunk]):

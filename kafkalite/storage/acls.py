@@ -14,13 +14,13 @@ from typing import Final, get_args
 import lmdb
 import msgpack
 
-from kafkalite import disk
 from kafkalite.errors import ConfigError
 from kafkalite.model import Acl, AclOperation, PatternType, Permission, ResourceType
 from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import CATALOGUE_LOG, Fact
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
+from kafkalite.system import disk
 
 CLUSTER: Final = "kafka-cluster"
 """The name of the only resource of type CLUSTER."""

@@ -31,7 +31,7 @@ from typing import Any, Final
 import lmdb
 import msgpack
 
-from kafkalite import clock, config, disk
+from kafkalite import config
 from kafkalite.errors import (
     CorruptRecordError,
     InvalidPartitionsError,
@@ -40,11 +40,12 @@ from kafkalite.errors import (
     UnknownPartitionError,
     UnknownTopicError,
 )
+from kafkalite.formats.records import native
+from kafkalite.formats.records.envelope import SealedBatch
+from kafkalite.formats.records.native import Columns
 from kafkalite.model import INTERNAL_TOPICS
-from kafkalite.records import native
-from kafkalite.records.envelope import SealedBatch
-from kafkalite.records.native import Columns
 from kafkalite.storage import index
+from kafkalite.system import clock, disk
 
 CATALOGUE_LOG: Final = 0
 FIRST_USER_LOG: Final = 16

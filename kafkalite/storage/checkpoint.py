@@ -18,13 +18,13 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final, NamedTuple
 
-from kafkalite import disk
 from kafkalite.config import MIB
-from kafkalite.processes.locks import CleanerLock
-from kafkalite.records.checksum import hash64
+from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import index, segment
 from kafkalite.storage.index import Index
 from kafkalite.storage.place import Place
+from kafkalite.system import disk
+from kafkalite.system.locks import CleanerLock
 
 LEAST_GROWTH: Final = 64 * MIB
 """A checkpoint is taken when the segments since the last one have this many bytes, and at least as many as the index.

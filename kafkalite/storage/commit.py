@@ -19,8 +19,7 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 
-from kafkalite import config, disk
-from kafkalite.clock import Deadline
+from kafkalite import config
 from kafkalite.errors import (
     InvalidProducerEpochError,
     KafkaliteError,
@@ -31,18 +30,20 @@ from kafkalite.errors import (
     StoreFailedError,
     UnknownPartitionError,
 )
-from kafkalite.processes.locks import Locks, is_free_within
-from kafkalite.processes.shared_page import Flushed, SharedPage
-from kafkalite.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
-from kafkalite.records.envelope import SealedBatch
-from kafkalite.records.partitioner import KeyPartitions
-from kafkalite.records.split import split
+from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
+from kafkalite.formats.records.envelope import SealedBatch
+from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.formats.records.split import split
 from kafkalite.storage import catalogue, frame, index, internal, key_index, segment
 from kafkalite.storage.catalogue import CATALOGUE_LOG, FIRST_USER_LOG, TopicState
 from kafkalite.storage.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.leadership import Leadership
 from kafkalite.storage.segment import BYTE_MASK
+from kafkalite.system import disk
+from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import Locks, is_free_within
+from kafkalite.system.shared_page import Flushed, SharedPage
 
 REMEMBERED_BATCHES: Final = 5
 SEQUENCE_LIMIT: Final = 2**31

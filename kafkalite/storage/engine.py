@@ -16,8 +16,7 @@ from typing import Any, Final
 
 import lmdb
 
-from kafkalite import config, disk
-from kafkalite.clock import Deadline
+from kafkalite import config
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -35,11 +34,6 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.log import Guard, log
-from kafkalite.processes import background
-from kafkalite.processes.locks import FIRST_BYTE, SERVER, HeldForFork, interrupted_call, is_free_within
-from kafkalite.processes.member_file import MemberFiles
-from kafkalite.processes.shared_page import ARMED_MASK
-from kafkalite.processes.wakeup import Wakeup
 from kafkalite.storage import catalogue, checkpoint, index, opening, segment, superblock
 from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
 from kafkalite.storage.commit import Append, Committer, Decide, NeedsSegment, Operation
@@ -48,6 +42,12 @@ from kafkalite.storage.frame import HEADER_SIZE as FRAME_HEADER_SIZE
 from kafkalite.storage.index import Positions
 from kafkalite.storage.leadership import Follows
 from kafkalite.storage.place import Place, resolve
+from kafkalite.system import background, disk
+from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import FIRST_BYTE, SERVER, HeldForFork, interrupted_call, is_free_within
+from kafkalite.system.member_file import MemberFiles
+from kafkalite.system.shared_page import ARMED_MASK
+from kafkalite.system.wakeup import Wakeup
 
 DEFAULT_TIMEOUT: Final = 60.0
 LEFTOVERS_TIMEOUT: Final = 1.0

@@ -22,8 +22,6 @@ from typing import Any, Final
 
 import lmdb
 
-from kafkalite import clock, disk
-from kafkalite.clock import Deadline
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -32,12 +30,14 @@ from kafkalite.errors import (
     StoreFailedError,
     StoreFullError,
 )
-from kafkalite.processes.locks import Locks, is_free_within
-from kafkalite.processes.shared_page import SharedPage
 from kafkalite.storage import index
 from kafkalite.storage.commit import FAILED_FOR_GOOD, flush_failed
 from kafkalite.storage.index import Index, Positions
 from kafkalite.storage.journal import Journal
+from kafkalite.system import clock, disk
+from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import Locks, is_free_within
+from kafkalite.system.shared_page import SharedPage
 
 LONGEST_PAUSE: Final = 0.010
 SHORTEST_PAUSE: Final = 50e-6

@@ -18,9 +18,8 @@ from typing import Final, NamedTuple
 
 import lmdb
 
-from kafkalite import disk
 from kafkalite.errors import CorruptRecordError
-from kafkalite.records.envelope import Envelope, parse
+from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.storage import frame, index, internal, key_index, segment
 from kafkalite.storage.catalogue import CATALOGUE_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import next_state, segment_row
@@ -29,6 +28,7 @@ from kafkalite.storage.frame import Frame
 from kafkalite.storage.index import BatchRow, Positions
 from kafkalite.storage.recovery import End, delete_batches, sealed
 from kafkalite.storage.segment import Header
+from kafkalite.system import disk
 
 HEAD_SIZE: Final = frame.HEADER_SIZE
 

@@ -27,9 +27,9 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from kafkalite.errors import StoreVersionError
-from kafkalite.records.checksum import batch_digest, hash64
-from kafkalite.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
-from kafkalite.records.envelope import LENGTH_FIELD_END, PREFIX, PREFIX_SIZE, SealedBatch
+from kafkalite.formats.records.checksum import batch_digest, hash64
+from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
+from kafkalite.formats.records.envelope import LENGTH_FIELD_END, PREFIX, PREFIX_SIZE, SealedBatch
 
 MAGIC: Final = b"klfr"
 HEAD: Final = Struct(">4sBBHIIQQ")

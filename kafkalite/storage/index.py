@@ -45,12 +45,12 @@ from typing import Any, Final, NamedTuple, cast
 import lmdb
 import msgpack
 
-from kafkalite import clock, disk
-from kafkalite.clock import Deadline
 from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError
 from kafkalite.log import log
-from kafkalite.processes.locks import is_own
-from kafkalite.processes.shared_page import Flushed, SharedPage
+from kafkalite.system import clock, disk
+from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import is_own
+from kafkalite.system.shared_page import Flushed, SharedPage
 
 SCHEMA: Final = 6
 MAP_SIZE: Final = 1 << 34

@@ -15,11 +15,11 @@ from typing import Final
 
 import lmdb
 
-from kafkalite import clock
-from kafkalite.records import native
-from kafkalite.records.envelope import HEADER_SIZE, SealedBatch, parse
+from kafkalite.formats.records import native
+from kafkalite.formats.records.envelope import HEADER_SIZE, SealedBatch, parse
 from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import CATALOGUE_LOG, FIRST_USER_LOG
+from kafkalite.system import clock
 
 OFFSETS_LOG: Final = 1
 TRANSACTION_LOG: Final = 2

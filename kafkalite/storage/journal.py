@@ -12,11 +12,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary, ref
 
-from kafkalite import clock, disk
 from kafkalite.errors import CorruptRecordError, StorePermissionError
 from kafkalite.storage import frame, segment
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.segment import BYTE_MASK, NUMBER_SHIFT, Extent, Header, Mark, OpenSegment, Segments
+from kafkalite.system import clock, disk
 
 MAX_MAPS: Final = 128
 """Segments that a process maps at one time, for all its stores: each needs a descriptor."""

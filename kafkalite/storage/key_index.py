@@ -21,15 +21,15 @@ from typing import Final, NamedTuple
 
 import lmdb
 
-from kafkalite.clock import Deadline
 from kafkalite.errors import CorruptRecordError, OffsetConflictError, TopicSettingsError, UnsupportedError
-from kafkalite.records import batch
-from kafkalite.records.envelope import Envelope
-from kafkalite.records.native import Columns
+from kafkalite.formats.records import batch
+from kafkalite.formats.records.envelope import Envelope
+from kafkalite.formats.records.native import Columns
 from kafkalite.storage import catalogue, frame, index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.journal import Journal
+from kafkalite.system.clock import Deadline
 
 NO_RECORD: Final = -1
 """In place of an offset: the key has no record, or its last record is a tombstone."""

@@ -1,6 +1,6 @@
 """Leadership: who may append to a replicated store.
 
-In such a store only the process that leads the cluster appends (`kafkalite.cluster`). It writes a commit into the
+In such a store only the process that leads the cluster appends (`kafkalite.replication`). It writes a commit into the
 journal, sends it to the other hosts, and waits until all that are in sync have it on disk. Only then does it commit the
 rows of the index. So on every host the index ends exactly where the published journal ends. What lies behind that in
 the journal has no effect, and can be cut off. In a store that is not replicated there is no `Leadership`.
@@ -9,8 +9,8 @@ the journal has no effect, and can be cut off. In a store that is not replicated
 from pathlib import Path
 from typing import Final, Protocol
 
-from kafkalite import disk
 from kafkalite.errors import NotLeaderError, OutcomeUnknownError
+from kafkalite.system import disk
 
 LEADER_FILE: Final = "leader"
 """In `run/`: the leader's address, as this host's node knows it."""

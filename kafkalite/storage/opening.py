@@ -23,7 +23,6 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 
-from kafkalite import clock, disk
 from kafkalite.config import MIB
 from kafkalite.errors import (
     CorruptRecordError,
@@ -34,11 +33,8 @@ from kafkalite.errors import (
     StoreNotFoundError,
     StorePermissionError,
 )
+from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
-from kafkalite.processes import member_file, permissions
-from kafkalite.processes.locks import Locks
-from kafkalite.processes.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, left_behind
-from kafkalite.records.checksum import hash64
 from kafkalite.storage import catalogue, checkpoint, frame, index, recovery, segment, superblock
 from kafkalite.storage.index import Index
 from kafkalite.storage.journal import Journal
@@ -46,6 +42,9 @@ from kafkalite.storage.place import SUPERBLOCK_NAME, Place, resolve
 from kafkalite.storage.recovery import End, Recovered
 from kafkalite.storage.segment import Header
 from kafkalite.storage.superblock import State, Superblock
+from kafkalite.system import clock, disk, member_file, permissions
+from kafkalite.system.locks import Locks
+from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, left_behind
 
 NO_BOOT_ID: Final = bytes(16)
 OPEN_TIMEOUT: Final = 60.0

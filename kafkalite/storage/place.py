@@ -12,10 +12,10 @@ import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kafkalite.disk import Access
 from kafkalite.errors import ConfigError
-from kafkalite.processes import permissions
 from kafkalite.storage.segment import DirectorySegments, Segments, SingleFileSegments
+from kafkalite.system import permissions
+from kafkalite.system.disk import Access
 
 SUPERBLOCK_NAME: Final = "superblock"
 BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")

@@ -32,7 +32,7 @@ from typing import Final, NamedTuple
 import lmdb
 
 from kafkalite.errors import CorruptRecordError
-from kafkalite.records.envelope import Envelope, SealedBatch, parse
+from kafkalite.formats.records.envelope import Envelope, SealedBatch, parse
 from kafkalite.storage import frame, index, internal, key_index, segment
 from kafkalite.storage.catalogue import CATALOGUE_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import next_state, segment_row, state_with_copy

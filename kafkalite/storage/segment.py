@@ -29,13 +29,13 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, Literal, NamedTuple, Protocol
 
-from kafkalite import disk
 from kafkalite.config import KIB
-from kafkalite.disk import Access
 from kafkalite.errors import ClosedError, CorruptRecordError, StoreGoneError
-from kafkalite.processes.permissions import of_directory_store
-from kafkalite.records.checksum import hash64
+from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import superblock
+from kafkalite.system import disk
+from kafkalite.system.disk import Access
+from kafkalite.system.permissions import of_directory_store
 
 MAGIC: Final = b"klsegmnt"
 FORMAT_VERSION: Final = 1

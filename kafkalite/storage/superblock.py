@@ -35,9 +35,9 @@ from enum import IntEnum
 from struct import Struct
 from typing import Final, NamedTuple
 
-from kafkalite import disk
 from kafkalite.errors import CorruptRecordError, NotAStoreError, StoreVersionError
-from kafkalite.records.checksum import hash64
+from kafkalite.formats.records.checksum import hash64
+from kafkalite.system import disk
 
 MAGIC: Final = b"kafkalit"
 FORMAT_VERSION: Final = 1

@@ -15,12 +15,12 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
-from kafkalite import disk
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
+from kafkalite.system import disk
 
 MECHANISMS: Final[Mapping[str, str]] = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 """The mechanisms, and the hash function of each."""

@@ -21,11 +21,11 @@ from typing import Any, Final
 from unittest import mock
 
 import kafkalite
-from kafkalite import clock, disk
 from kafkalite.config import GIB, KIB, MIB
-from kafkalite.maintenance import segment_space
-from kafkalite.maintenance.cleaner import cleaner_of
-from kafkalite.processes.locks import CleanerLock
+from kafkalite.storage.maintenance import segment_space
+from kafkalite.storage.maintenance.cleaner import cleaner_of
+from kafkalite.system import clock, disk
+from kafkalite.system.locks import CleanerLock
 
 MONTH_MS: Final = 30 * 24 * 3_600_000
 HOUR_MS: Final = 3_600_000

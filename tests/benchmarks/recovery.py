@@ -12,9 +12,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import kafkalite
-from kafkalite import disk
-from kafkalite.processes import background
 from kafkalite.storage.place import resolve
+from kafkalite.system import background, disk
 from tests.default.storage.kit import abandon
 
 RECORD: int = 1000

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from kafkalite.maintenance import check
+from kafkalite.storage.maintenance import check
 from tests.kit.manual_clock import ManualClock
 
 HERE = Path(__file__).parent

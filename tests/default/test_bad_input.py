@@ -20,10 +20,10 @@ from kafkalite import (
     StoreLocationError,
     StorePermissionError,
     StoreVersionError,
-    disk,
 )
-from kafkalite.records.checksum import hash64
+from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import superblock
+from kafkalite.system import disk
 
 OpenStore = Callable[..., Store]
 

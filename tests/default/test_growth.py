@@ -24,7 +24,7 @@ from kafkalite import (
     Topic,
     TopicSettingsError,
 )
-from kafkalite.records.partitioner import KeyPartitions
+from kafkalite.formats.records.partitioner import KeyPartitions
 from tests.conftest import OpenStore
 
 PATIENCE: Final = 60

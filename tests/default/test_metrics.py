@@ -9,7 +9,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import kafkalite
-from kafkalite.groups.admin import alter_offsets
+from kafkalite.local.groups.admin import alter_offsets
 from kafkalite.metrics import FAMILIES, StoreCollector
 
 ROOT = Path(__file__).parents[2]

@@ -28,7 +28,7 @@ from typing import Final, Self
 
 import lmdb
 
-from kafkalite import disk
+from kafkalite.system import disk
 
 Buffers = Sequence[bytes | memoryview]
 

@@ -27,7 +27,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Any, Final
 
-from kafkalite import disk
+from kafkalite.system import disk
 
 PATIENCE_S: Final = 60.0
 """How long to wait for what must happen: only a hang meets it, not a slow machine."""

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, Self
 
-from kafkalite import clock
+from kafkalite.system import clock
 
 NEVER: Final = 2**63 - 1
 """When an operation ended that was not answered."""

@@ -25,10 +25,11 @@ from typing import ClassVar, Final, NamedTuple
 
 import pytest
 
-from kafkalite import clock, producer
-from kafkalite.processes.background import BackgroundThread
-from kafkalite.processes.wakeup import Sleeper
-from kafkalite.write import encoder
+from kafkalite.api import producer
+from kafkalite.storage import encoder
+from kafkalite.system import clock
+from kafkalite.system.background import BackgroundThread
+from kafkalite.system.wakeup import Sleeper
 
 PATIENCE_S: Final = 60.0
 """A real time limit that only a hang reaches."""
@@ -48,7 +49,7 @@ class Task(NamedTuple):
 
 
 class ManualClock:
-    """All three clocks of `kafkalite.clock`, and the tasks that wait for them."""
+    """All three clocks of `kafkalite.system.clock`, and the tasks that wait for them."""
 
     current: ClassVar["ManualClock | None"] = None
 

@@ -9,10 +9,10 @@
         with Machine(place, image) as rebooted:         # its files as the power cut left them, another boot id
             prove(kafkalite.connect(place / "store.klite"))
 
-`Machine` stands in for the functions of `kafkalite.disk`. Files keep their identity (device and inode) when an image
+`Machine` stands in for the functions of `system.disk`. Files keep their identity (device and inode) when an image
 is brought back, and an index always has the same one, as where the file system gives a freed inode out again: so
 nothing but what the store itself wrote down may decide whether an index is trusted. The index (LMDB writes it past
-`kafkalite.disk`) and `run/` are no part of a disk: a machine only keeps what the index looked like before each change.
+`system.disk`) and `run/` are no part of a disk: a machine only keeps what the index looked like before each change.
 
 `Disk` is the strictest reading of POSIX. A flush of a file makes its bytes and its size durable, not its name; a flush
 of a directory makes the names in it durable, not the name of the directory itself. Of what was not flushed, a power
@@ -38,7 +38,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
-from kafkalite import disk
+from kafkalite.system import disk
 
 SECTOR: Final = 512
 PAGE: Final = 4096

@@ -29,7 +29,7 @@ from types import TracebackType
 from typing import IO, Final, Self
 
 import kafkalite
-from kafkalite.clock import Deadline
+from kafkalite.system.clock import Deadline
 
 PATIENCE_S: Final = 60.0
 GRANDCHILD_PATIENCE_S: Final = 10.0

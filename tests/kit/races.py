@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
 from kafkalite import Delivery, Store
-from kafkalite.clock import Deadline
+from kafkalite.system.clock import Deadline
 
 PATIENCE_S: Final = 60.0
 

@@ -22,13 +22,13 @@ from struct import Struct
 from typing import Any, NamedTuple, Self
 
 import kafkalite
-from kafkalite import disk
-from kafkalite.records import batch
+from kafkalite.formats.records import batch
 from kafkalite.storage import opening, recovery, segment, superblock
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import resolve
 from kafkalite.storage.recovery import End, Scan
 from kafkalite.storage.superblock import State
+from kafkalite.system import disk
 from tests.default.storage.kit import abandon
 
 LAYOUTS = ("s.klite", "s")

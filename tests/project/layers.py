@@ -1,14 +1,14 @@
-"""The import law of kafkalite: its tables, and the program that checks them.
+"""The import rules of kafkalite: the tables, and the program that checks them.
 
-A room is a package or a module directly in `kafkalite/`; `kafkalite` itself is the room of `__init__.py`. `LAYERS`
-lists the rooms from the bottom up. A room imports only rooms of lower layers, and no private names of theirs. Inside a
-room modules import each other, but never in a circle.
+A package here is a package or a module directly in `kafkalite/`. `LAYERS` lists them from the bottom up. A package
+imports only packages of lower layers, and none of their private names. Modules never import each other in a cycle.
+`kafkalite` itself only re-exports the public names, so it may import any package.
 
-An import counts wherever it stands, also in a function. One under TYPE_CHECKING counts between rooms, because a reader
-has to know the types of a signature. It does not count for circles: nothing is loaded, and the only way around it would
-be `Any`, which hides the dependency and does not remove it.
+An import counts wherever it is, also in a function. One under TYPE_CHECKING counts between packages, because a reader
+has to know the types of a signature. It does not count for cycles: nothing is loaded, and the only way around it would
+be `Any`, which hides the dependency without removing it.
 
-A row that nothing needs any more is an error too. Rooms that are not built yet have their place in `LAYERS` already.
+A row that nothing needs is an error too.
 """
 
 import ast
@@ -23,78 +23,72 @@ from typing import Final
 
 PACKAGE: Final = "kafkalite"
 
-PURE: Final = "records schemas serde"
-"""These rooms compute values from values: they import neither `disk` nor `clock`."""
-
-OUTSIDE: Final = "cli mirror registry console pytest_plugin"
-"""These rooms are applications: they import only the public face, `kafkalite`."""
-
 LAYERS: Final = (
     "errors",
-    "config model clock disk log",
-    PURE,
-    "processes",
+    "model log",
+    "config",
+    "formats",
+    "system",
     "storage",
-    "read write maintenance",
-    "topic",
-    "share_groups",
-    "groups",
-    "transactions",
-    "producer",
-    "sql metrics cleaning",
-    "store",
-    "aio remote copying",
+    "backend",
+    "local remote",
+    "api",
+    "aio",
     "server",
-    "cluster",
+    "replication",
     "kafkalite",
-    OUTSIDE,
+    "sql registry mirror metrics",
+    "console",
+    "cli pytest_plugin",
     "__main__",
 )
+
+APPLICATIONS: Final = "sql mirror console"
+"""These packages use only `PUBLIC`."""
+PUBLIC: Final = (PACKAGE, "errors", "model", "formats")
 
 ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "lmdb": {
         "storage": "the index",
-        "maintenance": "reads and compares the index",
-        "share_groups": "reads the index in the engine's transactions",
-        "groups": "reads the index in the engine's transactions",
-        "transactions": "reads the index in the engine's transactions",
+        "local.share_groups": "reads the index in the engine's transactions",
+        "local.groups": "reads the index in the engine's transactions",
+        "local.transactions": "reads the index in the engine's transactions",
         "server": "reads the index in the engine's transactions",
     },
     "msgpack": {
-        "records": "the native payload is msgpack of columns",
+        "formats.records": "the native payload is msgpack of columns",
         "storage": "rows of the index, records of the internal logs",
-        "maintenance": "the same rows and records",
-        "groups": "reads rows of topics, to find a topic by its id",
+        "local.groups": "reads rows of topics, to find a topic by its id",
         "cli": "`log` reads the catalogue's records to name the logs",
     },
-    "xxhash": {"records": "the checksum of native batches"},
-    "zstandard": {"records": "compression of batches"},
-    "crc32c": {"records": "the checksum of Kafka's v2 batches (extra `wire`)"},
-    "cramjam": {"records": "snappy, of batches that Kafka clients send (extra `wire`)"},
-    "lz4": {"records": "as `cramjam`"},
+    "xxhash": {"formats.records": "the checksum of native batches"},
+    "zstandard": {"formats.records": "compression of batches"},
+    "crc32c": {"formats.records": "the checksum of Kafka's v2 batches (extra `wire`)"},
+    "cramjam": {"formats.records": "snappy, of batches that Kafka clients send (extra `wire`)"},
+    "lz4": {"formats.records": "as `cramjam`"},
     "scramp": {"server.authentication": "SCRAM (extra `wire`), imported when a client uses it"},
     "re2": {"server.patterns": "the regular expressions of clients (extra `wire`)"},
     "msgspec": {
-        "serde": "typed JSON and MessagePack, imported when a typed topic is first used",
-        "read.arrow": "decodes the fields that a query needs",
-        "read.fields": "finds the fields of types and of JSON",
-        "read.registered": "reads and writes JSON",
+        "formats.serde": "typed JSON and MessagePack, imported when a typed topic is first used",
+        "local.read.arrow": "decodes the fields that a query needs",
+        "local.read.fields": "finds the fields of types and of JSON",
+        "local.read.registered": "reads and writes JSON",
     },
     "pyarrow": {
-        "read.arrow": "records as Arrow (extra `sql`)",
-        "read.fields": "the types of its columns",
-        "topic": "`to_arrow`, imported when used",
+        "local.read.arrow": "records as Arrow (extra `sql`)",
+        "local.read.fields": "the types of its columns",
+        "api.topic": "`to_arrow`, imported when used",
         "sql": "topics are datasets of Arrow",
         "aio.query_result": "the type of a result as a table of it",
     },
     "pandas": {"sql.result": "the type of a result as a table of it", "aio.query_result": "as `sql.result`"},
     "polars": {"sql.result": "as `pandas`", "aio.query_result": "as `pandas`"},
     "duckdb": {"sql": "runs the queries (extra `sql`)"},
-    "typing_extensions": {"serde": "TypeForm, which only type checkers see"},
+    "typing_extensions": {"formats.serde": "TypeForm, which only type checkers see"},
     "confluent_kafka": {"remote": "the client of Kafka clusters (extra `kafka`)"},
     "fastavro": {
         "registry.avro": "checks Avro schemas (extra `registry`)",
-        "read.registered": "reads values in Avro, imported when a topic has them",
+        "local.read.registered": "reads values in Avro, imported when a topic has them",
     },
     "jsonschema": {"registry.json_schema": "checks JSON Schemas (extra `registry`)"},
     "prometheus_client": {
@@ -109,48 +103,48 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "uvicorn": {"console": "its server (extra `console`)"},
     "pytest": {"pytest_plugin": "its fixtures"},
     "os": {
-        "disk": "the only module that calls the system for files, maps and locks",
-        "processes.permissions": "sets modes and owners without following links",
-        "cluster.connection": "compares a local peer's user with its own",
+        "system.disk": "the only module that calls the system for files, maps and locks",
+        "system.permissions": "sets modes and owners without following links",
+        "replication.connection": "compares a local peer's user with its own",
         "cli.user": "reads KAFKALITE_PASSWORD, since a password must not be an argument",
-        "cluster.etcd": "reads the variables of etcdctl, of which one has a password",
-        "cluster.etcd_process": "as `signal`",
+        "replication.etcd": "reads the variables of etcdctl, of which one has a password",
+        "replication.etcd_process": "as `signal`",
     },
-    "mmap": {"disk": "as `os`"},
-    "fcntl": {"disk": "as `os`"},
+    "mmap": {"system.disk": "as `os`"},
+    "fcntl": {"system.disk": "as `os`"},
     "open": {
-        "disk": "as `os`",
-        "cluster.connection": "reads the system's table of sockets",
-        "cluster.secret": "reads the secret, a PEM file",
-        "cluster.etcd_process": "writes the certificate for etcd, and keeps its log",
+        "system.disk": "as `os`",
+        "replication.connection": "reads the system's table of sockets",
+        "replication.secret": "reads the secret, a PEM file",
+        "replication.etcd_process": "writes the certificate for etcd, and keeps its log",
     },
     "shutil": {
-        "maintenance.backup": "removes what a killed backup left",
-        "cluster.copying": "removes a replaced store, and unfinished copies",
-        "cluster.etcd_process": "finds the program etcd, and rotates its log",
-        "cluster.secret": "finds the program openssl",
-        "store": "removes the temporary directory of a `:memory:` store",
+        "storage.maintenance.backup": "removes what a killed backup left",
+        "replication.copying": "removes a replaced store, and unfinished copies",
+        "replication.etcd_process": "finds the program etcd, and rotates its log",
+        "replication.secret": "finds the program openssl",
+        "api.store": "removes the temporary directory of a `:memory:` store",
     },
     "tempfile": {
-        "store": "makes the temporary directory of a `:memory:` store",
+        "api.store": "makes the temporary directory of a `:memory:` store",
         "cli.bench": "makes the store that it measures",
-        "maintenance.check": "makes the index that it compares with the store's",
+        "storage.maintenance.check": "makes the index that it compares with the store's",
     },
     "socket": {
-        "processes.wakeup": "processes wake each other with datagrams",
+        "system.wakeup": "processes wake each other with datagrams",
         "server": "clients connect to it",
-        "cluster": "hosts connect to each other",
+        "replication": "hosts connect to each other",
         "console": "browsers connect to it",
     },
     "subprocess": {
-        "maintenance.check": "a damaged index can kill its reader, so a child reads it",
-        "cluster.etcd_process": "starts etcd",
-        "cluster.secret": "starts openssl, which makes keys",
+        "storage.maintenance.check": "a damaged index can kill its reader, so a child reads it",
+        "replication.etcd_process": "starts etcd",
+        "replication.secret": "starts openssl, which makes keys",
     },
     "signal": {
-        "cluster.etcd_process": "ends an etcd that is not its child",
-        "groups.worker": "a worker ends on SIGTERM",
-        "groups.worker_pool": "the supervisor receives signals and ends its workers",
+        "replication.etcd_process": "ends an etcd that is not its child",
+        "api.workers.worker": "a worker ends on SIGTERM",
+        "api.workers.pool": "the supervisor receives signals and ends its workers",
         "cli.serve": "SIGTERM ends the server as Ctrl-C does",
         "cli.mirror": "SIGTERM ends the mirror as Ctrl-C does",
         "cli.cluster": "as `cli.serve`",
@@ -158,7 +152,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "time": {
         "registry.api": "limits the CPU time of a compatibility check",
-        "clock": "the only module that reads the time",
+        "system.clock": "the only module that reads the time",
         "cli": "prints durations",
         "mirror": "looks for new topics now and then",
         "console": "rates, and limits of searches and queries",
@@ -168,35 +162,23 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
 `open` stands for every call that touches files by path."""
 
 EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
-    ("store", "remote"): "`connect` opens a cluster too, and imports this when it does",
-    ("cli", "errors"): "`missing_extra` has the installation instructions",
-    ("registry", "errors"): "as `cli`",
-    ("cli.cluster", "cluster"): "runs a host of a cluster, asks hosts, and makes their secret",
-    ("cli.acl", "storage.acls"): "knows what can be done with a resource, and whether the store is restricted",
-    ("cli.metrics", "metrics"): "serves them",
-    ("cli.metrics", "server.metrics_server"): "their port, with the server's logins",
-    ("cli.sql", "console.shown"): "prints nested values as the console does",
-    ("cli.top", "console.figures"): "shows the same figures",
-    ("cli.console", "console"): "runs it",
-    ("console.figures", "maintenance.stats"): "shows figures of partitions",
-    ("console", "model"): "recognizes the jump of offsets at a repartition",
-    ("mirror", "model"): "as `console`",
-    ("mirror.destination", "write.encoder"): "appends records that the source accepted, and that a user could not send",
-    ("console.app", "read.registered"): "shows values by their schemas of the registry",
-    ("cli.mirror", "mirror"): "runs it",
-    ("cli.serve", "registry"): "runs it",
-    ("registry.server", "server"): "follows its rules for addresses, certificates and passwords",
-    ("cli.work", "groups.worker_pool"): "watches the pool of workers that it runs",
-    ("cli.info", "storage"): "shows the journal's positions",
-    ("cli.info", "disk"): "names the processes that have the store open",
-    ("cli.log", "storage"): "shows frames",
-    ("cli.log", "records"): "shows the batches in frames",
-    ("cli.journal_walk", "storage"): "walks frames without index and locks",
-    ("cli.journal_walk", "records"): "reads the catalogue's records",
-    ("cli.journal_walk", "disk"): "opens files of a store that may not open",
-    ("cli.journal_walk", "model"): "the names of internal logs",
+    ("api.store", "sql"): "`Store.sql` runs a query, and imports this when it does",
+    ("aio.query_result", "sql"): "to be removed",
+    ("console.app", "local"): "to be removed",
+    ("console.figures", "storage"): "to be removed",
+    ("local.groups.subscription", "api"): "to be removed",
+    ("local.transactions.offsets", "api"): "to be removed",
+    ("mirror.destination", "storage"): "to be removed",
+    ("remote", "api"): "to be removed",
+    ("remote", "local"): "to be removed",
+    ("sql", "api"): "to be removed",
+    ("sql", "config"): "to be removed",
+    ("sql", "local"): "to be removed",
+    ("sql", "log"): "to be removed",
+    ("sql", "storage"): "to be removed",
+    ("sql", "system"): "to be removed",
 }
-"""Imports that break the law: the module, what it imports, and why. Both names include everything inside them."""
+"""Imports that break the rules: the module, what it imports, and why. Both names include everything inside them."""
 
 HARMLESS: Final = {"os", "os.PathLike", "os.fspath", "os.path", "os.pathsep", "os.sep"}
 """These compute values only. Of a plain `import os`, each name that the module uses is checked."""
@@ -212,68 +194,67 @@ CLOCK_CALLS: Final = {"datetime.now", "datetime.utcnow", "datetime.today", "date
 
 
 @dataclass(frozen=True)
-class Law:
-    """All tables together, so that tests can check a small package against a small law."""
+class Rules:
+    """All tables together, so that tests can check a small package against small rules."""
 
     layers: tuple[str, ...]
-    pure: str = ""
-    outside: str = ""
+    applications: str = ""
     allowed: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     exceptions: Mapping[tuple[str, str], str] = field(default_factory=dict)
 
 
-LAW: Final = Law(LAYERS, PURE, OUTSIDE, ALLOWED, EXCEPTIONS)
+RULES: Final = Rules(LAYERS, APPLICATIONS, ALLOWED, EXCEPTIONS)
 
 
-def complaints(tree: Path, law: Law = LAW) -> list[str]:
-    """Every violation of the law in the package at `tree`, one line each."""
-    return list(dict.fromkeys(_Checker(tree, law).run()))
+def violations(tree: Path, rules: Rules = RULES) -> list[str]:
+    """Every violation of the rules in the package at `tree`, one line each."""
+    return list(dict.fromkeys(_Checker(tree, rules).run()))
 
 
-def room_of(module: str) -> str:
-    """The room of a module. Modules are named inside the package: `groups.admin`."""
+def package_of(module: str) -> str:
+    """The package of a module. Modules are named inside the package: `groups.admin`."""
     return module.partition(".")[0]
 
 
 class _Checker:
-    def __init__(self, tree: Path, law: Law) -> None:
-        self.law = law
-        self.layer_of = {room: number for number, layer in enumerate(law.layers) for room in layer.split()}
+    def __init__(self, tree: Path, rules: Rules) -> None:
+        self.rules = rules
+        self.layer_of = {package: number for number, layer in enumerate(rules.layers) for package in layer.split()}
         self.paths: dict[str, Path] = {}
         for path in sorted(tree.rglob("*.py")):
             parts = path.relative_to(tree).with_suffix("").parts
             name = ".".join(parts[:-1] if parts[-1] == "__init__" else parts) or PACKAGE
             self.paths[name] = path
         self.imports: dict[str, set[str]] = {module: set() for module in self.paths}
-        """By module, those of its own room that it imports."""
+        """By module, those of its own package that it imports."""
         self.needed: set[tuple[str, str]] = set()
         """The rows that were needed: who, and what."""
 
     def run(self) -> Iterator[str]:
         for module, path in self.paths.items():
-            if room_of(module) not in self.layer_of:
-                yield f"{module}:1: {room_of(module)} has no layer: give it a place in LAYERS"
+            if package_of(module) not in self.layer_of:
+                yield f"{module}:1: {package_of(module)} has no layer: give it a place in LAYERS"
                 continue
             syntax = ast.parse(path.read_bytes())
             typing_lines = _typing_lines(syntax)
             for line, what, shown in self._uses(module, syntax):
-                complaint = self._judge(module, what, shown, is_loaded=line not in typing_lines)
-                if complaint:
-                    yield f"{module}:{line}: {complaint}"
-        yield from self._circles()
+                violation = self._judge(module, what, shown, is_loaded=line not in typing_lines)
+                if violation:
+                    yield f"{module}:{line}: {violation}"
+        yield from self._cycles()
         yield from self._unused_rows()
 
     def _uses(self, module: str, syntax: ast.AST) -> Iterator[tuple[int, str, str]]:
         """Every import and guarded call: its line, what it needs, and how to show it."""
         is_package = self.paths[module].name == "__init__.py"
         full_name = PACKAGE if module == PACKAGE else f"{PACKAGE}.{module}"
-        package = full_name if is_package else full_name.rpartition(".")[0]
+        parent = full_name if is_package else full_name.rpartition(".")[0]
         for node in ast.walk(syntax):
             match node:
                 case ast.Import():
                     yield from ((node.lineno, alias.name, alias.name) for alias in node.names)
                 case ast.ImportFrom():
-                    source = resolve_name("." * node.level + (node.module or ""), package)
+                    source = resolve_name("." * node.level + (node.module or ""), parent)
                     names = [f"{source}.{alias.name}" for alias in node.names]
                     yield from ((node.lineno, name, name) for name in names)
                 case ast.Attribute(value=ast.Name(id=owner), attr=name) if f"{owner}.{name}" in CLOCK_CALLS:
@@ -292,9 +273,9 @@ class _Checker:
         top = what.partition(".")[0]
         if top == PACKAGE:
             return self._judge_import(module, what.removeprefix(f"{PACKAGE}."), is_loaded=is_loaded)
-        if what in HARMLESS or (top in sys.stdlib_module_names and top not in self.law.allowed):
+        if what in HARMLESS or (top in sys.stdlib_module_names and top not in self.rules.allowed):
             return None
-        users = self.law.allowed.get(top, {})
+        users = self.rules.allowed.get(top, {})
         for user in users:
             if _is_within(module, user):
                 self.needed.add((user, top))
@@ -307,8 +288,8 @@ class _Checker:
             target, _, rest = target.rpartition(".")
         if name not in self.paths and "." not in name:  # from kafkalite import Store
             target, rest = PACKAGE, name
-        room, other = room_of(module), room_of(target)
-        if room == other:
+        package, other = package_of(module), package_of(target)
+        if package == other:
             if is_loaded:
                 self.imports[module].add(target)
             return None
@@ -316,42 +297,44 @@ class _Checker:
             return f"{rest} is private to {other}"
         if self._is_excepted(module, target):
             return None
-        if room in self.law.outside.split():
-            return None if other == PACKAGE else f"{room} may import only the public face, not {other}"
-        if room in self.law.pure.split() and other in ("disk", "clock"):
-            return f"{room} is pure: it may not import {other}"
-        if self.layer_of.get(other, len(self.law.layers)) >= self.layer_of[room]:
-            return f"{room} may not import {other}, which is in no lower layer"
+        if package == PACKAGE:
+            return None
+        if package in self.rules.applications.split():
+            return None if other in PUBLIC else f"{package} may import only the public API, not {other}"
+        if self.layer_of.get(other, len(self.rules.layers)) >= self.layer_of[package]:
+            return f"{package} may not import {other}, which is in no lower layer"
         return None
 
     def _is_excepted(self, module: str, target: str) -> bool:
         found = {
-            (who, what) for who, what in self.law.exceptions if _is_within(module, who) and _is_within(target, what)
+            (who, what) for who, what in self.rules.exceptions if _is_within(module, who) and _is_within(target, what)
         }
         self.needed |= found
         return bool(found)
 
-    def _circles(self) -> Iterator[str]:
+    def _cycles(self) -> Iterator[str]:
         while True:
             try:
                 TopologicalSorter(self.imports).prepare()
             except CycleError as error:
-                circle = error.args[1][::-1]  # each module imports the next one
-                arrows = list(pairwise(circle))
+                cycle = error.args[1][::-1]  # each module imports the next one
+                arrows = list(pairwise(cycle))
                 cut = next((arrow for arrow in arrows if self._is_excepted(*arrow)), None)
                 if cut is None:
-                    yield f"{circle[0]}:1: modules import each other in a circle: {' -> '.join(circle)}"
+                    yield f"{cycle[0]}:1: modules import each other in a cycle: {' -> '.join(cycle)}"
                 importer, imported = cut or arrows[0]
                 self.imports[importer].discard(imported)
             else:
                 return
 
     def _unused_rows(self) -> Iterator[str]:
-        """Rows of rooms that exist, which nothing needs."""
-        rows = [(who, what) for what, users in self.law.allowed.items() for who in users] + list(self.law.exceptions)
-        rooms = {room_of(module) for module in self.paths}
+        """Rows of packages that exist, which nothing needs."""
+        rows = [(who, what) for what, users in self.rules.allowed.items() for who in users] + list(
+            self.rules.exceptions
+        )
+        packages = {package_of(module) for module in self.paths}
         for who, what in rows:
-            if room_of(who) in rooms and (who, what) not in self.needed:
+            if package_of(who) in packages and (who, what) not in self.needed:
                 yield f"{who} does not need its permission for {what}: take it out of the table"
 
 

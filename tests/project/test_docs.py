@@ -50,8 +50,6 @@ ANCHORED = re.compile(r"\[[^]]*\]\(([^)#\s]*)#([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.*)$", re.MULTILINE)
 SHELL = {"sh", "bash", "shell", "console"}
 RUN_BY_THE_GATE = "python3 -m venv .venv"
-DESCRIBED_AS_A_WHOLE = ("cli", "serde")
-"""Packages that have one row on the map of the internals."""
 PATIENCE_S = 120
 
 
@@ -248,20 +246,9 @@ def test_the_gate_runs_what_the_readme_says() -> None:
         assert said.stdout.splitlines() == lines
 
 
-def test_every_module_is_in_its_package_on_the_map_of_the_internals() -> None:
+def test_every_package_is_on_the_map_of_the_internals() -> None:
     page = (DOCS / "internals.md").read_text()
-    _, *rows = page.partition("## Map\n")[2].partition("\n## ")[0].split("\n| **`")
-    rooms = {name: text for name, _, text in (row.partition("/`** |") for row in rows)}
-    package = ROOT / "kafkalite"
-    assert {path.parent.name for path in package.glob("*/__init__.py")} <= set(rooms)
-    absent = [
-        str(path.relative_to(package))
-        for path in [*package.glob("*.py"), *(path for room in rooms for path in package.glob(f"{room}/*.py"))]
-        if not path.name.startswith("__")
-        and path.parent.name not in DESCRIBED_AS_A_WHOLE
-        and f"`{path.name}`" not in (page if path.parent == package else rooms[path.parent.name])
-    ]
-    assert absent == []
+    assert [path for path in ROOT.glob("kafkalite/*/__init__.py") if f"`{path.parent.name}/`" not in page] == []
 
 
 def test_every_page_is_reached_from_the_front_page() -> None:

@@ -19,13 +19,13 @@ import msgpack
 import pytest
 
 import kafkalite
-from kafkalite import clock, disk
-from kafkalite.maintenance.cleaner import cleaner_of
-from kafkalite.records import control, kafka_v2, native
-from kafkalite.records.envelope import LOG_APPEND_TIME
+from kafkalite.formats.records import control, kafka_v2, native
+from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.storage import opening
 from kafkalite.storage.commit import Append
 from kafkalite.storage.frame import RELOCATED
+from kafkalite.storage.maintenance.cleaner import cleaner_of
+from kafkalite.system import clock, disk
 from tests.default.storage import kit
 from tests.kit import damage, procs, small_store
 from tests.kit import independent_reader as reader
@@ -532,7 +532,7 @@ def test_a_seal_is_the_end_even_where_an_uncompleted_roll_connects_behind_it(pat
     code = """
 import os, sys
 import kafkalite
-from kafkalite import disk
+from kafkalite.system import disk
 from kafkalite.storage.journal import Journal
 store = kafkalite.connect(sys.argv[1] + sys.argv[2], segment_bytes=524288)
 topic = store.topic("t")

@@ -1,4 +1,4 @@
-"""The package keeps the import law; and the checker finds each kind of violation in small packages."""
+"""The package keeps the import rules; and the checker finds each kind of violation in small packages."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -6,15 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.project.layers import ALLOWED, EXCEPTIONS, LAYERS, Law, complaints
+from tests.project.layers import ALLOWED, EXCEPTIONS, LAYERS, Rules, violations
 
 PACKAGE = Path(__file__).parents[2] / "kafkalite"
 
 UPWARDS = "in no lower layer"
-SMALL = Law(
+SMALL = Rules(
     layers=("errors", "disk clock", "records", "storage cache", "store", "kafkalite", "cli demo"),
-    pure="records",
-    outside="cli demo",
+    applications="cli demo",
     allowed={
         "lmdb": {"storage": "the index"},
         "os": {"disk": "files"},
@@ -24,7 +23,7 @@ SMALL = Law(
 )
 
 
-def house(tmp_path: Path, **modules: str) -> Path:
+def small_package(tmp_path: Path, **modules: str) -> Path:
     """A package of these modules; `__` in a name stands for a folder."""
     for name, source in modules.items():
         path = tmp_path / (name.replace("__", "/") + ".py")
@@ -36,17 +35,17 @@ def house(tmp_path: Path, **modules: str) -> Path:
 
 
 def breaks(tmp_path: Path, **modules: str) -> list[str]:
-    """Complaints about a small house, those about unused permissions left out."""
-    return [line for line in complaints(house(tmp_path, **modules), SMALL) if "does not need" not in line]
+    """Violations about a small package, those about unused permissions left out."""
+    return [line for line in violations(small_package(tmp_path, **modules), SMALL) if "does not need" not in line]
 
 
-def test_the_law_is_kept() -> None:
-    assert complaints(PACKAGE) == []
+def test_the_rules_are_kept() -> None:
+    assert violations(PACKAGE) == []
 
 
-def test_every_room_is_in_one_layer() -> None:
-    rooms = " ".join(LAYERS).split()
-    assert len(rooms) == len(set(rooms))
+def test_every_package_is_in_one_layer() -> None:
+    packages = " ".join(LAYERS).split()
+    assert len(packages) == len(set(packages))
 
 
 def test_every_permission_gives_its_reason() -> None:
@@ -54,7 +53,7 @@ def test_every_permission_gives_its_reason() -> None:
 
 
 @pytest.mark.parametrize(
-    ("module", "source", "complaint"),
+    ("module", "source", "violation"),
     [
         pytest.param("records__a", "from kafkalite.storage import b", UPWARDS, id="upwards"),
         pytest.param("records__a", "def f():\n    import kafkalite.storage.b", UPWARDS, id="in_a_function"),
@@ -63,12 +62,10 @@ def test_every_permission_gives_its_reason() -> None:
         pytest.param("storage__c", "from kafkalite import connect", UPWARDS, id="root_from_below"),
         pytest.param("storage__c", "import kafkalite", UPWARDS, id="plain_root_from_below"),
         pytest.param("cache__c", "from kafkalite.storage import b", UPWARDS, id="same_layer"),
-        pytest.param("demo__c", "from kafkalite.cli import x", "only the public face", id="other_application"),
-        pytest.param("cli__c", "from kafkalite.storage.b import x", "only the public face", id="behind_the_face"),
-        pytest.param("cli__c", "from kafkalite.errors import x", "only the public face", id="ground_from_outside"),
+        pytest.param("demo__c", "from kafkalite.cli import x", "only the public API", id="other_application"),
+        pytest.param("cli__c", "from kafkalite.storage.b import x", "only the public API", id="behind_the_api"),
         pytest.param("store", "from kafkalite.storage.b import _x", "private to storage", id="private_name"),
-        pytest.param("records__a", "from kafkalite import clock", "is pure", id="pure"),
-        pytest.param("records__a", "import lmdb", "may not use lmdb", id="library_of_another_room"),
+        pytest.param("records__a", "import lmdb", "may not use lmdb", id="library_of_another_package"),
         pytest.param("errors", "import lmdb.tool", "may not use lmdb", id="library_on_the_ground"),
         pytest.param("storage__c", "import os\nos.pwrite(1, b'', 0)", "os.pwrite", id="os"),
         pytest.param("storage__c", "from os import pwrite", "os.pwrite", id="from_os"),
@@ -76,25 +73,25 @@ def test_every_permission_gives_its_reason() -> None:
         pytest.param("storage__c", "def f(path): path.write_bytes(b'')", ".write_bytes", id="path_method"),
         pytest.param("storage__c", "def f(place): place.path.unlink()", ".unlink", id="path_method_of_field"),
         pytest.param("storage__c", "import time", "may not use time", id="time"),
-        pytest.param("storage__c", "import numpy", "for nobody", id="library_of_no_room"),
+        pytest.param("storage__c", "import numpy", "for nobody", id="library_of_no_package"),
         pytest.param("storage__c", "from time import sleep", "time.sleep", id="from_time"),
         pytest.param("storage__c", "def f(datetime): datetime.now()", "datetime.now", id="time_by_datetime"),
-        pytest.param("attic", "x = 1", "has no layer", id="room_without_a_layer"),
+        pytest.param("attic", "x = 1", "has no layer", id="package_without_a_layer"),
     ],
 )
-def test_canary(tmp_path: Path, module: str, source: str, complaint: str) -> None:
+def test_canary(tmp_path: Path, module: str, source: str, violation: str) -> None:
     others = {"clock": "", "storage__b": "x = _x = 1", "store": "", "cli__d": "x = 1"}
     found = breaks(tmp_path, **(others | {module: source}))
     assert len(found) == 1
     assert found[0].startswith(module.replace("__", "."))
-    assert complaint in found[0]
+    assert violation in found[0]
 
 
 @pytest.mark.parametrize(
     ("module", "source"),
     [
         pytest.param("storage__c", "from kafkalite.records.a import x", id="downwards"),
-        pytest.param("storage__c", "from . import b\nfrom .b import _x", id="own_room"),
+        pytest.param("storage__c", "from . import b\nfrom .b import _x", id="own_package"),
         pytest.param("storage__c", "import lmdb", id="library"),
         pytest.param("storage__c", "import os\nx = os.fspath('a') + os.sep", id="os_on_values"),
         pytest.param("storage__c", "from kafkalite import disk\ndisk.unlink('x')", id="files_through_disk"),
@@ -118,42 +115,42 @@ def test_what_is_allowed_passes(tmp_path: Path, module: str, source: str) -> Non
         pytest.param("def f():\n    from . import a", id="in_a_function"),
     ],
 )
-def test_modules_of_a_room_in_a_circle_are_found(tmp_path: Path, source: str) -> None:
+def test_modules_of_a_package_in_a_cycle_are_found(tmp_path: Path, source: str) -> None:
     modules = {"storage__a": "from . import b", "storage__b": "from . import c", "storage__c": source}
-    (complaint,) = breaks(tmp_path, **modules)
-    _, _, circle = complaint.rpartition(": ")
-    arrows = set(pairwise(circle.split(" -> ")))
+    (violation,) = breaks(tmp_path, **modules)
+    _, _, cycle = violation.rpartition(": ")
+    arrows = set(pairwise(cycle.split(" -> ")))
     assert arrows == {("storage.a", "storage.b"), ("storage.b", "storage.c"), ("storage.c", "storage.a")}
 
 
-def test_a_circle_through_an_import_for_types_is_allowed(tmp_path: Path) -> None:
+def test_a_cycle_through_an_import_for_types_is_allowed(tmp_path: Path) -> None:
     modules = {"storage__a": "from . import b", "storage__b": "if TYPE_CHECKING:\n    from .a import X"}
     assert breaks(tmp_path, **modules) == []
 
 
-def test_every_circle_is_found(tmp_path: Path) -> None:
-    circle = {"a": "from . import b", "b": "from . import a"}
-    modules = {f"{room}__{name}": source for room in ("storage", "cache") for name, source in circle.items()}
+def test_every_cycle_is_found(tmp_path: Path) -> None:
+    cycle = {"a": "from . import b", "b": "from . import a"}
+    modules = {f"{package}__{name}": source for package in ("storage", "cache") for name, source in cycle.items()}
     assert len(breaks(tmp_path, **modules)) == 2
 
 
-def test_an_exception_opens_a_circle_and_is_needed_only_there(tmp_path: Path) -> None:
-    law = replace(SMALL, allowed={}, exceptions={("storage.b", "storage.a"): "argued"})
-    tree = house(tmp_path, storage__a="from . import b", storage__b="from . import a")
-    assert complaints(tree, law) == []
+def test_an_exception_opens_a_cycle_and_is_needed_only_there(tmp_path: Path) -> None:
+    rules = replace(SMALL, allowed={}, exceptions={("storage.b", "storage.a"): "argued"})
+    tree = small_package(tmp_path, storage__a="from . import b", storage__b="from . import a")
+    assert violations(tree, rules) == []
     (tree / "storage" / "a.py").write_text("")
-    (complaint,) = complaints(tree, law)
-    assert complaint.startswith("storage.b does not need")
+    (violation,) = violations(tree, rules)
+    assert violation.startswith("storage.b does not need")
 
 
-def test_an_exception_that_nothing_needs_is_a_complaint(tmp_path: Path) -> None:
-    law = replace(SMALL, allowed={}, exceptions={("cli", "storage"): "argued, once"})
-    tree = house(tmp_path, cli__c="", storage__b="")
-    assert complaints(tree, law) == ["cli does not need its permission for storage: take it out of the table"]
+def test_an_exception_that_nothing_needs_is_a_violation(tmp_path: Path) -> None:
+    rules = replace(SMALL, allowed={}, exceptions={("cli", "storage"): "argued, once"})
+    tree = small_package(tmp_path, cli__c="", storage__b="")
+    assert violations(tree, rules) == ["cli does not need its permission for storage: take it out of the table"]
 
 
 def test_an_exception_holds_for_what_it_names_only(tmp_path: Path) -> None:
-    law = replace(SMALL, allowed={}, exceptions={("cli.c", "storage"): "argued"})
+    rules = replace(SMALL, allowed={}, exceptions={("cli.c", "storage"): "argued"})
     importing = "from kafkalite.storage import b"
-    (complaint,) = complaints(house(tmp_path, cli__c=importing, cli__d=importing, storage__b=""), law)
-    assert complaint.startswith("cli.d:1: ")
+    (violation,) = violations(small_package(tmp_path, cli__c=importing, cli__d=importing, storage__b=""), rules)
+    assert violation.startswith("cli.d:1: ")

@@ -101,7 +101,7 @@ def test_import_and_use_leave_out_what_only_administrators_need(tmp_path: Path) 
 import sys, kafkalite
 with kafkalite.connect(sys.argv[1]) as store:
     store.topic("orders").append(b"1")
-seldom = {"subprocess", "tempfile", "difflib", "kafkalite.maintenance"}
+seldom = {"subprocess", "tempfile", "difflib", "kafkalite.storage.maintenance"}
 assert not seldom & set(sys.modules), seldom & set(sys.modules)
 assert {"check", "repair", "copy_topics", "Report"} <= set(dir(kafkalite))
 """

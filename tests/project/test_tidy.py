@@ -133,7 +133,7 @@ def test_only_the_terminal_rooms_print() -> None:
 
 
 def test_finalizers_only_warn_and_ask_the_background_thread() -> None:
-    closing_descriptors = PACKAGE / "disk.py"
+    closing_descriptors = PACKAGE / "system" / "disk.py"
     paths = [path for path in PACKAGE.rglob("*.py") if path != closing_descriptors]
     assert [complaint for path in paths for complaint in finalizer_complaints(path)] == []
 

@@ -10,8 +10,8 @@ import pytest
 
 import kafkalite
 from kafkalite import aio, config, errors
-from kafkalite.processes import background
 from kafkalite.server.server import serve
+from kafkalite.system import background
 from tests.default.server.kit import fetch, produce, sent
 from tests.kit.wire_client import WireClient
 

@@ -14,8 +14,8 @@ from kafkalite import (
     Store,
     UnknownPartitionError,
 )
-from kafkalite.processes import wakeup
-from kafkalite.records.partitioner import KeyPartitions
+from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.system import wakeup
 from tests.default.test_growth import AN_HOUR, store
 from tests.kit import elsewhere
 

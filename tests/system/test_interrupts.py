@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite import Store, StoreBusyError, disk
+from kafkalite import Store, StoreBusyError
+from kafkalite.system import disk
 from tests.kit import procs
 from tests.kit.procs import Child
 
@@ -32,7 +33,7 @@ def target(store: Store) -> str:
 HOLDER = """
 import os, signal, sys
 import kafkalite
-from kafkalite import disk
+from kafkalite.system import disk
 
 store = kafkalite.connect(sys.argv[1])
 topic = store.topic("t")
@@ -173,7 +174,7 @@ def test_ctrl_c_ends_a_call_that_waits_for_the_lock_of_a_stopped_writer(
 FLUSHING = """
 import os, signal, sys
 import kafkalite
-from kafkalite import disk
+from kafkalite.system import disk
 
 store = kafkalite.connect(sys.argv[1])
 
@@ -228,7 +229,7 @@ def test_ctrl_c_ends_an_open_that_waits_for_another_to_finish_opening(open_store
     opener = """
 import os, signal, sys
 import kafkalite
-from kafkalite import disk
+from kafkalite.system import disk
 
 def on_step(name):
     disk.on_step = None

@@ -3,8 +3,8 @@
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
-from kafkalite.schemas.internal_records import check_group_id
+from kafkalite.formats.schemas.apis.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
+from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import fencing_code_of
 from kafkalite.server.transactions import ProducerOf

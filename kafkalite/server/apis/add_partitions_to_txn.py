@@ -6,13 +6,13 @@ Either all partitions are added or none.
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.model import TopicPartition
-from kafkalite.schemas.apis.add_partitions_to_txn import (
+from kafkalite.formats.schemas.apis.add_partitions_to_txn import (
     AddPartitionsToTxnPartitionResult,
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopicResult,
 )
+from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of, fencing_code_of
 from kafkalite.server.transactions import ProducerOf

@@ -5,7 +5,7 @@ of its controller; there is nothing like them here, so they are refused.
 """
 
 from kafkalite.errors import ConfigError, KafkaliteError
-from kafkalite.schemas.apis.alter_client_quotas import (
+from kafkalite.formats.schemas.apis.alter_client_quotas import (
     AlterClientQuotasRequest,
     AlterClientQuotasResponse,
     AlteredEntry,

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from kafkalite import config
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.alter_configs import (
+from kafkalite.formats.schemas.apis.alter_configs import (
     AlterConfigsRequest,
     AlterConfigsResource,
     AlterConfigsResourceResponse,

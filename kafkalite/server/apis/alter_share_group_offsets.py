@@ -1,14 +1,14 @@
 """AlterShareGroupOffsets, version 0: a share group without members begins again at other offsets."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.admin import alter_offsets
-from kafkalite.model import TopicPartition
-from kafkalite.schemas.apis.alter_share_group_offsets import (
+from kafkalite.formats.schemas.apis.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsResponse,
     ResponsePartition,
     ResponseTopic,
 )
+from kafkalite.local.groups.admin import alter_offsets
+from kafkalite.model import TopicPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import coordinator_code_of

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kafkalite.errors import ConfigError, KafkaliteError
-from kafkalite.schemas.apis.alter_user_scram_credentials import (
+from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult,

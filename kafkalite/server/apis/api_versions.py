@@ -9,8 +9,8 @@ The feature `transaction.version` 2 makes clients use the second version of the 
 
 from collections.abc import Iterable
 
-from kafkalite.schemas.api import Api
-from kafkalite.schemas.apis.api_versions import (
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.apis.api_versions import (
     API_VERSIONS,
     ApiVersion,
     ApiVersionsRequest,

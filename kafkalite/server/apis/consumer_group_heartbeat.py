@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.consumer_group_heartbeat import (
+from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
     Assignment,
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,

@@ -4,8 +4,13 @@ The first ones forbid everything else. A client that would lose the right to cha
 """
 
 from kafkalite.errors import ConfigError, KafkaliteError
+from kafkalite.formats.schemas.apis.create_acls import (
+    AclCreation,
+    AclCreationResult,
+    CreateAclsRequest,
+    CreateAclsResponse,
+)
 from kafkalite.model import Acl
-from kafkalite.schemas.apis.create_acls import AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse
 from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, known_word
 from kafkalite.server.apis.describe_configs import INVALID_REQUEST
 from kafkalite.server.call import Call

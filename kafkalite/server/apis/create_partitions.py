@@ -1,7 +1,7 @@
 """CreatePartitions, versions 0 to 3: add partitions to topics; `count` is the new total."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.create_partitions import (
+from kafkalite.formats.schemas.apis.create_partitions import (
     CreatePartitionsRequest,
     CreatePartitionsResponse,
     CreatePartitionsTopic,

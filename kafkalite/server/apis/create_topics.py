@@ -7,14 +7,14 @@ from collections.abc import Collection
 
 from kafkalite import config
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.create_topics import (
+from kafkalite.formats.schemas.apis.create_topics import (
     CreatableTopic,
     CreatableTopicConfigs,
     CreatableTopicResult,
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-from kafkalite.schemas.fields import NO_UUID
+from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server import topic_config
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, controller_code_of

@@ -1,14 +1,14 @@
 """DeleteAcls, versions 1 to 3: delete the ACLs that pass filters."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.model import Acl
-from kafkalite.schemas.apis.delete_acls import (
+from kafkalite.formats.schemas.apis.delete_acls import (
     DeleteAclsFilter,
     DeleteAclsFilterResult,
     DeleteAclsMatchingAcl,
     DeleteAclsRequest,
     DeleteAclsResponse,
 )
+from kafkalite.model import Acl
 from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, passes
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import forwarded_code_of

@@ -1,8 +1,8 @@
 """DeleteGroups, versions 0 to 2: delete groups without members, of any type, with their committed offsets."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.admin import delete_group
-from kafkalite.schemas.apis.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
+from kafkalite.formats.schemas.apis.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
+from kafkalite.local.groups.admin import delete_group
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import coordinator_code_of
 

@@ -3,14 +3,14 @@
 from collections.abc import Sequence
 
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError
-from kafkalite.read.log_reader import bounds
-from kafkalite.schemas.apis.delete_records import (
+from kafkalite.formats.schemas.apis.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 )
+from kafkalite.local.read.log_reader import bounds
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 from kafkalite.storage.catalogue import TopicState

@@ -1,14 +1,14 @@
 """DeleteShareGroupOffsets, version 0: a share group without members forgets topics, and would deliver them anew."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.admin import delete_offsets
-from kafkalite.model import TopicPartition
-from kafkalite.schemas.apis.delete_share_group_offsets import (
+from kafkalite.formats.schemas.apis.delete_share_group_offsets import (
     DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsResponse,
     ResponseTopic,
 )
-from kafkalite.schemas.fields import NO_UUID
+from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.local.groups.admin import delete_offsets
+from kafkalite.model import TopicPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import coordinator_code_of

@@ -1,13 +1,13 @@
 """DeleteTopics, versions 1 to 6: delete topics with all records; since version 6 also by id."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.delete_topics import (
+from kafkalite.formats.schemas.apis.delete_topics import (
     DeletableTopicResult,
     DeleteTopicsRequest,
     DeleteTopicsResponse,
     DeleteTopicState,
 )
-from kafkalite.schemas.fields import NO_UUID
+from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import controller_code_of
 

@@ -5,14 +5,14 @@ from itertools import groupby
 from typing import Final, TypeVar
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.model import Acl, PatternType, Permission, ResourceType
-from kafkalite.schemas.apis.delete_acls import DeleteAclsFilter
-from kafkalite.schemas.apis.describe_acls import (
+from kafkalite.formats.schemas.apis.delete_acls import DeleteAclsFilter
+from kafkalite.formats.schemas.apis.describe_acls import (
     AclDescription,
     DescribeAclsRequest,
     DescribeAclsResource,
     DescribeAclsResponse,
 )
+from kafkalite.model import Acl, PatternType, Permission, ResourceType
 from kafkalite.server.apis.describe_configs import INVALID_REQUEST
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of

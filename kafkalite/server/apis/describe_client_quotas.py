@@ -3,7 +3,7 @@
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.describe_client_quotas import (
+from kafkalite.formats.schemas.apis.describe_client_quotas import (
     ComponentData,
     DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from kafkalite.schemas.apis.describe_cluster import (
+from kafkalite.formats.schemas.apis.describe_cluster import (
     DescribeClusterBroker,
     DescribeClusterRequest,
     DescribeClusterResponse,

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from kafkalite.config import Scope
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.describe_configs import (
+from kafkalite.formats.schemas.apis.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResourceResult,

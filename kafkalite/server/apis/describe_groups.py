@@ -6,17 +6,17 @@ Consumer groups are also described, in the form of classic groups, so that every
 from collections import defaultdict
 
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
-from kafkalite.groups.admin import GroupInfo, not_found, outline, try_remove_dead
-from kafkalite.groups.admin import GroupMember as Embedded
-from kafkalite.groups.classic_group import ClassicGroup
-from kafkalite.schemas.apis.describe_groups import (
+from kafkalite.formats.schemas.apis.describe_groups import (
     DescribedGroup,
     DescribedGroupMember,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
 )
-from kafkalite.schemas.consumer_protocol import ConsumerProtocolAssignment
-from kafkalite.schemas.internal_records import check_group_id
+from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
+from kafkalite.formats.schemas.internal_records import check_group_id
+from kafkalite.local.groups.admin import GroupInfo, not_found, outline, try_remove_dead
+from kafkalite.local.groups.admin import GroupMember as Embedded
+from kafkalite.local.groups.classic_group import ClassicGroup
 from kafkalite.server.call import Call
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.error_code import code_of

@@ -2,9 +2,7 @@
 
 from itertools import groupby
 
-from kafkalite import disk
-from kafkalite.maintenance.stats import PartitionWatch
-from kafkalite.schemas.apis.describe_log_dirs import (
+from kafkalite.formats.schemas.apis.describe_log_dirs import (
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
@@ -13,6 +11,8 @@ from kafkalite.schemas.apis.describe_log_dirs import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.rights import REFUSALS
+from kafkalite.storage.maintenance.stats import PartitionWatch
+from kafkalite.system import disk
 
 
 async def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:

@@ -4,14 +4,14 @@ from collections.abc import Mapping
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.model import TopicPartition
-from kafkalite.schemas.apis.describe_producers import (
+from kafkalite.formats.schemas.apis.describe_producers import (
     DescribeProducersRequest,
     DescribeProducersResponse,
     PartitionResponse,
     ProducerState,
     TopicResponse,
 )
+from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 from kafkalite.storage import index

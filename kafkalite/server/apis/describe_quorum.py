@@ -2,8 +2,7 @@
 
 from typing import Final
 
-from kafkalite import clock
-from kafkalite.schemas.apis.describe_quorum import (
+from kafkalite.formats.schemas.apis.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumResponse,
     Listener,
@@ -17,6 +16,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.storage import index
 from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.system import clock
 
 METADATA: Final = "__cluster_metadata"
 """What Kafka calls this log. No client can read it."""

@@ -4,8 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.admin import GroupPartition
-from kafkalite.schemas.apis.describe_share_group_offsets import (
+from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsResponse,
     RequestGroup,
@@ -13,7 +12,8 @@ from kafkalite.schemas.apis.describe_share_group_offsets import (
     ResponsePartition,
     ResponseTopic,
 )
-from kafkalite.schemas.fields import NO_UUID
+from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.local.groups.admin import GroupPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of

@@ -4,14 +4,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.describe_topic_partitions import (
+from kafkalite.formats.schemas.apis.describe_topic_partitions import (
     Cursor,
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsResponse,
     DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
 )
-from kafkalite.schemas.fields import NO_UUID
+from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 from kafkalite.server.rights import NOT_ASKED

@@ -2,15 +2,15 @@
 
 from itertools import groupby
 
-from kafkalite.schemas.apis.describe_transactions import (
+from kafkalite.formats.schemas.apis.describe_transactions import (
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
     TopicData,
     TransactionState,
 )
+from kafkalite.local.transactions.transaction_log import read
 from kafkalite.server.call import Call
 from kafkalite.server.rights import REFUSALS
-from kafkalite.transactions.transaction_log import read
 
 TRANSACTIONAL_ID_NOT_FOUND = 105
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from kafkalite.schemas.apis.describe_user_scram_credentials import (
+from kafkalite.formats.schemas.apis.describe_user_scram_credentials import (
     CredentialInfo,
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,

@@ -3,7 +3,7 @@
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.elect_leaders import (
+from kafkalite.formats.schemas.apis.elect_leaders import (
     ElectLeadersRequest,
     ElectLeadersResponse,
     PartitionResult,

@@ -7,11 +7,11 @@ answer, it gets the same one.
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.end_txn import EndTxnRequest, EndTxnResponse
+from kafkalite.formats.schemas.apis.end_txn import EndTxnRequest, EndTxnResponse
+from kafkalite.local.transactions.state_machine import TransactionalId
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import fencing_code_of
 from kafkalite.server.transactions import ProducerOf
-from kafkalite.transactions.state_machine import TransactionalId
 
 KNOWS_FENCING: Final = 2
 FIRST_WITH_EPOCH: Final = 5

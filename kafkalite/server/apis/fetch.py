@@ -9,9 +9,8 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kafkalite.clock import Deadline
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.fetch import (
+from kafkalite.formats.schemas.apis.fetch import (
     AbortedTransaction,
     FetchableTopicResponse,
     FetchRequest,
@@ -26,6 +25,7 @@ from kafkalite.server.leader_epoch import mismatch
 from kafkalite.server.partition_log import MAX_FETCHED_BATCHES, Fetched, Wanted
 from kafkalite.server.request_stream import SMALL_BYTES
 from kafkalite.storage import index
+from kafkalite.system.clock import Deadline
 
 FETCH_SESSION_ID_NOT_FOUND: Final = 70
 READ_COMMITTED: Final = 1

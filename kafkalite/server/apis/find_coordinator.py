@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Final
 
+from kafkalite.formats.schemas.apis.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 from kafkalite.model import ResourceType
-from kafkalite.schemas.apis.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError

@@ -1,8 +1,8 @@
 """Heartbeat, versions 0 to 4: a member of a classic group is alive, and learns whether it must join again."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.classic_events import Beaten, Heartbeat
-from kafkalite.schemas.apis.heartbeat import HeartbeatRequest, HeartbeatResponse
+from kafkalite.formats.schemas.apis.heartbeat import HeartbeatRequest, HeartbeatResponse
+from kafkalite.local.groups.classic_events import Beaten, Heartbeat
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 

@@ -7,7 +7,7 @@ the only list.
 from typing import Any, Final
 
 from kafkalite.errors import ConfigError
-from kafkalite.schemas.apis.incremental_alter_configs import (
+from kafkalite.formats.schemas.apis.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     AlterConfigsResourceResponse,

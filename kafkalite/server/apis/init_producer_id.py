@@ -8,7 +8,7 @@ producer before it, and aborts its open transaction.
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from kafkalite.formats.schemas.apis.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import fencing_code_of
 from kafkalite.server.rights import REFUSALS

@@ -1,8 +1,8 @@
 """JoinGroup, versions 0 to 9: become a member of a classic group; the answer comes when all members have joined."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.classic_events import Join, Joined, Protocol
-from kafkalite.schemas.apis.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
+from kafkalite.formats.schemas.apis.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
+from kafkalite.local.groups.classic_events import Join, Joined, Protocol
 from kafkalite.server.call import Call
 from kafkalite.server.classic_groups import new_member_id
 from kafkalite.server.error_code import code_of

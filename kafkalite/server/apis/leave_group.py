@@ -1,8 +1,13 @@
 """LeaveGroup, versions 0 to 5: members leave a classic group; from version 3 on several at once."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.classic_events import Leave, Leaving, Left
-from kafkalite.schemas.apis.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse
+from kafkalite.formats.schemas.apis.leave_group import (
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    MemberIdentity,
+    MemberResponse,
+)
+from kafkalite.local.groups.classic_events import Leave, Leaving, Left
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 

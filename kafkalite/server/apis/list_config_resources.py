@@ -2,7 +2,7 @@
 metrics; there are none.
 """
 
-from kafkalite.schemas.apis.list_config_resources import (
+from kafkalite.formats.schemas.apis.list_config_resources import (
     ConfigResource,
     ListConfigResourcesRequest,
     ListConfigResourcesResponse,

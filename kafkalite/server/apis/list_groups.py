@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from kafkalite.groups.admin import GroupInfo, group_ids, outline, try_remove_dead
-from kafkalite.schemas.apis.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
+from kafkalite.formats.schemas.apis.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
+from kafkalite.local.groups.admin import GroupInfo, group_ids, outline, try_remove_dead
 from kafkalite.server.call import Call
 from kafkalite.server.classic_groups import ClassicGroups
 

@@ -6,10 +6,9 @@ A store has no remote tier. So the earliest local offset is the earliest one, an
 from collections import Counter
 from typing import Final
 
-from kafkalite import clock
 from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.list_offsets import (
+from kafkalite.formats.schemas.apis.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
@@ -20,6 +19,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 from kafkalite.server.leader_epoch import mismatch
 from kafkalite.server.partition_log import EARLIEST, LATEST
+from kafkalite.system import clock
 
 EARLIEST_LOCAL: Final = -4
 LATEST_REMOTE: Final = -5

@@ -1,17 +1,17 @@
 """ListTransactions, versions 0 to 2: the transactional ids of the store, including those of embedded producers."""
 
-from kafkalite import clock
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.list_transactions import (
+from kafkalite.formats.schemas.apis.list_transactions import (
     ListTransactionsRequest,
     ListTransactionsResponse,
     TransactionState,
 )
+from kafkalite.local.transactions.state_machine import State, TransactionalId
+from kafkalite.local.transactions.transaction_log import transactional_ids
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 from kafkalite.server.patterns import matching
-from kafkalite.transactions.state_machine import State, TransactionalId
-from kafkalite.transactions.transaction_log import transactional_ids
+from kafkalite.system import clock
 
 
 async def list_transactions(request: ListTransactionsRequest, call: Call) -> ListTransactionsResponse:

@@ -12,7 +12,7 @@ from typing import Final
 
 from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError, NotLeaderError, TopicSettingsError, UnknownTopicError, UnknownTopicIdError
-from kafkalite.schemas.apis.metadata import (
+from kafkalite.formats.schemas.apis.metadata import (
     METADATA,
     MetadataRequest,
     MetadataRequestTopic,

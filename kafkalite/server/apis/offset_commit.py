@@ -8,15 +8,15 @@ offsets: each continues where the other stopped.
 from collections.abc import Mapping
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.admin import Committed
-from kafkalite.model import TopicPartition
-from kafkalite.schemas.apis.offset_commit import (
+from kafkalite.formats.schemas.apis.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 )
+from kafkalite.local.groups.admin import Committed
+from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 from kafkalite.server.rights import REFUSALS

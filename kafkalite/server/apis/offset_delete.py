@@ -4,14 +4,14 @@ Kafka also allows this in a group with members, for topics to which none subscri
 """
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.admin import delete_offsets
-from kafkalite.model import TopicPartition
-from kafkalite.schemas.apis.offset_delete import (
+from kafkalite.formats.schemas.apis.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 )
+from kafkalite.local.groups.admin import delete_offsets
+from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of, coordinator_code_of
 

@@ -10,9 +10,7 @@ from itertools import groupby
 
 from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError, UnknownTopicError
-from kafkalite.groups.admin import Committed, read_offsets
-from kafkalite.model import TopicPartition
-from kafkalite.schemas.apis.offset_fetch import (
+from kafkalite.formats.schemas.apis.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestTopic,
     OffsetFetchResponse,
@@ -20,6 +18,8 @@ from kafkalite.schemas.apis.offset_fetch import (
     OffsetFetchResponsePartition,
     OffsetFetchResponseTopic,
 )
+from kafkalite.local.groups.admin import Committed, read_offsets
+from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
 

@@ -1,7 +1,7 @@
 """OffsetForLeaderEpoch, versions 2 to 4: the end offset of an epoch in a partition; see `leader_epoch`."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.offset_for_leader_epoch import (
+from kafkalite.formats.schemas.apis.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,

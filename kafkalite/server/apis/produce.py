@@ -19,8 +19,8 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnknownTopicIdError,
 )
-from kafkalite.records.envelope import CODEC_BITS, PREFIX_SIZE
-from kafkalite.schemas.apis.produce import (
+from kafkalite.formats.records.envelope import CODEC_BITS, PREFIX_SIZE
+from kafkalite.formats.schemas.apis.produce import (
     PartitionProduceResponse,
     ProduceRequest,
     ProduceResponse,

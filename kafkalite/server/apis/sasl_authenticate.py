@@ -1,8 +1,8 @@
 """SaslAuthenticate, versions 0 to 2: the messages by which a client logs in. A failure ends the connection."""
 
 from kafkalite.errors import AuthenticationError
+from kafkalite.formats.schemas.apis.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from kafkalite.log import log
-from kafkalite.schemas.apis.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 

@@ -5,7 +5,7 @@ Version 0, of clients before Kafka 1.0, would continue with messages without a h
 
 from typing import Final
 
-from kafkalite.schemas.apis.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from kafkalite.formats.schemas.apis.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from kafkalite.server.call import Call
 
 UNSUPPORTED_SASL_MECHANISM: Final = 33

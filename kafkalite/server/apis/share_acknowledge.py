@@ -1,7 +1,7 @@
 """ShareAcknowledge, versions 1 and 2: acknowledge records of a share group, without taking more."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.share_acknowledge import (
+from kafkalite.formats.schemas.apis.share_acknowledge import (
     PartitionData,
     ShareAcknowledgeRequest,
     ShareAcknowledgeResponse,

@@ -9,11 +9,9 @@ from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
-from kafkalite import clock
-from kafkalite.clock import Deadline
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.share_acknowledge import AcknowledgeTopic
-from kafkalite.schemas.apis.share_fetch import (
+from kafkalite.formats.schemas.apis.share_acknowledge import AcknowledgeTopic
+from kafkalite.formats.schemas.apis.share_fetch import (
     AcknowledgementBatch,
     AcquiredRecords,
     FetchTopic,
@@ -22,13 +20,15 @@ from kafkalite.schemas.apis.share_fetch import (
     ShareFetchRequest,
     ShareFetchResponse,
 )
+from kafkalite.local.share_groups.membership import Client
+from kafkalite.local.share_groups.state_machine import Acknowledgement, Verb
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.leader_epoch import NOT_LEADER_OR_FOLLOWER, NOT_LEADING
 from kafkalite.server.share_groups import CLOSE, INVALID_REQUEST, OPEN, Session
 from kafkalite.server.share_member import Found, Place, Taken
-from kafkalite.share_groups.membership import Client
-from kafkalite.share_groups.state_machine import Acknowledgement, Verb
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
 
 MOST_BYTES: Final = 55 * 1024 * 1024
 MOST_RECORDS: Final = 4096

@@ -3,8 +3,7 @@
 from collections import defaultdict
 
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
-from kafkalite.groups.admin import GroupInfo, GroupMember, describe_group
-from kafkalite.schemas.apis.share_group_describe import (
+from kafkalite.formats.schemas.apis.share_group_describe import (
     Assignment,
     DescribedGroup,
     Member,
@@ -12,7 +11,8 @@ from kafkalite.schemas.apis.share_group_describe import (
     ShareGroupDescribeResponse,
     TopicPartitions,
 )
-from kafkalite.schemas.group_records import LOCAL_HOST
+from kafkalite.formats.schemas.group_records import LOCAL_HOST
+from kafkalite.local.groups.admin import GroupInfo, GroupMember, describe_group
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 from kafkalite.server.share_member import chosen_id

@@ -1,17 +1,17 @@
 """ShareGroupHeartbeat, version 1: a Kafka client joins a share group, stays in it, or leaves it."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.schemas.apis.share_group_heartbeat import (
+from kafkalite.formats.schemas.apis.share_group_heartbeat import (
     Assignment,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
     TopicPartitions,
 )
+from kafkalite.local.share_groups.membership import Client
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import coordinator_code_of
 from kafkalite.server.share_groups import JOIN, LEAVE
 from kafkalite.server.topics import check_subscription
-from kafkalite.share_groups.membership import Client
 
 INTERVAL_MS = 5000
 """Kafka's `group.share.heartbeat.interval.ms`."""

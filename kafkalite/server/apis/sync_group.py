@@ -1,8 +1,8 @@
 """SyncGroup, versions 0 to 5: a member's assignment; the answer comes when the leader has sent all of them."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.classic_events import Sync, Synced
-from kafkalite.schemas.apis.sync_group import SyncGroupRequest, SyncGroupResponse
+from kafkalite.formats.schemas.apis.sync_group import SyncGroupRequest, SyncGroupResponse
+from kafkalite.local.groups.classic_events import Sync, Synced
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 

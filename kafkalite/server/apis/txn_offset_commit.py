@@ -8,14 +8,14 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.groups.admin import Committed
-from kafkalite.model import TopicPartition
-from kafkalite.schemas.apis.txn_offset_commit import (
+from kafkalite.formats.schemas.apis.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 )
+from kafkalite.local.groups.admin import Committed
+from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.coordinator import Groups
 from kafkalite.server.error_code import fencing_code_of

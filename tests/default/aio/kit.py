@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 
-from kafkalite import aio, disk
+from kafkalite import aio
+from kafkalite.system import disk
 
 PATIENCE = 60.0
 

@@ -13,7 +13,7 @@ import pytest
 
 import kafkalite
 from kafkalite import ClosedError, ConcurrentUseError, FencedMemberError, TopicPartition, UnknownTopicError, aio
-from kafkalite.processes.member_file import HEARTBEAT
+from kafkalite.system.member_file import HEARTBEAT
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns
 
 ZERO = TopicPartition("t", 0)

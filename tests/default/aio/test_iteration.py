@@ -21,7 +21,7 @@ from kafkalite import (
     UnknownTopicError,
     aio,
 )
-from kafkalite.processes import wakeup
+from kafkalite.system import wakeup
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns, values
 from tests.default.storage.kit import held_elsewhere
 

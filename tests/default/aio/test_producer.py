@@ -22,8 +22,8 @@ from kafkalite import (
     UnknownPartitionError,
     UnknownTopicError,
     aio,
-    disk,
 )
+from kafkalite.system import disk
 from tests.default.aio.kit import held, in_loop, ours, soon, turns, values
 from tests.default.storage.kit import held_elsewhere
 

@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite import aio
-from kafkalite.processes import background
+from kafkalite.system import background
 from tests.default.aio.kit import in_loop, sockets, soon
 
 pytest.importorskip("duckdb")

@@ -19,8 +19,8 @@ from kafkalite import (
     TopicSettingsError,
     UnknownTopicError,
     aio,
-    disk,
 )
+from kafkalite.system import disk
 from tests.default.aio.kit import held, in_loop, ours, sockets, soon, turns, values
 from tests.default.storage.kit import held_elsewhere
 
@@ -143,7 +143,9 @@ async def test_a_backups_progress_is_reported_in_the_loop_and_can_end_it(path: P
         assert not (tmp_path / "other").exists()
 
 
-def _then_open(progress: kafkalite.maintenance.backup.Progress) -> kafkalite.maintenance.backup.Progress:
+def _then_open(
+    progress: kafkalite.storage.maintenance.backup.Progress,
+) -> kafkalite.storage.maintenance.backup.Progress:
     def both(done: int, total: int) -> None:
         gate = disk.on_step.__self__  # type: ignore[union-attr]
         asyncio.get_running_loop().call_soon(gate.open)  # once what `progress` raises is noted

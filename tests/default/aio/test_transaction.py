@@ -20,7 +20,7 @@ from kafkalite import (
     TransactionStateError,
     aio,
 )
-from kafkalite.processes.member_file import HEARTBEAT
+from kafkalite.system.member_file import HEARTBEAT
 from tests.default.aio.kit import held, in_loop, soon, turns, values
 from tests.default.storage.kit import busy
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import clock
+from kafkalite.system import clock
 from tests.default.cli.conftest import Run
-from tests.default.read.waiting import on_wait
+from tests.default.local.read.waiting import on_wait
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import kafkalite
 from kafkalite.cli.info import disk_bytes
-from kafkalite.disk import processes_with
+from kafkalite.system.disk import processes_with
 from tests.default.cli.conftest import Run
 
 

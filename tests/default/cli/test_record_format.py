@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from kafkalite import Record
 from kafkalite.cli.consume import as_json_line
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, printer, read_json
-from kafkalite.serde import resolve
+from kafkalite.formats.serde import resolve
 
 RECORD = Record("shop", 3, 300, 1_357_016_400_123, b"k\xff", b'say "hi"', (("a", b"1"), ("b", None)))
 

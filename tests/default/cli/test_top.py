@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import clock, disk
 from kafkalite.cli import top
-from kafkalite.groups.admin import alter_offsets
+from kafkalite.local.groups.admin import alter_offsets
+from kafkalite.system import clock, disk
 from tests.default.cli.conftest import Run
 from tests.kit.manual_clock import ManualClock
 

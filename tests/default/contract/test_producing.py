@@ -11,7 +11,7 @@ from kafkalite import (
     SerializationError,
     UnknownTopicError,
 )
-from kafkalite.records.partitioner import KeyPartitions
+from kafkalite.formats.records.partitioner import KeyPartitions
 
 KEYS = [b"alice", b"bob", b"carol", b"dave", b""]
 

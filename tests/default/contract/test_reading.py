@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite import ConfigError, DeserializationError, OffsetOutOfRangeError, Record
-from tests.default.read.waiting import on_wait
+from tests.default.local.read.waiting import on_wait
 
 
 @dataclass

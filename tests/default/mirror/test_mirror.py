@@ -11,10 +11,10 @@ import pytest
 
 import kafkalite
 from kafkalite import TopicPartition
+from kafkalite.formats.records import control, native
 from kafkalite.mirror import Mirror, Status, mirror
-from kafkalite.records import control, native
 from tests.conftest import OpenStore
-from tests.default.read.test_log_reader_isolation import Wire
+from tests.default.local.read.test_log_reader_isolation import Wire
 from tests.kit.manual_clock import until
 
 Rows = dict[tuple[str, int], list[tuple[Any, ...]]]

@@ -10,8 +10,8 @@ import pytest
 
 import kafkalite
 from kafkalite import OffsetConflictError, Store, TopicPartition
+from kafkalite.formats.records import kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror, progress
-from kafkalite.records import kafka_v2
 from kafkalite.server.partition_log import Appended, PartitionLogs, Produced
 from kafkalite.server.transactions import ProducerOf
 from kafkalite.storage.commit import Append

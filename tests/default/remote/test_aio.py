@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite import ClosedError, DeserializationError, TopicPartition, UnsupportedError, aio
 from tests.default.aio.kit import in_loop, soon, values
-from tests.default.read.waiting import on_wait
+from tests.default.local.read.waiting import on_wait
 
 
 async def connected(server: kafkalite.Server) -> aio.Store:

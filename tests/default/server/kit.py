@@ -2,16 +2,16 @@
 
 from typing import Any
 
-from kafkalite.records import kafka_v2
-from kafkalite.schemas.apis.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic, PartitionData
-from kafkalite.schemas.apis.produce import (
+from kafkalite.formats.records import kafka_v2
+from kafkalite.formats.schemas.apis.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic, PartitionData
+from kafkalite.formats.schemas.apis.produce import (
     PRODUCE,
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     TopicProduceData,
 )
-from tests.default.records.test_batch import whole
+from tests.default.formats.records.test_batch import whole
 from tests.kit.wire_client import WireClient
 
 BY_NAME = 12

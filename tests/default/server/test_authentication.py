@@ -17,18 +17,18 @@ from hypothesis import strategies as some
 from scramp import ScramClient
 
 import kafkalite
-from kafkalite import clock
-from kafkalite.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.schemas.apis.fetch import FETCH
-from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest
-from kafkalite.schemas.apis.sasl_authenticate import (
+from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.formats.schemas.apis.fetch import FETCH
+from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
+from kafkalite.formats.schemas.apis.sasl_authenticate import (
     SASL_AUTHENTICATE,
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
 )
-from kafkalite.schemas.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
+from kafkalite.formats.schemas.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
 from kafkalite.server import authentication, connection, request_stream
 from kafkalite.storage import users
+from kafkalite.system import clock
 from tests.default.server.kit import BY_NAME, fetch_request, produce, sent
 from tests.kit.wire_client import SIZE, WireClient
 

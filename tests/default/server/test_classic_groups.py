@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import clock
 from kafkalite.errors import ConfigError, GroupNotEmptyError, InvalidGroupIdError
-from kafkalite.groups import admin
-from kafkalite.groups.admin import Committed
-from kafkalite.groups.classic_events import Answer, Code, Heartbeat, Join, Joined, Leave, Leaving, Protocol, Sync
+from kafkalite.local.groups import admin
+from kafkalite.local.groups.admin import Committed
+from kafkalite.local.groups.classic_events import Answer, Code, Heartbeat, Join, Joined, Leave, Leaving, Protocol, Sync
 from kafkalite.model import TopicPartition
 from kafkalite.server.classic_groups import ClassicGroups, new_member_id
+from kafkalite.system import clock
 from tests.default.storage.kit import Fault, abandon, reboot
 
 Open = Callable[..., kafkalite.Store]

@@ -10,16 +10,16 @@ import pytest
 
 import kafkalite
 from kafkalite import GroupNotEmptyError, StoreBusyError, TopicPartition
-from kafkalite.groups import admin
-from kafkalite.groups.admin import Committed
-from kafkalite.groups.assignors import range_assignor
-from kafkalite.groups.classic_events import Code
-from kafkalite.groups.group_log import groups_with_clients
-from kafkalite.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
+from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
+from kafkalite.local.groups import admin
+from kafkalite.local.groups.admin import Committed
+from kafkalite.local.groups.assignors import range_assignor
+from kafkalite.local.groups.classic_events import Code
+from kafkalite.local.groups.group_log import groups_with_clients
 from kafkalite.server import patterns
 from kafkalite.server.consumer_groups import Answer, ConsumerGroups
 from kafkalite.server.error_code import RefusalError
-from tests.default.groups.kit import FIRST, SECOND, filled, offsets
+from tests.default.local.groups.kit import FIRST, SECOND, filled, offsets
 from tests.kit.manual_clock import until
 
 Open = Callable[..., kafkalite.Store]

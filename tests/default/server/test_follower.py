@@ -8,17 +8,17 @@ import pytest
 import kafkalite
 from kafkalite import config
 from kafkalite.errors import KafkaliteError, NotEnoughReplicasError, NotLeaderError, OutcomeUnknownError
-from kafkalite.records.envelope import TRANSACTIONAL
-from kafkalite.schemas.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
-from kafkalite.schemas.apis.incremental_alter_configs import (
+from kafkalite.formats.records.envelope import TRANSACTIONAL
+from kafkalite.formats.schemas.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
+from kafkalite.formats.schemas.apis.incremental_alter_configs import (
     INCREMENTAL_ALTER_CONFIGS,
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from kafkalite.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.schemas.apis.produce import PRODUCE
+from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.formats.schemas.apis.produce import PRODUCE
 from kafkalite.server.brokers import Brokers, Cluster, Envelope
 from kafkalite.server.server import Server
 from kafkalite.storage import index

@@ -8,13 +8,16 @@ from functools import partial
 import pytest
 
 import kafkalite
-from kafkalite.schemas.apis import APIS
-from kafkalite.schemas.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
-from kafkalite.schemas.apis.fetch import FetchRequest
-from kafkalite.schemas.apis.produce import ProduceRequest
-from kafkalite.schemas.apis.sasl_authenticate import SASL_AUTHENTICATE
-from kafkalite.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.schemas.fields import Struct
+from kafkalite.formats.schemas.apis import APIS
+from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
+    CONSUMER_GROUP_HEARTBEAT,
+    ConsumerGroupHeartbeatRequest,
+)
+from kafkalite.formats.schemas.apis.fetch import FetchRequest
+from kafkalite.formats.schemas.apis.produce import ProduceRequest
+from kafkalite.formats.schemas.apis.sasl_authenticate import SASL_AUTHENTICATE
+from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.formats.schemas.fields import Struct
 from kafkalite.server.apis import HANDLERS
 from kafkalite.server.server import Server
 from tests.kit.messages import generated

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.schemas.apis.list_offsets import (
+from kafkalite.formats.schemas.apis.list_offsets import (
     LIST_OFFSETS,
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest
-from kafkalite.schemas.apis.offset_for_leader_epoch import (
+from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
+from kafkalite.formats.schemas.apis.offset_for_leader_epoch import (
     OFFSET_FOR_LEADER_EPOCH,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderPartition,

@@ -11,30 +11,33 @@ import zstandard
 
 import kafkalite
 from kafkalite.aio.threads import READS, SCANS
-from kafkalite.read import log_reader
-from kafkalite.records import compression, envelope, kafka_v2
-from kafkalite.schemas.apis import APIS
-from kafkalite.schemas.apis.api_versions import API_VERSIONS
-from kafkalite.schemas.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
-from kafkalite.schemas.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
-from kafkalite.schemas.apis.fetch import FETCH
-from kafkalite.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.schemas.apis.join_group import JOIN_GROUP
-from kafkalite.schemas.apis.list_offsets import LIST_OFFSETS
-from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.schemas.apis.offset_commit import OFFSET_COMMIT
-from kafkalite.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
-from kafkalite.schemas.apis.produce import PRODUCE
-from kafkalite.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.schemas.encoder import put_varint
-from kafkalite.schemas.fields import Array, Struct, fields_of
+from kafkalite.formats.records import compression, envelope, kafka_v2
+from kafkalite.formats.schemas.apis import APIS
+from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS
+from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
+    CONSUMER_GROUP_HEARTBEAT,
+    ConsumerGroupHeartbeatRequest,
+)
+from kafkalite.formats.schemas.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
+from kafkalite.formats.schemas.apis.fetch import FETCH
+from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.formats.schemas.apis.join_group import JOIN_GROUP
+from kafkalite.formats.schemas.apis.list_offsets import LIST_OFFSETS
+from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.formats.schemas.apis.offset_commit import OFFSET_COMMIT
+from kafkalite.formats.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
+from kafkalite.formats.schemas.apis.produce import PRODUCE
+from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.formats.schemas.encoder import put_varint
+from kafkalite.formats.schemas.fields import Array, Struct, fields_of
+from kafkalite.local.read import log_reader
 from kafkalite.server import admission, listener, partition_log, request_stream, topics
 from kafkalite.server.apis import HANDLERS
 from kafkalite.server.limits import LIMITS
 from kafkalite.server.partition_log import PartitionLogs, Produced, Wanted
 from kafkalite.server.server import Server, serve
 from kafkalite.server.transactions import ProducerOf
-from tests.default.records.test_batch import whole
+from tests.default.formats.records.test_batch import whole
 from tests.default.server.kit import BY_NAME, fetch, fetch_request, produce, produce_request, sent
 from tests.default.server.test_authentication import log_in
 from tests.default.server.test_connection import ASK, is_closed

@@ -10,11 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
-from kafkalite import clock, errors
-from kafkalite.mirror import Mirror
-from kafkalite.read import log_reader
-from kafkalite.records import batch, compression, control, kafka_v2
-from kafkalite.records.envelope import (
+from kafkalite import errors
+from kafkalite.formats.records import batch, compression, control, kafka_v2
+from kafkalite.formats.records.envelope import (
     CONTROL,
     DELETE_HORIZON,
     MAGIC_V2,
@@ -24,6 +22,8 @@ from kafkalite.records.envelope import (
     seal,
     verify,
 )
+from kafkalite.local.read import log_reader
+from kafkalite.mirror import Mirror
 from kafkalite.server.partition_log import (
     EARLIEST,
     GREATEST_TIMESTAMP,
@@ -38,8 +38,9 @@ from kafkalite.server.partition_log import (
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
-from tests.default.read.test_log_reader_isolation import Wire
-from tests.default.records.test_batch import whole
+from kafkalite.system import clock
+from tests.default.formats.records.test_batch import whole
+from tests.default.local.read.test_log_reader_isolation import Wire
 from tests.default.storage.kit import abandon, flip, frames_of, reboot
 from tests.kit.manual_clock import ManualClock
 from tests.kit.table import check_each

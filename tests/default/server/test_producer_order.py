@@ -7,12 +7,13 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import clock, errors
-from kafkalite.schemas.apis.produce import PRODUCE
+from kafkalite import errors
+from kafkalite.formats.schemas.apis.produce import PRODUCE
 from kafkalite.server import producer_order
 from kafkalite.server.partition_log import Appended, PartitionLogs, Produced
 from kafkalite.server.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.server import Server
+from kafkalite.system import clock
 from tests.default.server.kit import BY_NAME, produce, produce_request, sent
 from tests.kit.table import check_each
 from tests.kit.wire_client import WireClient

@@ -8,26 +8,26 @@ import pytest
 
 import kafkalite
 from kafkalite import Acl
-from kafkalite.model import ResourceType
-from kafkalite.schemas.api import Api
-from kafkalite.schemas.apis import APIS
-from kafkalite.schemas.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
-from kafkalite.schemas.apis.add_partitions_to_txn import ADD_PARTITIONS_TO_TXN
-from kafkalite.schemas.apis.consumer_group_describe import CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest
-from kafkalite.schemas.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
-from kafkalite.schemas.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
-from kafkalite.schemas.apis.describe_share_group_offsets import (
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.apis import APIS
+from kafkalite.formats.schemas.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
+from kafkalite.formats.schemas.apis.add_partitions_to_txn import ADD_PARTITIONS_TO_TXN
+from kafkalite.formats.schemas.apis.consumer_group_describe import CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest
+from kafkalite.formats.schemas.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
+from kafkalite.formats.schemas.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
+from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
     DESCRIBE_SHARE_GROUP_OFFSETS,
     DescribeShareGroupOffsetsRequest,
     RequestGroup,
 )
-from kafkalite.schemas.apis.list_groups import LIST_GROUPS
-from kafkalite.schemas.apis.list_transactions import LIST_TRANSACTIONS
-from kafkalite.schemas.apis.offset_commit import OFFSET_COMMIT
-from kafkalite.schemas.apis.offset_fetch import OFFSET_FETCH
-from kafkalite.schemas.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
-from kafkalite.schemas.apis.txn_offset_commit import TXN_OFFSET_COMMIT
-from kafkalite.schemas.fields import MISSING, NO_UUID, Array, Field, Fixed, Struct, Text, fields_of
+from kafkalite.formats.schemas.apis.list_groups import LIST_GROUPS
+from kafkalite.formats.schemas.apis.list_transactions import LIST_TRANSACTIONS
+from kafkalite.formats.schemas.apis.offset_commit import OFFSET_COMMIT
+from kafkalite.formats.schemas.apis.offset_fetch import OFFSET_FETCH
+from kafkalite.formats.schemas.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
+from kafkalite.formats.schemas.apis.txn_offset_commit import TXN_OFFSET_COMMIT
+from kafkalite.formats.schemas.fields import MISSING, NO_UUID, Array, Field, Fixed, Struct, Text, fields_of
+from kafkalite.model import ResourceType
 from kafkalite.server.apis import HANDLERS
 from kafkalite.server.rights import REFUSALS, RIGHTS
 from kafkalite.storage.acls import CLUSTER

@@ -7,25 +7,25 @@ import confluent_kafka
 import pytest
 
 import kafkalite
-from kafkalite import clock, disk
-from kafkalite.schemas.apis.alter_client_quotas import (
+from kafkalite.formats.schemas.apis.alter_client_quotas import (
     ALTER_CLIENT_QUOTAS,
     AlterClientQuotasRequest,
     AlteredEntry,
     EntityData,
     OpData,
 )
-from kafkalite.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.schemas.apis.describe_client_quotas import (
+from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.formats.schemas.apis.describe_client_quotas import (
     DESCRIBE_CLIENT_QUOTAS,
     ComponentData,
     DescribeClientQuotasRequest,
 )
-from kafkalite.schemas.apis.fetch import FETCH
-from kafkalite.schemas.apis.produce import PRODUCE
+from kafkalite.formats.schemas.apis.fetch import FETCH
+from kafkalite.formats.schemas.apis.produce import PRODUCE
 from kafkalite.server import throttle
 from kafkalite.server.throttle import Throttle
 from kafkalite.storage.quotas import CONSUMER, PRODUCER, alter_quotas, quotas_of
+from kafkalite.system import clock, disk
 from tests.default.server.kit import BY_NAME, fetch_request, produce_request, sent
 from tests.kit.wire_client import WireClient
 

@@ -7,44 +7,44 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import clock
 from kafkalite.errors import OffsetConflictError, ProducerFencedError, UnsupportedError
-from kafkalite.maintenance import transfer
-from kafkalite.model import TopicPartition
-from kafkalite.records.envelope import TRANSACTIONAL
-from kafkalite.schemas.api import Api
-from kafkalite.schemas.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN, AddOffsetsToTxnRequest
-from kafkalite.schemas.apis.add_partitions_to_txn import (
+from kafkalite.formats.records.envelope import TRANSACTIONAL
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN, AddOffsetsToTxnRequest
+from kafkalite.formats.schemas.apis.add_partitions_to_txn import (
     ADD_PARTITIONS_TO_TXN,
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
-from kafkalite.schemas.apis.describe_producers import DESCRIBE_PRODUCERS, DescribeProducersRequest, TopicRequest
-from kafkalite.schemas.apis.describe_transactions import DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest
-from kafkalite.schemas.apis.end_txn import END_TXN, EndTxnRequest
-from kafkalite.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.schemas.apis.list_offsets import (
+from kafkalite.formats.schemas.apis.describe_producers import DESCRIBE_PRODUCERS, DescribeProducersRequest, TopicRequest
+from kafkalite.formats.schemas.apis.describe_transactions import DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest
+from kafkalite.formats.schemas.apis.end_txn import END_TXN, EndTxnRequest
+from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.formats.schemas.apis.list_offsets import (
     LIST_OFFSETS,
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from kafkalite.schemas.apis.list_transactions import LIST_TRANSACTIONS, ListTransactionsRequest
-from kafkalite.schemas.apis.offset_fetch import (
+from kafkalite.formats.schemas.apis.list_transactions import LIST_TRANSACTIONS, ListTransactionsRequest
+from kafkalite.formats.schemas.apis.offset_fetch import (
     OFFSET_FETCH,
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
 )
-from kafkalite.schemas.apis.produce import PRODUCE
-from kafkalite.schemas.apis.txn_offset_commit import (
+from kafkalite.formats.schemas.apis.produce import PRODUCE
+from kafkalite.formats.schemas.apis.txn_offset_commit import (
     TXN_OFFSET_COMMIT,
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
+from kafkalite.local.transactions.transaction_log import transactional_ids
+from kafkalite.model import TopicPartition
 from kafkalite.server.server import Server, serve
-from kafkalite.transactions.transaction_log import transactional_ids
+from kafkalite.storage.maintenance import transfer
+from kafkalite.system import clock
 from tests.default.server.apis.test_consumer_groups import beat, join
 from tests.default.server.kit import fetch, produce_request, sent
 from tests.kit.wire_client import WireClient

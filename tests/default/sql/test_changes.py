@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from tests.default.read.waiting import on_wait
+from tests.default.local.read.waiting import on_wait
 
 pytest.importorskip("duckdb")
 

@@ -12,9 +12,9 @@ import kafkalite
 
 pytest.importorskip("duckdb")
 
-from kafkalite import clock
-from kafkalite.records import control, native
+from kafkalite.formats.records import control, native
 from kafkalite.storage.commit import Append, Operation
+from kafkalite.system import clock
 from tests.kit.manual_clock import until
 
 Open = Callable[..., kafkalite.Store]
@@ -124,7 +124,7 @@ def test_records_are_joined_when_they_are_handled(store: kafkalite.Store) -> Non
 
 
 def test_a_deleted_group_begins_anew(store: kafkalite.Store) -> None:
-    from kafkalite.groups.admin import delete_group
+    from kafkalite.local.groups.admin import delete_group
 
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append({"item": "tea", "amount": 1})

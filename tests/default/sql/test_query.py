@@ -180,7 +180,7 @@ def test_an_error_of_reading_is_raised_as_it_is(store: kafkalite.Store, monkeypa
     def broken(*_: Any) -> Any:
         raise kafkalite.CorruptRecordError("offsets 3 to 4")
 
-    monkeypatch.setattr("kafkalite.read.log_reader.LogReader.next_batch", broken)
+    monkeypatch.setattr("kafkalite.local.read.log_reader.LogReader.next_batch", broken)
     store.topic("typed")  # has no sample to read
     with pytest.raises(kafkalite.CorruptRecordError, match="3 to 4"):
         list(store.sql("SELECT id FROM orders"))

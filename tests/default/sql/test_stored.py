@@ -9,8 +9,8 @@ import kafkalite
 
 pytest.importorskip("duckdb")
 
-from kafkalite.read.chunk import ChunkIterator
-from kafkalite.read.iterators import Range
+from kafkalite.local.read.chunk import ChunkIterator
+from kafkalite.local.read.iterators import Range
 from kafkalite.sql import stored
 
 Open = Callable[..., kafkalite.Store]

@@ -10,8 +10,8 @@ import kafkalite
 pytest.importorskip("duckdb")
 
 from kafkalite import OffsetOutOfRangeError, UnknownTopicError
-from kafkalite.groups.admin import read_offsets
-from kafkalite.read import chunk
+from kafkalite.local.groups.admin import read_offsets
+from kafkalite.local.read import chunk
 from kafkalite.sql.insertion import Insertion
 from tests.conftest import OpenStore
 from tests.default.sql.test_insertion import catch_up

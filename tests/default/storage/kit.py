@@ -21,11 +21,8 @@ from typing import Any, Self
 import pytest
 
 import kafkalite
-from kafkalite import disk
-from kafkalite.processes import locks
-from kafkalite.processes.locks import Lock
-from kafkalite.records import native
-from kafkalite.records.envelope import SealedBatch
+from kafkalite.formats.records import native
+from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import engine as engine_module
 from kafkalite.storage import segment, superblock
 from kafkalite.storage.commit import Append, Operation
@@ -33,6 +30,8 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import resolve
+from kafkalite.system import disk, locks
+from kafkalite.system.locks import Lock
 
 LOG = 16
 """The first log that users get."""

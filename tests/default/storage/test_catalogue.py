@@ -12,8 +12,8 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.records import native
-from kafkalite.records.envelope import parse
+from kafkalite.formats.records import native
+from kafkalite.formats.records.envelope import parse
 from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine

@@ -8,16 +8,15 @@ from typing import Literal
 import pytest
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.errors import StoreBusyError
-from kafkalite.groups import admin
+from kafkalite.local.groups import admin
 from kafkalite.log import log
-from kafkalite.maintenance.check import TABLE_NAMES
-from kafkalite.maintenance.cleaner import Cleaner, cleaner_of
-from kafkalite.processes import background
 from kafkalite.storage import checkpoint, index, opening, recovery, segment
+from kafkalite.storage.maintenance.check import TABLE_NAMES
+from kafkalite.storage.maintenance.cleaner import Cleaner, cleaner_of
 from kafkalite.storage.place import resolve
 from kafkalite.storage.recovery import Recovered
+from kafkalite.system import background, disk
 from tests.default.storage.kit import Fault, Killed, abandon, flip, reboot, values
 from tests.kit.manual_clock import ManualClock, until
 

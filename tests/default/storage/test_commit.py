@@ -7,8 +7,6 @@ from typing import Any
 
 import pytest
 
-from kafkalite import disk
-from kafkalite.clock import Deadline
 from kafkalite.errors import (
     OffsetConflictError,
     OutcomeUnknownError,
@@ -20,13 +18,14 @@ from kafkalite.errors import (
     StoreFullError,
     UnknownTopicError,
 )
-from kafkalite.processes import locks
-from kafkalite.read.log_reader import LogReader
+from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage import commit, index, segment
 from kafkalite.storage.commit import SEQUENCE_LIMIT, Append, NeedsSegment, Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import HEADER_SIZE
 from kafkalite.storage.index import ProducerState
+from kafkalite.system import disk, locks
+from kafkalite.system.clock import Deadline
 from tests.default.storage.kit import LOG, Fault, append, batch, frames_of, held_elsewhere, sized
 
 FORTY = 40.0

@@ -8,10 +8,10 @@ from typing import Any, Self
 
 import pytest
 
-from kafkalite import disk
 from kafkalite.storage import commit
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
+from kafkalite.system import disk
 from tests.default.storage.kit import LOG, Fault, Killed, append, batch
 from tests.default.storage.test_commit import FORTY, fill, read
 

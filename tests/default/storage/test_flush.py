@@ -11,9 +11,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import clock, disk
 from kafkalite.errors import OutcomeUnknownError, StoreFailedError, StoreFullError
-from kafkalite.processes import locks
 from kafkalite.storage import index
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
@@ -22,6 +20,7 @@ from kafkalite.storage.index import Index
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import resolve
 from kafkalite.storage.superblock import State
+from kafkalite.system import clock, disk, locks
 from tests.default.storage.kit import (
     LOG,
     Fault,

@@ -9,16 +9,17 @@ import lmdb
 import pytest
 
 import kafkalite
-from kafkalite import Store, disk
+from kafkalite import Store
 from kafkalite.errors import NotLeaderError, OutcomeUnknownError, UnsupportedError
-from kafkalite.maintenance.log_start import remove_before
-from kafkalite.maintenance.segment_space import _relocate
 from kafkalite.storage import index, key_index, segment
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.leadership import write_leader
+from kafkalite.storage.maintenance.log_start import remove_before
+from kafkalite.storage.maintenance.segment_space import _relocate
 from kafkalite.storage.opening import new_copy
 from kafkalite.storage.recovery import End
+from kafkalite.system import disk
 
 PIECE = 10_000
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kafkalite.errors import StoreVersionError
-from kafkalite.records.checksum import hash64
+from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import frame, segment
 from tests.default.storage.kit import batch, hexdump
 from tests.kit import golden

@@ -11,10 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.errors import StoreFailedError, StoreFullError
 from kafkalite.storage import index
 from kafkalite.storage.index import BatchRow, Index, Positions, ProducerState
+from kafkalite.system import disk
 
 NEIGHBOURS = (15, 17)
 LOG = 16

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite import disk
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import frame, journal, segment, superblock
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import resolve
 from kafkalite.storage.segment import FIRST_SIZE, Header
+from kafkalite.system import disk
 from tests.default.storage.kit import batch
 
 STORE_ID = bytes(range(16))

@@ -3,8 +3,8 @@
 import pytest
 
 from kafkalite.errors import UnsupportedError
-from kafkalite.records import native
-from kafkalite.records.envelope import TRANSACTIONAL
+from kafkalite.formats.records import native
+from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.storage import index, key_index
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine

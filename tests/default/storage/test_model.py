@@ -24,9 +24,9 @@ from hypothesis.stateful import (
 )
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.errors import OffsetConflictError, UnknownTopicError
 from kafkalite.storage.place import resolve
+from kafkalite.system import disk
 from tests.default.storage.kit import abandon
 
 Row = tuple[bytes | None, bytes | None, int, tuple[tuple[str, bytes | None], ...]]

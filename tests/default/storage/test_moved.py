@@ -7,8 +7,8 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import StoreGoneError
-from kafkalite.processes import background
 from kafkalite.storage.place import resolve
+from kafkalite.system import background
 from tests.conftest import OpenStore
 from tests.default.storage.kit import values
 

@@ -11,17 +11,17 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.errors import (
     NotAStoreError,
     StoreLocationError,
     StoreNotFoundError,
     StoreVersionError,
 )
-from kafkalite.records.checksum import hash64
+from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import index, opening, superblock
 from kafkalite.storage.place import resolve
 from kafkalite.storage.superblock import State
+from kafkalite.system import disk
 from tests.default.storage.kit import Fault, Killed, abandon, abandon_at, copied, reboot, remount, state_of, values
 
 NAMES = [b"%d" % number for number in range(5)]

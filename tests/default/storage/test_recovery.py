@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.errors import CorruptRecordError, KafkaliteError, SequenceError
 from kafkalite.storage import frame, segment
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.place import resolve
+from kafkalite.system import disk
 from tests.default.storage.kit import (
     LOG,
     Fault,

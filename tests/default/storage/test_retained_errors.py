@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import StoreFullError, aio, disk
+from kafkalite import StoreFullError, aio
 from kafkalite.storage.segment import FIRST_SIZE
+from kafkalite.system import disk
 
 NEEDS_NEW_SEGMENT = bytes(FIRST_SIZE)
 

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kafkalite import disk
 from kafkalite.config import MIB
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import segment, superblock
 from kafkalite.storage.place import resolve
 from kafkalite.storage.segment import FIRST_SIZE, HEADER_SIZE, UNIT, Header, Segments, decode_header
+from kafkalite.system import disk
 from tests.default.storage.kit import hexdump
 from tests.kit import golden
 

@@ -7,11 +7,11 @@ from struct import pack_into
 
 import pytest
 
-from kafkalite import disk
 from kafkalite.errors import CorruptRecordError, NotAStoreError, StoreVersionError
-from kafkalite.records.checksum import hash64
+from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import superblock
 from kafkalite.storage.superblock import SIZE, SLOT_SIZE, State, Superblock
+from kafkalite.system import disk
 from tests.default.storage.kit import hexdump
 from tests.kit import golden
 

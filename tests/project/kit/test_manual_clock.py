@@ -4,8 +4,7 @@ import threading
 import time
 
 import kafkalite
-from kafkalite import clock
-from kafkalite.processes import background
+from kafkalite.system import background, clock
 from tests.kit.manual_clock import PATIENCE_S, ManualClock
 
 

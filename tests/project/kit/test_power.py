@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import disk
+from kafkalite.system import disk
 from tests.kit.power import (
     KEPT,
     LOST,

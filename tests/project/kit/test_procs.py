@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import clock
+from kafkalite.system import clock
 from tests.kit import procs
 from tests.kit.procs import AckFile, ChildError
 

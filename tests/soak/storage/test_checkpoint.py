@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.groups import admin
-from kafkalite.maintenance.cleaner import cleaner_of
+from kafkalite.local.groups import admin
+from kafkalite.storage.maintenance.cleaner import cleaner_of
 from tests.default.storage.test_checkpoint import Recoveries, cut, recoveries, rows, take
 from tests.kit import LONG_SECONDS
 

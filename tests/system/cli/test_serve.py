@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from tests.kit.wire_client import WireClient
 
 pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")

@@ -15,8 +15,8 @@ from typing import NamedTuple
 import pytest
 
 import kafkalite
-from kafkalite.clock import Deadline
 from kafkalite.server.server import Server
+from kafkalite.system.clock import Deadline
 from tests.conftest import has
 from tests.default.server.kit import fetch
 from tests.kit import apache_kafka

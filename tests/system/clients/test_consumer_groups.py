@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 import kafkalite
-from kafkalite.clock import Deadline
+from kafkalite.system.clock import Deadline
 from tests.kit.apache_kafka import free_port
 from tests.kit.procs import Child, function
 from tests.system.clients import workload

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.default.groups.test_worker_pool import fill
+from tests.default.api.workers.test_pool import fill
 from tests.kit.manual_clock import until
-from tests.system.groups import worker_handlers as handlers
-from tests.system.groups.test_worker_pool import headers
-from tests.system.groups.worker_handlers import events, values
+from tests.system.api.workers import worker_handlers as handlers
+from tests.system.api.workers.test_pool import headers
+from tests.system.api.workers.worker_handlers import events, values
 
 
 @pytest.fixture

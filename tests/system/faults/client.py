@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any, Final
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.errors import KafkaTimeoutError, OffsetConflictError, OutcomeUnknownError, StoreBusyError
 from kafkalite.storage.engine import Engine
+from kafkalite.system import disk
 from tests.kit.forks import PATIENCE_S, Board
 from tests.kit.history import Name, Recorder, Run, log_name, name_of, value_of
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite.groups import heartbeat
-from kafkalite.processes import background
+from kafkalite.local.groups import heartbeat
+from kafkalite.system import background
 from tests.system.faults.world import Tasks
 
 

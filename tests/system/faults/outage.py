@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import kafkalite
-from kafkalite.maintenance.cleaner import cleaner_of
-from kafkalite.records.partitioner import KeyPartitions
+from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.storage import checkpoint, superblock
+from kafkalite.storage.maintenance.cleaner import cleaner_of
 from kafkalite.storage.place import resolve
 from kafkalite.storage.superblock import State as StoreState
 from tests.default.storage.kit import abandon, abandon_at
@@ -268,7 +268,7 @@ def record(path: Path, root: Path, tell: Callable[[Scribe], None], **settings: A
 
 
 def complete(machine: Machine) -> None:
-    """What was recorded is all that was done: a change past `kafkalite.disk` would be no part of any cut."""
+    """What was recorded is all that was done: a change past `kafkalite.system.disk` would be no part of any cut."""
     found = Disk()
     for change in machine.changes:
         found.apply(change)

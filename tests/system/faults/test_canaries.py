@@ -11,16 +11,16 @@ from typing import Any
 
 import pytest
 
-from kafkalite import disk
-from kafkalite.clock import Deadline
 from kafkalite.errors import KafkaliteError
-from kafkalite.processes.shared_page import SharedPage
 from kafkalite.storage import flush, frame
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.journal import Journal
+from kafkalite.system import disk
+from kafkalite.system.clock import Deadline
+from kafkalite.system.shared_page import SharedPage
 from tests.kit.faults import crash, failing, failing_flush, short
 from tests.kit.ledger import LEDGER
 from tests.system.faults import test_errors, test_recovery_faults, test_steps
@@ -109,7 +109,7 @@ def acknowledge_first(monkeypatch: pytest.MonkeyPatch) -> None:
     numbers = itertools.count()
 
     def later(self: Engine, operation: Operation, timeout: float | None = 60, *, waits: bool = True) -> Operation:
-        from kafkalite.processes import background
+        from kafkalite.system import background
 
         if operation.decide is not None:
             return sound(self, operation, timeout, waits=waits)

@@ -25,7 +25,7 @@ CHILD = """
 import os, subprocess, sys
 from pathlib import Path
 import kafkalite
-from kafkalite import disk
+from kafkalite.system import disk
 from tests.kit.small_store import forked
 
 where, name, durability = sys.argv[1:4]

@@ -18,10 +18,11 @@ from typing import Any, Final, Self
 import pytest
 
 import kafkalite
-from kafkalite import TopicPartition, disk
-from kafkalite.groups.group_log import groups
-from kafkalite.groups.heartbeat import members_of_store
-from tests.default.groups.kit import FIRST, PATIENCE_S, filled, member_files, next_offset, offsets
+from kafkalite import TopicPartition
+from kafkalite.local.groups.group_log import groups
+from kafkalite.local.groups.heartbeat import members_of_store
+from kafkalite.system import disk
+from tests.default.local.groups.kit import FIRST, PATIENCE_S, filled, member_files, next_offset, offsets
 from tests.default.storage.kit import Killed, abandon, copied
 from tests.kit.ledger import LEDGER
 from tests.kit.manual_clock import until

@@ -22,9 +22,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import kafkalite
-from kafkalite import KafkaliteError, serde
-from kafkalite.records import batch, compression, control, conversion, envelope, native, partitioner
-from kafkalite.records.checksum import hash64
+from kafkalite import KafkaliteError
+from kafkalite.formats import serde
+from kafkalite.formats.records import batch, compression, control, conversion, envelope, native, partitioner
+from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import catalogue, frame, index, segment, superblock
 from kafkalite.storage.place import resolve
 from tests.kit import damage, small_store

@@ -16,16 +16,15 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import disk
-from kafkalite.clock import Deadline
-from kafkalite.maintenance.cleaner import Cleaner
-from kafkalite.processes import background
-from kafkalite.processes.shared_page import SharedPage
+from kafkalite.api.store import _open_stores
 from kafkalite.storage import frame, recovery, segment, superblock
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.journal import Journal
-from kafkalite.store import _open_stores
+from kafkalite.storage.maintenance.cleaner import Cleaner
+from kafkalite.system import background, disk
+from kafkalite.system.clock import Deadline
+from kafkalite.system.shared_page import SharedPage
 from tests.kit.ledger import LEDGER
 from tests.kit.power import KEPT, LOST, Change, Disk, Image, Machine, scratch, torn
 from tests.system.faults import outage

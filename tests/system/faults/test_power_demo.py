@@ -18,7 +18,7 @@ import kafkalite
 from examples.flights.flights import Flight, read_flights, sha256, weave
 from examples.flights.ingest import ingest
 from examples.flights.tour import STORE_NAME, TOPIC, Options
-from kafkalite.records.envelope import parse
+from kafkalite.formats.records.envelope import parse
 from kafkalite.storage.place import resolve
 from tests.default.storage.kit import abandon, abandon_at, frames_of
 from tests.kit.ledger import LEDGER

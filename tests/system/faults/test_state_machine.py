@@ -28,7 +28,7 @@ from kafkalite.errors import (
     StorePermissionError,
     UnknownTopicError,
 )
-from kafkalite.records.partitioner import murmur2
+from kafkalite.formats.records.partitioner import murmur2
 from kafkalite.storage.place import resolve
 from tests.default.storage.kit import abandon, copied
 from tests.default.storage.test_model import NAMES, Model, Row, StoreMachine, rows, stamps

@@ -18,9 +18,10 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import KafkaliteError, disk
+from kafkalite import KafkaliteError
 from kafkalite.storage import opening, superblock
 from kafkalite.storage.place import resolve
+from kafkalite.system import disk
 from tests.default.storage.kit import extents_of, reboot, state_of
 from tests.kit import damage, small_store
 from tests.kit.ledger import LEDGER

@@ -21,8 +21,9 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import Delivery, KafkaliteError, Producer, RecordMetadata, Store, disk
+from kafkalite import Delivery, KafkaliteError, Producer, RecordMetadata, Store
 from kafkalite.storage.segment import NUMBER_SHIFT
+from kafkalite.system import disk
 from tests.default.storage.kit import abandon, abandon_at
 from tests.kit.ledger import LEDGER
 

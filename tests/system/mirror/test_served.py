@@ -10,8 +10,8 @@ import pytest
 
 import kafkalite
 from kafkalite import OffsetConflictError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror
-from kafkalite.records import envelope, kafka_v2
 from kafkalite.storage.commit import Append
 from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import rows

@@ -27,11 +27,11 @@ from pathlib import Path
 from typing import Any, Final
 
 import kafkalite
-import kafkalite.groups.consumer_group
-import kafkalite.share_groups.share_group
-import kafkalite.transactions.transaction  # these now: Python's import does not survive interrupts
-from kafkalite import disk
+import kafkalite.api.consumer_group
+import kafkalite.api.share_group
+import kafkalite.api.transaction  # these now: Python's import does not survive interrupts
 from kafkalite.errors import ClosedError, KafkaliteError, OffsetConflictError
+from kafkalite.system import disk
 from tests.kit import faults
 from tests.kit.forks import Board, die_at
 from tests.kit.history import value_of as value

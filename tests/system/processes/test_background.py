@@ -1,10 +1,10 @@
-"""System tests that extend `tests/default/processes/test_background.py`."""
+"""System tests that extend `tests/default/system/test_background.py`."""
 
 import signal
 import threading
 
-from kafkalite.processes.background import BackgroundThread
-from tests.default.processes.test_background import PATIENCE
+from kafkalite.system.background import BackgroundThread
+from tests.default.system.test_background import PATIENCE
 
 
 def test_a_signal_handler_may_ask_while_it_interrupts_one_who_asks() -> None:

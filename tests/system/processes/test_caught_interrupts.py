@@ -12,7 +12,7 @@ from typing import Any, Self
 import pytest
 
 import kafkalite
-from kafkalite.read.iterators import BatchIterator
+from kafkalite.local.read.iterators import BatchIterator
 
 PACKAGE = str(Path(kafkalite.__file__).parent)
 PATIENCE = 30

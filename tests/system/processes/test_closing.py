@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 import kafkalite
-from kafkalite import disk
+from kafkalite.system import disk
 from tests.kit.forks import Board, Forked, until
 from tests.kit.procs import AckFile
 from tests.system.processes import history

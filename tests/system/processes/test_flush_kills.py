@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import disk
+from kafkalite.system import disk
 from tests.kit.forks import Board, Forked, until
 from tests.kit.procs import AckFile
 from tests.system.processes import history

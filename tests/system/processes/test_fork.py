@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.errors import ForkedError, KafkaliteError, StoreBusyError
 from kafkalite.storage import superblock
 from kafkalite.storage.place import resolve
+from kafkalite.system import disk
 from tests.kit import procs
 from tests.kit.forks import Board, Forked, until
 from tests.kit.procs import AckFile
@@ -398,7 +398,7 @@ def test_a_signal_at_the_fork_leaves_no_lock_held(tmp_path: Path, handler: str) 
 CTRL_C_WHILE_IT_WAITS = """
 import os, signal, sys, threading, time
 import kafkalite
-from kafkalite.processes.locks import is_free_within
+from kafkalite.system.locks import is_free_within
 
 def interrupt_the_fork():
     holds.set()
@@ -411,7 +411,7 @@ def interrupt_the_fork():
 
 store = kafkalite.connect(sys.argv[1])
 topic, locks = store.topic("t"), store._engine.locks
-kafkalite.processes.background.finish(10)
+kafkalite.system.background.finish(10)
 holds, interrupted = threading.Event(), threading.Event()
 sys.unraisablehook = lambda _: interrupted.set()
 threading.Thread(target=locks.write.holding, args=(10, interrupt_the_fork)).start()

@@ -21,12 +21,12 @@ from typing import Any, Final, NamedTuple
 import pytest
 
 import kafkalite
-from kafkalite import clock
-from kafkalite.records import native
-from kafkalite.records.envelope import HEADER_SIZE, parse
-from kafkalite.schemas.group_records import ConsumerGroupCurrentMemberAssignment
-from kafkalite.schemas.internal_records import OffsetCommit, decode
+from kafkalite.formats.records import native
+from kafkalite.formats.records.envelope import HEADER_SIZE, parse
+from kafkalite.formats.schemas.group_records import ConsumerGroupCurrentMemberAssignment
+from kafkalite.formats.schemas.internal_records import OffsetCommit, decode
 from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.system import clock
 from tests.default.storage.kit import frames_of
 from tests.kit.forks import Board, Forked, results, until
 from tests.kit.procs import AckFile, whole_lines

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import disk
+from kafkalite.system import disk
 from tests.kit.forks import ChildFailedError, die_at
 from tests.kit.procs import AckFile
 from tests.system.processes import history

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.errors import OffsetConflictError, OutcomeUnknownError, StoreBusyError
+from kafkalite.system import disk
 from tests.kit.forks import Board, results, until
 from tests.kit.procs import AckFile
 from tests.system.processes import history

@@ -1,13 +1,11 @@
-"""System tests that extend `tests/default/processes/test_member_file.py`."""
+"""System tests that extend `tests/default/system/test_member_file.py`."""
 
 import os
 import signal
 from pathlib import Path
 
-from kafkalite.processes.member_file import (
-    new_name,
-)
-from tests.default.processes.test_member_file import Process
+from kafkalite.system.member_file import new_name
+from tests.default.system.test_member_file import Process
 
 
 def test_a_killed_process_is_seen_dead_and_a_stopped_one_alive(tmp_path: Path) -> None:

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.processes import wakeup
 from kafkalite.storage import index
 from kafkalite.storage.commit import Append
 from kafkalite.storage.place import resolve
+from kafkalite.system import wakeup
 from tests.conftest import OpenStore
 from tests.default.storage.kit import batch
 from tests.kit.forks import Board, Forked, until

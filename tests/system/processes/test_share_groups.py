@@ -17,9 +17,9 @@ from typing import Final
 import pytest
 
 import kafkalite
-from kafkalite import clock, disk
-from kafkalite.share_groups.state_machine import SharePartition
+from kafkalite.local.share_groups.state_machine import SharePartition
 from kafkalite.storage.place import resolve
+from kafkalite.system import clock, disk
 from tests.kit.forks import Board, Forked, die_at, until
 from tests.kit.procs import AckFile
 from tests.system.processes.conftest import Fork

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import disk
-from kafkalite.clock import Deadline
 from kafkalite.errors import ClosedError, InterruptedCallError
 from kafkalite.storage.engine import Engine
+from kafkalite.system import disk
+from kafkalite.system.clock import Deadline
 
 Handle = Callable[[Callable[[], object]], None]
 

@@ -1,6 +1,6 @@
 """SIGKILL at every step in turn: of appends that roll, of flushes, of creation, of closing, of recovery (F1, F11).
 
-A child counts its steps (`kafkalite.disk.on_step`) and kills itself at number 1, then another in a fresh store at
+A child counts its steps (`disk.on_step`) and kills itself at number 1, then another in a fresh store at
 number 2, and so on until one runs through. After each, another process opens the store, which finds what a crash of a
 process left, proves it, appends to it; then the index is thrown away and what a rebuild makes of the journal is
 proved as well: frames that were written and never committed must not come to life beside those that took their place.
@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import cleaning, disk
-from kafkalite.processes import background
+from kafkalite.local import cleaning
 from kafkalite.storage.place import resolve
+from kafkalite.system import background, disk
 from tests.kit.forks import Forked, die_at
 from tests.kit.procs import AckFile
 from tests.system.processes import history

@@ -19,9 +19,9 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
-from kafkalite import disk
-from kafkalite.groups import heartbeat
-from kafkalite.maintenance.cleaner import Cleaner
+from kafkalite.local.groups import heartbeat
+from kafkalite.storage.maintenance.cleaner import Cleaner
+from kafkalite.system import disk
 from tests.default.storage.kit import values
 from tests.kit.forks import die_at, until
 from tests.system.processes.conftest import Fork

@@ -48,7 +48,7 @@ FORKING_TWICE = """
 import os, sys, kafkalite
 with kafkalite.connect(sys.argv[1]) as cluster:
     slept = []
-    kafkalite.clock.monotonic, kafkalite.clock.sleep = lambda: sum(slept), slept.append
+    kafkalite.system.clock.monotonic, kafkalite.system.clock.sleep = lambda: sum(slept), slept.append
     producer = cluster.producer()
     for _ in range(2):
         os.waitpid(os.fork() or os._exit(0), 0)

@@ -15,15 +15,16 @@ from typing import Any, Final
 import pytest
 
 import kafkalite
-from kafkalite import clock, metrics
+from kafkalite import metrics
+from kafkalite.formats.records import kafka_v2
+from kafkalite.formats.records.envelope import MAGIC_V2, seal
+from kafkalite.formats.schemas.apis import APIS
+from kafkalite.formats.schemas.fields import Array, Blob, Chunks, Fixed, Struct, Table, Text, fields_of
 from kafkalite.mirror import Mirror
-from kafkalite.records import kafka_v2
-from kafkalite.records.envelope import MAGIC_V2, seal
-from kafkalite.schemas.apis import APIS
-from kafkalite.schemas.fields import Array, Blob, Chunks, Fixed, Struct, Table, Text, fields_of
 from kafkalite.server.apis import HANDLERS
 from kafkalite.server.server import Server, serve
-from tests.default.records.test_batch import whole
+from kafkalite.system import clock
+from tests.default.formats.records.test_batch import whole
 from tests.kit.wire_client import WireClient
 
 REQUESTS: Final = 2500

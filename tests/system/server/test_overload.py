@@ -17,13 +17,13 @@ from typing import Any, Final, NamedTuple
 import pytest
 
 import kafkalite
-from kafkalite.records import kafka_v2
-from kafkalite.schemas.api import Api
-from kafkalite.schemas.apis import APIS
-from kafkalite.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest
-from kafkalite.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.schemas.fields import NO_UUID, Array, Struct, fields_of
+from kafkalite.formats.records import kafka_v2
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.apis import APIS
+from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
+from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.formats.schemas.fields import NO_UUID, Array, Struct, fields_of
 from kafkalite.server.apis import HANDLERS
 from kafkalite.server.limits import LIMITS
 from kafkalite.server.topics import MOST_PARTITIONS

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest
+from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from tests.default.server.test_server import is_open
 from tests.kit import procs
 from tests.kit.wire_client import WireClient

@@ -6,10 +6,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.errors import StoreFailedError, StoreFullError
-from kafkalite.processes import locks
 from kafkalite.storage.place import resolve
+from kafkalite.system import disk, locks
 from tests.default.storage.kit import append, values
 from tests.kit.mounts import in_mount_namespace, mount, mount_tmpfs
 from tests.kit.procs import python

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import disk
 from kafkalite.storage.place import resolve
 from kafkalite.storage.superblock import State
+from kafkalite.system import disk
 from tests.default.storage.kit import abandon, state_of, values
 from tests.default.storage.test_opening import NAMES, content, filled, holds, rebuilds
 from tests.kit.procs import python
@@ -49,7 +49,7 @@ with kafkalite.connect(sys.argv[1]) as store:
 def test_a_store_open_in_another_pid_namespace_is_refused(path: Path) -> None:
     code = """
 import sys, kafkalite
-from kafkalite import disk
+from kafkalite.system import disk
 disk.pid_namespace = lambda: 1
 try:
     kafkalite.connect(sys.argv[1])

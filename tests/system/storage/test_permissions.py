@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.maintenance.vacuum import vacuum
-from tests.default.processes.test_permissions import use_everything
+from kafkalite.storage.maintenance.vacuum import vacuum
+from tests.default.system.test_permissions import use_everything
 from tests.kit.forks import Board, Forked
 from tests.kit.manual_clock import until
 from tests.system.processes.conftest import fork

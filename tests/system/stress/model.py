@@ -18,18 +18,18 @@ from typing import Any, Final
 
 import kafkalite
 from kafkalite import OffsetConflictError, OffsetOutOfRangeError
-from kafkalite.groups.admin import read_offsets
-from kafkalite.maintenance.repartition import REPEATS
-from kafkalite.maintenance.vacuum import vacuum
+from kafkalite.formats.records import batch as batches
+from kafkalite.formats.records import envelope
+from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.local.groups.admin import read_offsets
+from kafkalite.local.share_groups.membership import Client
+from kafkalite.local.share_groups.state_machine import Acknowledgement, Verb
 from kafkalite.mirror import Mirror
-from kafkalite.records import batch as batches
-from kafkalite.records import envelope
-from kafkalite.records.partitioner import KeyPartitions
 from kafkalite.server.partition_log import Appended, Fetched, PartitionLogs, Produced, Wanted
 from kafkalite.server.share_member import ServedMember
 from kafkalite.server.transactions import ProducerOf
-from kafkalite.share_groups.membership import Client
-from kafkalite.share_groups.state_machine import Acknowledgement, Verb
+from kafkalite.storage.maintenance.repartition import REPEATS
+from kafkalite.storage.maintenance.vacuum import vacuum
 from tests.kit.wire_client import one_record_batch
 
 STEPS: Final = 220

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite.read import chunk
+from kafkalite.local.read import chunk
 from tests.system.stress.model import Round
 
 

@@ -20,7 +20,7 @@ from kafka.admin import (
 
 import kafkalite
 from kafkalite import Acl
-from kafkalite.clock import Deadline
+from kafkalite.system.clock import Deadline
 
 PATIENCE_S = 60
 PASSWORD = "correct horse"

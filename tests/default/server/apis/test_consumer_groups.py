@@ -10,25 +10,25 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.errors import NotEnoughReplicasError
-from kafkalite.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.schemas.apis.consumer_group_describe import CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest
-from kafkalite.schemas.apis.consumer_group_heartbeat import (
+from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.formats.schemas.apis.consumer_group_describe import CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest
+from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
     CONSUMER_GROUP_HEARTBEAT,
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from kafkalite.schemas.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
-from kafkalite.schemas.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
-from kafkalite.schemas.apis.join_group import JOIN_GROUP
-from kafkalite.schemas.apis.leave_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity
-from kafkalite.schemas.apis.list_groups import LIST_GROUPS, ListGroupsRequest
-from kafkalite.schemas.apis.offset_commit import (
+from kafkalite.formats.schemas.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
+from kafkalite.formats.schemas.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
+from kafkalite.formats.schemas.apis.join_group import JOIN_GROUP
+from kafkalite.formats.schemas.apis.leave_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity
+from kafkalite.formats.schemas.apis.list_groups import LIST_GROUPS, ListGroupsRequest
+from kafkalite.formats.schemas.apis.offset_commit import (
     OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from kafkalite.schemas.apis.offset_fetch import (
+from kafkalite.formats.schemas.apis.offset_fetch import (
     OFFSET_FETCH,
     OffsetFetchRequest,
     OffsetFetchRequestGroup,

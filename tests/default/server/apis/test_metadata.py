@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.schemas.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
-from kafkalite.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.formats.schemas.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
+from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.server.server import Server, serve
 from tests.kit.wire_client import WireClient
 

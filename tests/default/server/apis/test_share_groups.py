@@ -10,27 +10,32 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
-from kafkalite import Acl, clock
-from kafkalite.groups.admin import delete_group
-from kafkalite.records import batch
-from kafkalite.records.envelope import seal
-from kafkalite.schemas.apis import alter_share_group_offsets, delete_share_group_offsets
-from kafkalite.schemas.apis.alter_share_group_offsets import ALTER_SHARE_GROUP_OFFSETS, AlterShareGroupOffsetsRequest
-from kafkalite.schemas.apis.delete_share_group_offsets import DELETE_SHARE_GROUP_OFFSETS, DeleteShareGroupOffsetsRequest
-from kafkalite.schemas.apis.describe_share_group_offsets import (
+from kafkalite import Acl
+from kafkalite.formats.records import batch
+from kafkalite.formats.records.envelope import seal
+from kafkalite.formats.schemas.apis import alter_share_group_offsets, delete_share_group_offsets
+from kafkalite.formats.schemas.apis.alter_share_group_offsets import (
+    ALTER_SHARE_GROUP_OFFSETS,
+    AlterShareGroupOffsetsRequest,
+)
+from kafkalite.formats.schemas.apis.delete_share_group_offsets import (
+    DELETE_SHARE_GROUP_OFFSETS,
+    DeleteShareGroupOffsetsRequest,
+)
+from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
     DESCRIBE_SHARE_GROUP_OFFSETS,
     DescribeShareGroupOffsetsRequest,
     RequestGroup,
     RequestTopic,
 )
-from kafkalite.schemas.apis.list_groups import LIST_GROUPS, ListGroupsRequest
-from kafkalite.schemas.apis.share_acknowledge import (
+from kafkalite.formats.schemas.apis.list_groups import LIST_GROUPS, ListGroupsRequest
+from kafkalite.formats.schemas.apis.share_acknowledge import (
     SHARE_ACKNOWLEDGE,
     AcknowledgePartition,
     AcknowledgeTopic,
     ShareAcknowledgeRequest,
 )
-from kafkalite.schemas.apis.share_fetch import (
+from kafkalite.formats.schemas.apis.share_fetch import (
     SHARE_FETCH,
     AcknowledgementBatch,
     FetchPartition,
@@ -38,13 +43,15 @@ from kafkalite.schemas.apis.share_fetch import (
     ForgottenTopic,
     ShareFetchRequest,
 )
-from kafkalite.schemas.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
-from kafkalite.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.formats.schemas.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
+from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.local.groups.admin import delete_group
 from kafkalite.server import share_groups
 from kafkalite.server.error_code import NOT_COORDINATOR
 from kafkalite.server.leader_epoch import NOT_LEADER_OR_FOLLOWER, NOT_LEADING
 from kafkalite.server.server import Server, serve
 from kafkalite.storage.commit import Append, Operation
+from kafkalite.system import clock
 from tests.default.server.test_transactions import Producer
 from tests.kit.wire_client import WireClient
 

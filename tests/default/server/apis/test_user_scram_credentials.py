@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.schemas.apis.alter_user_scram_credentials import (
+from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
     ALTER_USER_SCRAM_CREDENTIALS,
     AlterUserScramCredentialsRequest,
     ScramCredentialDeletion,

@@ -1,0 +1,1 @@
+"""The blocking API. It validates arguments, and delegates to a backend."""

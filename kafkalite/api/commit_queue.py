@@ -1,0 +1,206 @@
+"""The queue behind a producer: sealed batches in order, and one thread at a time that commits them.
+
+The thread that commits takes all that are there, up to `COMMIT_BYTES`. Each batch is a commit of its own; together they
+share a transaction and a flush (`Engine.commit_all`). A batch leaves the queue when its outcome is known, so an
+interrupt loses none. After a retriable failure the batches stay until `delivery_timeout_ms` is over. Committing them
+again is safe: an `Operation` is appended once.
+
+A batch is settled first and removed afterward, so other threads can see a queued batch whose delivery is done. Only
+`PendingBatch.is_settled` tells whether a record is still pending; being in the queue does not.
+"""
+
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from kafkalite.api.callbacks import Callbacks
+from kafkalite.api.delivery import PendingBatch
+from kafkalite.errors import (
+    InterruptedCallError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    OutcomeUnknownError,
+    StoreBusyError,
+)
+from kafkalite.formats.records import compression
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.encoder import TopicEncoder
+from kafkalite.storage.engine import Engine
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import Lock, is_own
+
+COMMIT_BYTES: Final = 16 * 1024 * 1024
+RETRY_SECONDS: Final = 0.1
+LEAST_FAILED: Final = 16
+
+
+class CommitQueue:
+    """Batches of one producer on their way to the store.
+
+    `lock` guards the producer's open batches, and the end of the queue. The thread that commits never takes it: a
+    signal handler that closes the store may wait for that thread while it interrupts a sender that holds `lock`.
+    """
+
+    def __init__(
+        self, engine: Engine, settings: Mapping[str, Any], encoder_of: Callable[[TopicState], TopicEncoder[Any, Any]]
+    ) -> None:
+        self.lock = threading.RLock()
+        self._bytes_added = self._bytes_settled = 0
+        self.failed: list[PendingBatch] = []
+        self._most_failed = LEAST_FAILED
+        self._engine = engine
+        self._encoder_of = encoder_of
+        self._codec = compression.CODECS[settings["compression_type"]]
+        self._awaits = str(settings["acks"]) != "0"
+        self._max_block: float = settings["max_block_ms"] / 1000
+        self._batches: deque[PendingBatch] = deque()
+        self._committing = Lock("producer's commit")
+        self._callbacks = Callbacks()
+
+    def add(self, batches: Iterable[PendingBatch]) -> None:
+        """Add sealed batches to the end of the queue; under `lock`."""
+        for batch in batches:
+            batch.queued_size = batch.size
+            self._bytes_added += batch.queued_size
+            self._batches.append(batch)
+
+    @property
+    def bytes(self) -> int:
+        """Size of the batches whose outcome is not known."""
+        return self._bytes_added - self._bytes_settled
+
+    def waiting(self) -> list[PendingBatch]:
+        """The queued batches, in order. The first ones may be settled already."""
+        return list(self._batches)
+
+    def commit_all(self, deadline: Deadline) -> KafkaliteError | None:
+        """Commit the queue; return the retriable error that keeps some batches in it."""
+        try:
+            return self._committing.holding(deadline.timeout(), self._commit_queued)
+        except StoreBusyError:
+            return KafkaTimeoutError("another thread is still committing this producer's batches: allow more time")
+
+    def commit_until(self, is_done: Callable[[], bool], deadline: Deadline) -> KafkaliteError | None:
+        """Commit until `is_done()` or the deadline passes, and retry where that may help. Return the last retriable
+        error.
+        """
+        error: KafkaliteError | None = None
+        while not is_done():
+            error = self.commit_all(deadline)
+            if is_done() or deadline.passed():
+                break
+            if error is not None:
+                clock.sleep(min(RETRY_SECONDS, deadline.left()))
+        return error
+
+    def flush(self, deadline: Deadline) -> None:
+        """Commit the batches queued so far, and wait for their callbacks; raises `KafkaTimeoutError`."""
+        batches = set(self.waiting())
+        error = self.commit_until(lambda: batches.isdisjoint(self.waiting()), deadline)
+        queued = batches.intersection(self.waiting())
+        pending = sum(batch.count for batch in queued if not batch.is_settled)
+        if pending:
+            raise KafkaTimeoutError(
+                f"{pending} records were not committed in the time allowed, and may still be: allow more time, or fix "
+                f"the cause ({error})"
+            ) from error
+        self._callbacks.wait(deadline, queued)
+
+    def is_interrupted(self) -> bool:
+        """Whether the calling thread is queueing or committing already, because a signal handler interrupted it."""
+        return is_own(self.lock) or self._committing.is_interrupted()
+
+    def _commit_queued(self) -> KafkaliteError | None:
+        while batches := self._next():
+            error = self._commit(batches)
+            if error is not None:
+                return error
+        return None
+
+    def _next(self) -> list[PendingBatch]:
+        """The first batches of the queue, as many as go into one commit."""
+        chosen: list[PendingBatch] = []
+        size = 0
+        for batch in self.waiting():
+            if chosen and size + batch.queued_size > COMMIT_BYTES:
+                break
+            chosen.append(batch)
+            size += batch.queued_size
+        return chosen
+
+    def _commit(self, batches: Sequence[PendingBatch]) -> KafkaliteError | None:
+        """Commit batches, each with its own outcome; returns the error that keeps some of them in the queue."""
+        operations = [batch.operation or self._sealed(batch) for batch in batches]
+        operations = [operation for operation in operations if operation.error is None]
+        try:
+            if operations:
+                self._engine.commit_all(operations, self._max_block)
+        except InterruptedCallError:
+            raise
+        except KafkaliteError as error:
+            appended = [batch for batch in batches if batch.operation and batch.operation.is_done]
+            if not 0 < len(appended) < len(batches):
+                return self._settle(batches, error)
+            unflushed = self._commit(appended)  # the error is that of the others
+            return self._settle([batch for batch in batches if batch not in appended], error) or unflushed
+        except BaseException as interrupt:
+            unknown = interrupt.__cause__ if isinstance(interrupt.__cause__, OutcomeUnknownError) else None
+            self._settle([batch for batch in batches if batch.operation and batch.operation.is_done], unknown)
+            raise
+        return self._settle(batches, None)
+
+    def _sealed(self, batch: PendingBatch) -> Operation:
+        """The batch as an operation. It is kept, since an operation that is committed again is appended once."""
+        operation = Operation()
+        try:
+            sealed = self._encoder_of(batch.topic).seal(*batch.sealed_columns().sealable(), codec=self._codec)
+            batch.append = Append(batch.log_id, sealed, batch.topic)
+            operation.appends = [batch.append]
+        except KafkaliteError as error:
+            operation.error, operation.is_done = error, True
+        batch.operation = operation
+        return operation
+
+    def _settle(self, batches: Sequence[PendingBatch], failure: BaseException | None) -> KafkaliteError | None:
+        """Give deliveries their outcome, where it is known. Return the error of the first batch that stays in the
+        queue.
+        """
+        kept: KafkaliteError | None = None
+        known: list[tuple[PendingBatch, int, BaseException | None]] = []
+        now = clock.monotonic()
+        for batch in batches:
+            operation = batch.operation
+            assert operation is not None
+            error = operation.error or failure
+            if error is failure and isinstance(error, KafkaliteError) and error.retriable and now < batch.expires:
+                kept = kept or error
+            else:
+                known.append((batch, operation.offsets[0] if error is None and self._awaits else -1, error))
+        for batch, offset, error in known:
+            # Release the memory first: a caller who sees the outcome may send again immediately.
+            self._bytes_settled, batch.queued_size = self._bytes_settled + batch.queued_size, 0
+            if error is not None and batch not in self.failed:  # an interrupted batch is settled twice
+                self._keep_failed(batch)
+            if error is None and batch.operation and batch.operation.is_moved:
+                batch.settle_moved(batch.operation)
+            else:
+                batch.settle(offset, error)
+        for batch, _, _ in known:  # last: `flush` returns when they are gone
+            self._batches.remove(batch)
+        return kept
+
+    def _keep_failed(self, batch: PendingBatch) -> None:
+        """Keep a failed batch for `close`. Now and then, forget those whose failures the user has seen."""
+        if len(self.failed) >= self._most_failed:
+            self.failed = [one for one in self.failed if not one.is_seen()]
+            self._most_failed = max(LEAST_FAILED, 2 * len(self.failed))
+        self.failed.append(batch)
+
+    # Callbacks
+
+    def call_back(self, call: Callable[[], object]) -> None:
+        """Run a user's callback soon, in the thread for callbacks."""
+        self._callbacks.submit(call)

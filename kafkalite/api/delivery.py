@@ -1,0 +1,321 @@
+"""Delivery: what `send` returns, a light future of the record's offset.
+
+A `Delivery` is two words: the batch that has its record, and a token that marks the record there. All records of a
+batch share its outcome: they are committed together, or fail together.
+"""
+
+import itertools
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final, Generic, Protocol, TypeVar, cast, final
+
+from kafkalite.errors import KafkaTimeoutError
+from kafkalite.formats.records.native import NO_HEADERS
+from kafkalite.log import log
+from kafkalite.model import Record, RecordMetadata
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.encoder import RawColumns
+from kafkalite.system import disk
+from kafkalite.system.clock import Deadline
+
+T = TypeVar("T")
+NO_OFFSET: Final = -1
+NOT_QUEUED: Final = -1
+UNKNOWN_PARTITION: Final = -1
+"""Kafka's word for a partition that is not known: of a record that was on its way when its topic was repartitioned."""
+
+
+class Pending(Protocol):
+    """What a delivery waits for: it ends at some time, and then has an outcome for each record."""
+
+    @property
+    def is_done(self) -> bool: ...
+    def wait(self, deadline: Deadline) -> None: ...
+    def error_of(self, token: Any) -> BaseException | None: ...
+    def outcome_of(self, token: Any) -> Any: ...
+    def when_done(self, call: Callable[[], None]) -> None: ...
+    def call_back(self, call: Callable[[], None]) -> None: ...
+
+
+@final
+class Delivery(Generic[T]):
+    """The outcome of a `send` (`RecordMetadata`) or `send_many` (`dict[int, range]`), once it is committed."""
+
+    __slots__ = ("_pending", "_token")
+
+    _pending: Pending
+    _token: Any
+
+    # The two attributes are set by `send` or `delivery_of`: an `__init__` would take longer than setting both.
+
+    def __repr__(self) -> str:
+        return f"<Delivery, {'done' if self._pending.is_done else 'pending'}>"
+
+    def done(self) -> bool:
+        """Whether the record was committed or has failed."""
+        return self._pending.is_done
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        """The error that kept the record from being committed, or None. Has the batch committed at once.
+
+        `timeout` is in seconds, None waits without end. Raises `KafkaTimeoutError`, `ForkedError`.
+        """
+        pending = self._pending
+        if not pending.is_done:
+            pending.wait(Deadline(timeout))
+            if not pending.is_done:
+                raise KafkaTimeoutError(
+                    f"the record was not committed within {timeout} s, and may still be: allow more time, or check why "
+                    "the store is slow"
+                )
+        return pending.error_of(self._token)
+
+    def result(self, timeout: float | None = None) -> T:
+        """The place of the committed record; raises the error if it failed. Has the batch committed at once."""
+        error = self.exception(timeout)
+        if error is not None:
+            raise error
+        return cast("T", self._pending.outcome_of(self._token))
+
+    def add_done_callback(self, fn: "Callable[[Delivery[T]], object]", /) -> None:
+        """Call `fn` with this delivery when it is done, in the producer's thread for callbacks, one after another.
+
+        `fn` may send and wait. `flush` and `close` return after the callbacks of what they committed have run.
+        """
+
+        def call() -> None:
+            try:
+                fn(self)
+            except Exception:  # noqa: BLE001  (a user's callback may raise anything; the others still run)
+                log().exception("a delivery's callback failed")
+
+        self._pending.call_back(call)
+
+
+def delivery_of(pending: Pending, token: Any = None) -> Delivery[Any]:
+    """A delivery for the record that `token` marks, or for all records."""
+    delivery: Delivery[Any] = Delivery()
+    delivery._pending = pending
+    delivery._token = token
+    return delivery
+
+
+tokens: Iterator[int] = itertools.count()
+"""Tokens, which mark records in their batches: numbers that are unique in this process. Take one with `next`."""
+
+ROW: Final = 5
+"""Entries of a record in `PendingBatch.rows`: value, key, timestamp, headers, and a token."""
+
+Deliver = Callable[["PendingBatch", Deadline], None]
+"""A producer's function that commits a batch now, and returns when it is done or the deadline passes."""
+
+
+class CallsBack(Protocol):
+    """Runs users' callbacks."""
+
+    def call_back(self, call: Callable[[], object]) -> None: ...
+
+
+class PendingBatch:
+    """Records of one partition before their commit: rows until the batch is sealed, then its outcome.
+
+    `rows` is one flat list with `ROW` entries for each record. A column is a slice of it. It contains nothing that the
+    garbage collector tracks: a tuple for each record would make `send` a third slower. Each row is appended without a
+    lock, by one atomic call. Sealing counts the rows, under the producer's lock. So after appending, a sender checks
+    `is_sealed`, and if it is set, whether its row was counted.
+    """
+
+    __slots__ = (
+        "_calls", "_deliver", "_places", "_seen", "append", "columns", "count", "error", "expires",
+        "has_callbacks", "has_headers", "is_done", "is_sealed", "is_settled", "log_id", "offset", "operation",
+        "partition", "queue", "queued_size", "rows", "size", "topic",
+    )  # fmt: skip
+
+    def __init__(
+        self, queue: "CallsBack", deliver: "Deliver", topic: TopicState, partition: int, log_id: int, expires: float
+    ) -> None:
+        self.queue = queue
+        self._deliver = deliver
+        self.topic = topic
+        self.partition = partition
+        self.log_id = log_id
+        """Of the partition when it was chosen: see `TopicState.chosen_log`."""
+        self.expires = expires
+        self.rows: list[Any] = []
+        self.columns: RawColumns | None = None
+        self.count = 0
+        self.size = 0
+        self.queued_size = NOT_QUEUED
+        self.has_headers = False
+        self.append: Append | None = None
+        self.operation: Operation | None = None
+        self.is_sealed = False
+        self.is_done = False
+        self.is_settled = False
+        """Whether the outcome is known. Differs from `is_done` with `acks=0`, where a delivery does not wait for it."""
+        self.has_callbacks = False
+        self.offset = NO_OFFSET
+        self.error: BaseException | None = None
+        self._seen: set[int] = set()
+        self._places: dict[int, int] | None = None
+        self._calls: list[Callable[[], None]] | None = None
+
+    def seal(self, columns: RawColumns | None = None) -> None:
+        """Seal the batch with its rows, or with `columns` instead. Under the producer's lock."""
+        self.is_sealed = True
+        self.columns = columns
+        self.count = len(columns.values) if columns else len(self.rows) // ROW
+
+    def sealed_columns(self) -> RawColumns:
+        """The records of a sealed batch as columns."""
+        if self.columns is None:
+            rows, end = self.rows, self.count * ROW
+            values, keys, stamps, headers = (rows[column:end:ROW] for column in range(ROW - 1))
+            has_keys = keys.count(None) < len(keys)
+            pairs = [one or NO_HEADERS for one in headers] if self.has_headers else None
+            self.columns = RawColumns(values, keys if has_keys else None, pairs, stamps)
+        return self.columns
+
+    def holds(self, token: object) -> bool:
+        """Whether a record was counted when the batch was sealed."""
+        return not any(one is token for one in self.rows[self.count * ROW :])
+
+    def place_of(self, token: object) -> int:
+        """The place of a record in the batch."""
+        if self._places is None:
+            self._places = {id(one): place for place, one in enumerate(self.rows[ROW - 1 :: ROW])}
+        return self._places[id(token)]
+
+    def wait(self, deadline: Deadline) -> None:
+        self._deliver(self, deadline)
+
+    def error_of(self, token: object) -> BaseException | None:
+        if self.error is not None:
+            self._seen.add(self.place_of(token))
+        return self.error
+
+    def outcome_of(self, token: object) -> RecordMetadata:
+        place = self.place_of(token)
+        offset = self.offset + place if self.offset != NO_OFFSET else NO_OFFSET
+        timestamp = self.rows[place * ROW + 2]
+        if self.append is not None and self.topic.settings["message_timestamp_type"] == "LogAppendTime":
+            timestamp = self.append.batch.max_timestamp
+        return RecordMetadata(self.topic.name, self.partition, offset, timestamp)
+
+    def settle(self, offset: int = NO_OFFSET, error: BaseException | None = None) -> None:
+        """Set the outcome, and run the functions that wait for it."""
+        self.offset = offset
+        self.error = error
+        with _settling:
+            self.is_settled = self.is_done = True
+            calls, self._calls = self._calls, None
+        for call in calls or ():
+            call()
+
+    def settle_moved(self, operation: Operation) -> None:
+        """It is committed, after its topic was repartitioned. If it was split, its records have no known place."""
+        is_whole = len(operation.appends) == 1
+        self.partition = self.topic.log_ids.index(operation.appends[0].log_id) if is_whole else UNKNOWN_PARTITION
+        self.settle(operation.offsets[0] if is_whole else NO_OFFSET)
+
+    def when_done(self, call: Callable[[], None]) -> None:
+        with _settling:
+            if not self.is_done:
+                self._calls = [*(self._calls or ()), call]
+                return
+        call()
+
+    def call_back(self, call: Callable[[], None]) -> None:
+        """Run a user's callback when the batch is done, in its queue's thread."""
+        self.has_callbacks = True
+        self.when_done(partial(self.queue.call_back, call))
+
+    def mark_seen(self) -> None:
+        """Note that the user has seen the failure of all records."""
+        self._seen.update(range(self.count))
+
+    def is_seen(self) -> bool:
+        """Whether the user has seen the failure of every record."""
+        return len(self._seen) >= self.count
+
+    def failures(self) -> list[tuple[Record[Any, Any], BaseException]]:
+        """The records of a failed batch whose failure the user has not seen; their offset is -1."""
+        if self.error is None:
+            return []
+        columns = self.sealed_columns()
+        name, partition, error = self.topic.name, self.partition, self.error
+        return [
+            (Record(name, partition, NO_OFFSET, stamp, key, value, headers), error)
+            for place, (stamp, key, value, headers) in enumerate(columns.rows())
+            if place not in self._seen
+        ]
+
+
+_settling = threading.RLock()
+"""Guards `is_done` and the list of functions to call. It is held for a few instructions, so one lock serves all
+batches.
+"""
+
+
+def _new_lock() -> None:
+    """Make a new lock in a forked child, since another thread of the parent may have held the old one."""
+    global _settling  # noqa: PLW0603  (one for a process, and this is a new process)
+    _settling = threading.RLock()
+
+
+disk.at_fork(after_in_child=_new_lock)
+
+
+class PendingGroup:
+    """The batches of one `send_many`."""
+
+    def __init__(self, batches: Sequence[PendingBatch]) -> None:
+        self._batches = batches
+
+    @property
+    def is_done(self) -> bool:
+        return all(batch.is_done for batch in self._batches)
+
+    def wait(self, deadline: Deadline) -> None:
+        for batch in self._batches:
+            if not batch.is_done:
+                batch.wait(deadline)
+
+    def error_of(self, _token: None) -> BaseException | None:
+        failed = [batch for batch in self._batches if batch.error is not None]
+        for batch in failed:
+            batch.mark_seen()
+        return failed[0].error if failed else None
+
+    def outcome_of(self, _token: None) -> dict[int, range]:
+        """Offsets by partition, from the first record to the last."""
+        ranges: dict[int, range] = {}
+        for batch in self._batches:
+            if batch.offset == NO_OFFSET:  # acks=0: the offset is not known
+                continue
+            start = ranges[batch.partition].start if batch.partition in ranges else batch.offset
+            ranges[batch.partition] = range(start, batch.offset + batch.count)
+        return ranges
+
+    def when_done(self, call: Callable[[], None]) -> None:
+        left = len(self._batches)
+        if not left:
+            call()
+
+        def one_done() -> None:
+            nonlocal left
+            with _settling:
+                left -= 1
+                is_last = left == 0
+            if is_last:
+                call()
+
+        for batch in self._batches:
+            batch.when_done(one_done)
+
+    def call_back(self, call: Callable[[], None]) -> None:
+        for batch in self._batches:
+            batch.has_callbacks = True
+        self.when_done(partial(self._batches[0].queue.call_back, call) if self._batches else call)

@@ -1,0 +1,611 @@
+"""Producer: collects records in batches, and commits them.
+
+`send` adds a record to its partition's open batch and returns. A batch is *sealed* when it is full, when its linger
+time is over, or when its outcome is asked for. Sealed batches wait in one queue, in order. The thread that commits
+takes all batches that are there. One thread commits at a time, which keeps the order of every partition:
+
+    open, by (topic, partition)  --seal-->  queue  --commit-->  done
+
+The sender itself commits a full batch, which slows down a sender that is too fast. The background thread commits
+lingering batches.
+"""
+
+import warnings
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overload
+
+from kafkalite.api.commit_queue import RETRY_SECONDS, CommitQueue
+from kafkalite.api.delivery import NOT_QUEUED, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
+from kafkalite.api.topic import Topic
+from kafkalite.errors import (
+    ClosedError,
+    ConfigError,
+    DeliveryError,
+    ForkedError,
+    InterruptedCallError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    OutcomeUnknownError,
+    StoreFailedError,
+    TransactionStateError,
+    UnknownPartitionError,
+    UnknownTopicError,
+    noted_on,
+)
+from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
+from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.model import Headers, Raw, RecordMetadata
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.encoder import TopicEncoder, check_timestamp, header_size, header_tuple
+from kafkalite.storage.engine import Engine
+from kafkalite.system import background, clock
+from kafkalite.system.clock import Deadline
+
+if TYPE_CHECKING:
+    from kafkalite.api.consumer_group import ConsumerGroup
+    from kafkalite.api.transaction import Transaction
+    from kafkalite.local.transactions.transactional_id import Identity
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+STREAM_RECORDS: Final = 10_000
+RECORD_OVERHEAD: Final = 8
+MAX_TARGETS: Final = 10_000
+UNEXPECTED_RETRY_SECONDS: Final = 1.0
+SHOWN_FAILURES: Final = 3
+
+_wall_ns = clock.wall_ns
+
+
+class Pace(NamedTuple):
+    """When a producer commits. By default a sender may block; asyncio gives functions that never do."""
+
+    on_open: Callable[[], None]
+    """A batch is opened: have it committed when its linger time is over."""
+    on_full: Callable[[], None]
+    """A batch was sealed: commit it, or have it committed."""
+    wait_for_memory: Callable[[], None]
+    """Return when `buffer_memory` has room for another batch, or raise."""
+
+
+class _Buffer:
+    """A topic's open batches by partition, and the partition for records without a key until its batch is full."""
+
+    __slots__ = ("encoder", "open", "sticky", "topic")
+
+    def __init__(self, encoder: TopicEncoder[Any, Any]) -> None:
+        self.topic = encoder.state
+        self.encoder = encoder
+        self.open: dict[int, PendingBatch] = {}
+        self.sticky = encoder.next_turn()
+
+
+class _SendTarget:
+    """What `send` needs from a topic handle, in one object."""
+
+    __slots__ = (
+        "buffer",
+        "encoder",
+        "key_is_plain",
+        "most",
+        "open",
+        "partitions",
+        "serialize_key",
+        "serialize_value",
+        "value_is_plain",
+    )
+
+    def __init__(self, handle: Topic[Any, Any], buffer: _Buffer) -> None:
+        self.encoder = encoder = handle._encoder
+        self.buffer = buffer
+        self.open = buffer.open
+        self.partitions = encoder.key_partitions()
+        self.serialize_key = encoder.serialize_key
+        self.serialize_value = encoder.serialize_value
+        self.key_is_plain = encoder.takes_bytes_as_key
+        self.value_is_plain = encoder.takes_bytes
+        self.most: int = encoder.state.settings["max_message_bytes"]
+
+    def has_grown(self) -> bool:
+        """Use new partitions for keys from now on. Return whether there are any."""
+        if self.partitions.partition_count == self.encoder.state.partition_count:
+            return False
+        self.partitions = self.encoder.key_partitions()
+        return True
+
+
+class Producer:
+    """Sends records to topics of one store; from `Store.producer`. Threads may share it."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        topics: "Callable[[str], Topic[bytes, Raw]]",
+        settings: Mapping[str, Any],
+        identity: "Identity | None" = None,
+        pace: Pace | None = None,
+    ) -> None:
+        self._pace = pace or Pace(self._linger_from_now, self._make_room, self._wait_for_memory)
+        self._engine = engine
+        self._topics = topics
+        self.settings = dict(settings)
+        self._linger: float = settings["linger_ms"] / 1000
+        self._batch_size: int = settings["batch_size"]
+        self._delivery_timeout: float = settings["delivery_timeout_ms"] / 1000
+        self._awaits = str(settings["acks"]) != "0"
+        self._full_at = max(1, min(self._batch_size, MAX_BATCH_RECORDS * RECORD_OVERHEAD))
+        self._handles: dict[str, Topic[bytes, Raw]] = {}
+        self._closed = False
+        self._identity = identity
+        self._begin()
+        engine.after_fork(self._begin)
+
+    def _begin(self) -> None:
+        """Start without batches and transactions: at first, and in a forked child."""
+        self._transaction: Transaction | None = None
+        self._targets: dict[object, _SendTarget] = {}
+        self._buffers: dict[TopicState, _Buffer] = {}
+        self._open_batches: dict[PendingBatch, _Buffer] = {}
+        """All of them, in order: a producer may have sent to far more topics than it has open batches."""
+        self._queue = CommitQueue(self._engine, self.settings, lambda topic: self._buffers[topic].encoder)
+        self._is_due = False
+
+    def __repr__(self) -> str:
+        return f"<Producer of {str(self._engine.place.path)!r}{', closed' if self._closed else ''}>"
+
+    def __enter__(self) -> Self:
+        self._use()
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        with noted_on(error, "closing the producer"):
+            self.close()
+
+    def _use(self) -> None:
+        if self._closed or not self._engine.is_open:
+            raise ClosedError("the producer is closed: make another with store.producer()")
+
+    # Sending
+
+    @overload
+    def send(
+        self,
+        topic: Topic[K, V],
+        value: V,
+        *,
+        key: K | None = None,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+        headers: Headers = (),
+    ) -> Delivery[RecordMetadata]: ...
+    @overload
+    def send(
+        self,
+        topic: str,
+        value: Raw,
+        *,
+        key: bytes | None = None,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+        headers: Headers = (),
+    ) -> Delivery[RecordMetadata]: ...
+    def send(
+        self,
+        topic: Any,
+        value: Any,
+        *,
+        key: Any = None,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+        headers: Headers = (),
+    ) -> Delivery[RecordMetadata]:
+        """Add a record to its partition's batch. It is committed within `linger_ms`, or when the batch is full.
+
+        Raises `SerializationError`, `RecordTooLargeError`, `UnknownPartitionError`, `UnknownTopicError`, `ClosedError`
+        at once, and `KafkaTimeoutError` when `buffer_memory` stays full for `max_block_ms`. The delivery has later
+        errors. `timestamp_ms` is in milliseconds since 1970 UTC, by default now.
+        """
+        target = self._targets.get(topic) or self._target(topic)
+        if value.__class__ is bytes and target.value_is_plain:
+            size = len(value) + RECORD_OVERHEAD
+        else:
+            value = target.serialize_value(value)
+            size = (len(value) if value is not None else 0) + RECORD_OVERHEAD
+        if key is not None:
+            if key.__class__ is not bytes or not target.key_is_plain:
+                key = target.serialize_key(key)
+            size += len(key) if key is not None else 0
+        if key is None and target.buffer.topic.is_compacted:
+            target.encoder.refuse_missing_key()
+        now = _wall_ns() // 1_000_000 if timestamp_ms is None else check_timestamp(timestamp_ms)
+        pairs = header_tuple(headers) if headers else None
+        if pairs or size > target.most:
+            self._check_size(target, size, pairs)
+        if partition is not None:
+            try:
+                target.buffer.topic.log_id(partition)
+            except UnknownPartitionError:
+                target.encoder.check_partition(partition)
+        token = next(tokens)
+        while True:
+            chosen = partition
+            if chosen is None:
+                chosen = target.buffer.sticky if key is None else target.partitions[key]
+            batch = target.open.get(chosen)
+            if batch is None:
+                try:
+                    log_ids = self._log_ids(target)
+                    if log_ids is None:
+                        continue
+                    batch = self._open(target.buffer, chosen, log_ids[chosen])
+                except UnknownTopicError:
+                    target = self._target_anew(topic)
+                    continue
+            if pairs:
+                batch.has_headers = True
+            rows = batch.rows
+            rows += (value, key, now, pairs, token)  # one atomic call: it runs no other Python code
+            if not batch.is_sealed or self._was_counted(batch, token):
+                break
+        batch.size = size = batch.size + size
+        if size >= self._full_at:
+            self._seal(target.buffer, batch)
+            self._pace.on_full()
+        delivery: Delivery[RecordMetadata] = Delivery()
+        delivery._pending = batch
+        delivery._token = token
+        return delivery
+
+    def _log_ids(self, target: _SendTarget) -> Sequence[int] | None:
+        """The logs of a topic's partitions. None when there are more of them, so that the partition is chosen again."""
+        log_ids = self._engine.current(target.buffer.topic).log_ids
+        if not target.has_grown():
+            return log_ids
+        self._targets.clear()  # other handles of this topic share its open batches
+        return None
+
+    def _target(self, topic: object) -> _SendTarget:
+        """The target for a topic handle or name; created on first use."""
+        self._use()
+        self._refuse_transactional()
+        handle = topic
+        if isinstance(topic, str):
+            handle = self._handles.get(topic) or self._handles.setdefault(topic, self._topics(topic))
+        if not isinstance(handle, Topic):
+            raise ConfigError(f"topic={topic!r} is not valid: give a Topic or the name of one")
+        with self._queue.lock:
+            encoder = handle._encoder
+            buffer = self._buffers.get(encoder.state) or self._buffers.setdefault(encoder.state, _Buffer(encoder))
+            if len(self._targets) >= MAX_TARGETS:  # the program may create a handle for each record
+                self._targets.clear()
+            target = self._targets[topic] = _SendTarget(handle, buffer)
+        return target
+
+    def _target_anew(self, topic: object) -> _SendTarget:
+        """Find the target of a deleted topic again: its name may now belong to another topic, its handle is useless."""
+        if not isinstance(topic, str):
+            raise UnknownTopicError(
+                f"topic {getattr(topic, 'name', topic)!r} was deleted: get it again with store.topic()"
+            )
+        with self._queue.lock:
+            self._targets.pop(topic, None)
+            self._handles.pop(topic, None)
+        return self._target(topic)
+
+    def _check_size(self, target: _SendTarget, size: int, pairs: HeaderTuple | None) -> None:
+        size += header_size(pairs or ()) - RECORD_OVERHEAD
+        target.encoder.check_size(size)
+        target.most = target.buffer.topic.settings["max_message_bytes"]
+
+    def _open(self, buffer: _Buffer, partition: int, log_id: int) -> PendingBatch:
+        """Open a new batch for a partition, unless another thread has just done so."""
+        self._pace.wait_for_memory()
+        with self._queue.lock:
+            self._use()
+            batch = buffer.open.get(partition)
+            if batch is None:
+                self._pace.on_open()  # do this first: an interrupt must not leave an open batch that nobody commits
+                expires = clock.monotonic() + self._delivery_timeout
+                batch = PendingBatch(self._queue, self._deliver, buffer.topic, partition, log_id, expires)
+                batch.is_done = not self._awaits
+                buffer.open[partition] = batch
+                self._open_batches[batch] = buffer
+        return batch
+
+    def _was_counted(self, batch: PendingBatch, token: object) -> bool:
+        """Whether the batch has a record that was added while it was being sealed."""
+        with self._queue.lock:
+            return batch.holds(token)
+
+    def _seal(self, buffer: _Buffer, batch: PendingBatch) -> None:
+        """Close a batch for new records, and queue it."""
+        with self._queue.lock:
+            self._seal_locked(buffer, batch)
+
+    def _seal_locked(self, buffer: _Buffer, batch: PendingBatch) -> None:
+        if batch.is_sealed:
+            return
+        try:
+            self._move_to_queue(buffer, batch)
+        except BaseException:  # Ctrl-C: finish this, since only this call knows the batch by now
+            if batch.queued_size == NOT_QUEUED:
+                self._move_to_queue(buffer, batch)
+            raise
+
+    def _move_to_queue(self, buffer: _Buffer, batch: PendingBatch) -> None:
+        if buffer.open.get(batch.partition) is batch:
+            del buffer.open[batch.partition]  # do this first: a signal handler that sends now must open another batch
+        self._open_batches.pop(batch, None)
+        batch.seal()
+        if buffer.sticky == batch.partition:
+            buffer.sticky = buffer.encoder.next_turn()
+        if batch.count:
+            self._queue.add([batch])
+
+    def _seal_all(self) -> None:
+        with self._queue.lock:
+            for batch, buffer in list(self._open_batches.items()):
+                self._seal_locked(buffer, batch)
+
+    @overload
+    def send_many(
+        self,
+        topic: Topic[K, V],
+        values: Iterable[V],
+        *,
+        keys: Iterable[K | None] | None = None,
+        partition: int | None = None,
+        timestamps_ms: Iterable[int] | None = None,
+        headers: Iterable[Headers] | None = None,
+    ) -> Delivery[dict[int, range]]: ...
+    @overload
+    def send_many(
+        self,
+        topic: str,
+        values: Iterable[Raw],
+        *,
+        keys: Iterable[bytes | None] | None = None,
+        partition: int | None = None,
+        timestamps_ms: Iterable[int] | None = None,
+        headers: Iterable[Headers] | None = None,
+    ) -> Delivery[dict[int, range]]: ...
+    def send_many(
+        self,
+        topic: Any,
+        values: Iterable[Any],
+        *,
+        keys: Iterable[Any] | None = None,
+        partition: int | None = None,
+        timestamps_ms: Iterable[int] | None = None,
+        headers: Iterable[Headers] | None = None,
+    ) -> Delivery[dict[int, range]]:
+        """Send an iterable, the fast path: batch by batch, not atomically.
+
+        `keys`, `timestamps_ms` and `headers` have one entry for each value. The delivery gives, by partition, the
+        offsets from the first record to the last; other producers' records may lie between. Raises as `send`; records
+        taken before the error are sent.
+        """
+        target = self._targets.get(topic) or self._target(topic)
+        try:
+            self._engine.current(target.buffer.topic)
+        except UnknownTopicError:
+            if isinstance(topic, str):  # the name may now belong to another topic
+                target = self._target_anew(topic)
+        buffer = target.buffer
+        handle = self._handles[topic] if isinstance(topic, str) else topic
+        if partition is not None:
+            target.encoder.check_partition(partition)
+        streams = [None if column is None else iter(column) for column in (values, keys, headers, timestamps_ms)]
+        batches: list[PendingBatch] = []
+        while True:
+            taken = [None if stream is None else list(islice(stream, STREAM_RECORDS)) for stream in streams]
+            if not taken[0]:
+                refuse_longer(taken[1:])
+                break
+            batches += self._send_columns(handle._encoder, buffer, taken, partition)
+            self._pace.on_full()
+        return delivery_of(PendingGroup(batches))
+
+    def _send_columns(
+        self, encoder: TopicEncoder[Any, Any], buffer: _Buffer, taken: Sequence[list[Any] | None], partition: int | None
+    ) -> list[PendingBatch]:
+        values, keys, headers, stamps = taken
+        assert values is not None
+        columns = encoder.columns(values, keys, headers, stamps)
+        log_ids = buffer.topic.log_ids
+        expires = clock.monotonic() + self._delivery_timeout
+        batches: list[PendingBatch] = []
+        with self._queue.lock:
+            self._use()
+            for number, part in encoder.by_partition(columns, partition):
+                earlier = buffer.open.get(number)
+                if earlier is not None:
+                    self._seal_locked(buffer, earlier)
+                log_id = buffer.topic.chosen_log(log_ids, number)
+                for run in part.split(self._full_at):
+                    batch = PendingBatch(self._queue, self._deliver, buffer.topic, number, log_id, expires)
+                    batch.seal(run)
+                    batch.size = run.size
+                    batch.is_done = not self._awaits
+                    batches.append(batch)
+            self._queue.add(batches)
+        return batches
+
+    # Transactions
+
+    def transaction(self, group: "ConsumerGroup[Any, Any] | None" = None) -> "Transaction":
+        """A transaction for one `with` block: what is sent through it is committed atomically at the block's end.
+
+        With `group` (whose `enable_auto_commit` is False), the transaction also commits the offsets of the records that
+        the group handed out. After an exception, `abort()` or a failed commit, the group hands them out again. Records
+        that this producer sent before are committed first. During the transaction `send` raises
+        `TransactionStateError`. Leaving the block raises `OffsetConflictError`, `FencedMemberError` or
+        `ProducerFencedError`, with nothing written; or `OutcomeUnknownError`.
+        """
+        from kafkalite.api.transaction import Transaction  # noqa: PLC0415  (imported when the first one is made)
+
+        self._use()
+        return Transaction(
+            self._engine, self._topics, self.settings, group, self._identity,
+            on_begin=self._begin_transaction, on_end=self._end_transaction,
+        )  # fmt: skip
+
+    def _begin_transaction(self, transaction: "Transaction") -> None:
+        with self._queue.lock:
+            self._use()
+            if self._transaction is not None:
+                raise TransactionStateError("this producer already has an open transaction: it can have one at a time")
+            self._transaction = transaction
+            self._targets = {}  # so that `send` must look up its target, and notices the transaction
+        try:
+            self._flush(Deadline(self.settings["max_block_ms"] / 1000))
+        except BaseException:
+            self._end_transaction()
+            raise
+
+    def _end_transaction(self) -> None:
+        self._transaction = None
+
+    def _refuse_transactional(self) -> None:
+        if self._transaction is not None:
+            raise TransactionStateError("a transaction of this producer is open: send through it, or end it first")
+        if self._identity is not None:
+            raise TransactionStateError(
+                f"a producer with transactional_id={self._identity.name!r} sends in transactions only: "
+                "with producer.transaction() as tx: tx.send(…)"
+            )
+
+    # Committing
+
+    def _commit(self, deadline: Deadline) -> KafkaliteError | None:
+        """Commit the sealed batches. The background thread retries those that a retriable failure keeps back."""
+        error = self._queue.commit_all(deadline)
+        if error is not None:
+            self._linger_from_now(RETRY_SECONDS)
+        return error
+
+    def _make_room(self) -> None:
+        """Commit the sealed batches; wait while `buffer_memory` is full."""
+        with suppress(InterruptedCallError):  # a signal handler is sending: the interrupted call commits this batch too
+            self._commit(Deadline(None))
+        self._wait_for_memory()
+
+    def _has_room(self) -> bool:
+        """Whether at most `buffer_memory` is uncommitted."""
+        left: int = self.settings["buffer_memory"] - self._queue.bytes
+        return left >= len(self._open_batches) * self._full_at or left >= self._open_bytes()
+
+    def _wait_for_memory(self) -> None:
+        """Wait until less than `buffer_memory` is uncommitted; raises `KafkaTimeoutError` after `max_block_ms`."""
+        if self._has_room():
+            return
+        most: int = self.settings["buffer_memory"]
+        deadline = Deadline(self.settings["max_block_ms"] / 1000)
+        self._seal_all()
+        error = self._queue.commit_until(lambda: self._queue.bytes <= most, deadline)
+        if self._queue.bytes > most:
+            raise KafkaTimeoutError(
+                f"{self._queue.bytes} bytes, more than buffer_memory={most}, still wait to be committed after "
+                f"max_block_ms={self.settings['max_block_ms']}: {error}"
+            ) from error
+
+    def _open_bytes(self) -> int:
+        with self._queue.lock:
+            return sum(batch.size for batch in self._open_batches)
+
+    def _deliver(self, batch: PendingBatch, deadline: Deadline) -> None:
+        """Commit a batch now, as its outcome is asked for. Returns when it is done or the deadline passes."""
+        if batch.queue is not self._queue:
+            raise ForkedError("this delivery belongs to the parent process, which commits it: send again in the child")
+        self._seal(self._buffers[batch.topic], batch)
+        self._queue.commit_until(lambda: batch.is_done, deadline)
+
+    # Lingering
+
+    def _linger_from_now(self, seconds: float | None = None) -> None:
+        """Have the background thread commit open batches when their linger time is over; one task at a time."""
+        if not self._is_due:
+            self._is_due = True
+            try:
+                background.after(self._linger if seconds is None else seconds, self._when_due)
+            except BaseException:  # Ctrl-C: perhaps there is no task
+                self._is_due = False
+                raise
+
+    def _when_due(self) -> None:
+        """The background thread's task. It keeps the producer alive while there are batches to commit."""
+        self._is_due = False
+        if not self._engine.is_open:
+            return
+        try:
+            self._seal_all()
+            self._commit(Deadline(None))
+        except Exception:
+            self._linger_from_now(UNEXPECTED_RETRY_SECONDS)
+            raise
+
+    # Ending
+
+    def flush(self, timeout: float | None = None) -> None:
+        """Commit everything sent so far; raises `KafkaTimeoutError`. Deliveries, and `close`, report failures."""
+        self._use()
+        self._flush(Deadline(timeout))
+
+    def _flush(self, deadline: Deadline) -> None:
+        self._seal_all()
+        self._queue.flush(deadline)
+
+    def _is_interrupted(self) -> bool:
+        """Whether the caller is a signal handler that interrupts this producer while it holds a lock."""
+        return self._queue.is_interrupted()
+
+    def __del__(self) -> None:
+        if not getattr(self, "_closed", True) and self._engine.is_open:
+            warnings.warn(f"{self!r} was not closed: use `with`, or call close()", ResourceWarning, stacklevel=2)
+
+    def _refuse_more(self) -> None:
+        """Count as closed, whatever is not committed."""
+        with self._queue.lock:
+            self._closed = True
+            self._targets = {}
+
+    def close(self) -> None:
+        """Commit the remaining records and close the producer. Calling it again does nothing.
+
+        Raises:
+            DeliveryError: Records failed, and no delivery has reported that.
+            KafkaTimeoutError: Records are still pending after `delivery_timeout_ms`. They may be committed later.
+        """
+        self._close(self._delivery_timeout)
+
+    def _close(self, timeout: float) -> None:
+        if self._closed:
+            return
+        if not self._engine.is_open:
+            self._closed = True
+            return
+        if self._transaction is not None:
+            self._transaction.close()
+        deadline = Deadline(timeout)
+        try:
+            self._flush(deadline)
+        finally:
+            self._refuse_more()
+        self._flush(deadline)  # what callbacks and other threads sent meanwhile; from now on `send` raises
+        failures = tuple(failure for batch in self._queue.failed for failure in batch.failures())
+        if failures:
+            shown = "; ".join(dict.fromkeys(str(error) for _, error in failures[:SHOWN_FAILURES]))
+            # After a failed flush, the records are in the journal, and a later flush publishes them.
+            unknown = sum(isinstance(error, OutcomeUnknownError | StoreFailedError) for _, error in failures)
+            counts = {"were not committed": len(failures) - unknown, "may or may not be committed": unknown}
+            summary = ", and ".join(f"{count} records {outcome}" for outcome, count in counts.items() if count)
+            raise DeliveryError(f"{summary}: {shown}", failures)
+
+
+def refuse_longer(columns: Sequence[list[Any] | None]) -> None:
+    """Raise `ConfigError` if other columns have more entries than there are values."""
+    if any(columns):
+        raise ConfigError("keys=, headers= or timestamps_ms= has more entries than there are values: give one for each")

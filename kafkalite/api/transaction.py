@@ -1,0 +1,615 @@
+"""Transactions: records for any number of topics, and a group's offsets, that are committed atomically.
+
+This process buffers what is sent. At the end of the block, one commit writes all batches, the offsets of what the group
+handed out (`__consumer_offsets`), and the state of the transactional id (`__transaction_state`). So there are no
+markers to write or to wait for: the transactional bit of the batches is clear, and no reader ever sees a part.
+
+    OPEN  --commit-->  COMMITTED                      the block's end, `commit()`
+          --abort--->  ABORTED                        an exception, `abort()`, or the producer or store was closed
+          --commit-->  ABORTED                        the commit failed, and nothing was written
+          --commit-->  UNKNOWN                        it was appended, and may or may not be on the disk
+          --commit-->  OPEN                           `commit()` timed out before the store was free
+
+Every other end than COMMITTED rewinds the group to the offsets that the store has committed.
+
+The batches have no sequences. Sequences detect what is sent twice, and nothing here is: an operation knows whether it
+was appended (`Operation.is_done`). If the wait ended while another thread was committing the operation, the transaction
+withdraws it: from then on the operation refuses to run. An empty commit behind it then tells which came first
+(`_withdraw`).
+
+With a *transactional id* (`transactional_id`) each commit checks under WRITE who claimed the id last. An older claimant
+is fenced.
+"""
+
+import threading
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from enum import Enum
+from itertools import repeat
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
+
+from kafkalite.api.delivery import (
+    NO_OFFSET,
+    ROW,
+    UNKNOWN_PARTITION,
+    Delivery,
+    PendingBatch,
+    PendingGroup,
+    delivery_of,
+    tokens,
+)
+from kafkalite.api.topic import Topic
+from kafkalite.errors import (
+    ConfigError,
+    ForkedError,
+    KafkaliteError,
+    OutcomeUnknownError,
+    RecordTooLargeError,
+    StoreBusyError,
+    TransactionStateError,
+    noted_on,
+)
+from kafkalite.formats.records import compression
+from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
+from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.local.groups.admin import Committed
+from kafkalite.local.transactions import offsets as group_transaction
+from kafkalite.local.transactions.transactional_id import Identity
+from kafkalite.model import GroupMetadata, Headers, Raw, RecordMetadata, TopicPartition
+from kafkalite.storage import internal
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.encoder import (
+    RawColumns,
+    TopicEncoder,
+    check_timestamp,
+    header_size,
+    header_tuple,
+    missing_key,
+    too_large,
+)
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.frame import MOST_OVERHEAD
+from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.key_index import Expectation
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+
+if TYPE_CHECKING:
+    from kafkalite.api.consumer_group import ConsumerGroup
+    from kafkalite.local.groups.member import Membership
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+RECORD_OVERHEAD: Final = 24
+"""The most bytes that a record needs besides key, value and headers."""
+HEADER_OVERHEAD: Final = 16
+
+
+class Phase(Enum):
+    """The phase of a transaction, worded for errors."""
+
+    NEW = "was not begun"
+    OPEN = "is open"
+    COMMITTING = "is being committed"
+    COMMITTED = "was committed"
+    ABORTED = "was aborted"
+    UNKNOWN = "has an unknown outcome"
+
+
+class _Batches:
+    """The records of a transaction, in batches by topic and partition, in order."""
+
+    def __init__(self, full_at: int, deliver: Callable[[PendingBatch, Deadline], None]) -> None:
+        self.all: list[tuple[PendingBatch, TopicEncoder[Any, Any], int | None]] = []
+        self.bytes = 0
+        self._full_at = full_at
+        self._deliver = deliver
+        self._open: dict[tuple[TopicState, int], PendingBatch] = {}
+        self._sticky: dict[TopicState, int] = {}
+
+    def choose(self, encoder: TopicEncoder[Any, Any], key: bytes | None) -> int:
+        """The partition of a record without one: by its key, or else the next in turn as batches fill."""
+        if key is not None:
+            return encoder.partition_of(key)
+        if encoder.state not in self._sticky:
+            self._sticky[encoder.state] = encoder.next_turn()
+        return self._sticky[encoder.state]
+
+    def open(
+        self, encoder: TopicEncoder[Any, Any], partition: int, log_ids: Sequence[int], expected: int | None
+    ) -> PendingBatch:
+        """The batch for the partition's next record. A record with an expected offset begins a new batch.
+
+        `log_ids` are the topic's, taken before the partition was chosen.
+        """
+        place = (encoder.state, partition)
+        batch = self._open.get(place)
+        if batch is None or expected is not None:
+            batch = self._open[place] = self._new(encoder, partition, log_ids, expected)
+        return batch
+
+    def grown(self, batch: PendingBatch, size: int) -> None:
+        """Count a record that was added to a batch; a full batch takes no more."""
+        batch.size += size
+        self.bytes += size
+        if batch.size >= self._full_at or len(batch.rows) >= MAX_BATCH_RECORDS * ROW:
+            del self._open[batch.topic, batch.partition]
+            self._sticky.pop(batch.topic, None)
+
+    def add(
+        self,
+        encoder: TopicEncoder[Any, Any],
+        parts: Sequence[tuple[int, RawColumns]],
+        log_ids: Sequence[int],
+        expected: int | None,
+        size: int,
+    ) -> list[PendingBatch]:
+        """Add whole columns as batches, behind those that their partitions already have."""
+        added: list[PendingBatch] = []
+        for number, part in parts:
+            self._open.pop((encoder.state, number), None)
+            for run in part.split(self._full_at):
+                batch = self._new(encoder, number, log_ids, expected)
+                batch.columns = run
+                batch.count = len(run.values)
+                added.append(batch)
+                expected = None if expected is None else expected + batch.count
+        self.bytes += size
+        return added
+
+    def _new(
+        self, encoder: TopicEncoder[Any, Any], partition: int, log_ids: Sequence[int], expected: int | None
+    ) -> PendingBatch:
+        log_id = encoder.state.chosen_log(log_ids, partition)
+        batch = PendingBatch(self, self._deliver, encoder.state, partition, log_id, 0.0)
+        self.all.append((batch, encoder, expected))
+        self.bytes += MOST_OVERHEAD
+        return batch
+
+    def appends(self, codec: int) -> list[Append]:
+        """Seal all batches and return their appends. A repeated call includes what was sent since."""
+        self._open.clear()
+        self._sticky.clear()
+        for batch, encoder, expected in self.all:
+            if batch.is_sealed:
+                continue
+            batch.seal(batch.columns)
+            if batch.count:
+                sealed = encoder.seal(*batch.sealed_columns().sealable(), codec=codec)
+                batch.append = Append(batch.log_id, sealed, batch.topic, expected)
+        return [batch.append for batch, _, _ in self.all if batch.append is not None]
+
+    def lose_places(self) -> None:
+        """A topic was repartitioned before the commit, and nobody knows where the records went."""
+        for batch, _, _ in self.all:
+            batch.partition = UNKNOWN_PARTITION
+
+    def call_back(self, call: Callable[[], object]) -> None:
+        """Run a user's callback in the thread that ends the transaction."""
+        call()
+
+    def settle(self, offsets: Iterable[int], error: BaseException | None) -> None:
+        """Give all deliveries their outcome."""
+        places = iter(offsets)
+        for batch, _, _ in self.all:
+            if not batch.is_sealed:
+                batch.seal(batch.columns)
+            batch.settle(next(places) if batch.count and error is None else -1, error)
+
+
+class Transaction:
+    """Records that are committed atomically; from `Producer.transaction` or `Store.transaction`, for one `with` block.
+
+    Leaving the block commits; an exception aborts, and is raised again. Records wait in memory until then.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        topics: Callable[[str], Topic[bytes, Raw]],
+        settings: Mapping[str, Any],
+        group: "ConsumerGroup[Any, Any] | None" = None,
+        identity: Identity | None = None,
+        on_begin: "Callable[[Transaction], object]" = lambda _: None,
+        on_end: Callable[[], object] = lambda: None,
+    ) -> None:
+        """`on_begin` and `on_end` tell the producer that the transaction has begun or ended."""
+        self._engine = engine
+        self._topics = topics
+        self._group = group
+        self._identity = identity
+        self._on_begin = on_begin
+        self._on_end = on_end
+        self._member: Membership | None = None
+        self._sent_offsets = group_transaction.SentOffsets(engine)
+        self._codec = compression.CODECS[settings["compression_type"]]
+        self._max_block: float = settings["max_block_ms"] / 1000
+        self._incarnation = engine.incarnation
+        self._phase = Phase.NEW
+        self._why = ""
+        self._lock = threading.RLock()
+        self._encoders: dict[Any, TopicEncoder[Any, Any]] = {}
+        self._batches = _Batches(max(1, settings["batch_size"]), self._deliver)
+        self._expectations: list[Expectation] = []
+        self._most = 0
+        self._is_withdrawn = False
+
+    def __repr__(self) -> str:
+        return f"<Transaction that {self._phase.value}>"
+
+    def __enter__(self) -> Self:
+        self._refuse_forked()
+        with self._lock:
+            if self._phase is not Phase.NEW:
+                raise TransactionStateError(f"this transaction {self._phase.value}: make another for each block")
+            if self._group is not None and self._group._engine is not self._engine:
+                raise ConfigError(
+                    f"group {self._group.group_id!r} belongs to another store: a transaction is for one store"
+                )
+            if self._identity is not None:
+                self._identity.claim(self._max_block)
+            self._on_begin(self)
+            try:
+                if self._group is not None:
+                    self._member = group_transaction.begin(self._group)
+                self._begin()
+            except BaseException:
+                if self._group is not None and self._member is not None:
+                    group_transaction.rewind(self._group, self._member)
+                self._on_end()
+                raise
+            self._phase = Phase.OPEN
+        return self
+
+    def _begin(self) -> None:
+        """Get ready for records."""
+        self._most = self._engine.settings()["max_commit_bytes"]
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
+        if self._incarnation != self._engine.incarnation:
+            return  # the parent process ends its own transaction
+        with self._lock:
+            if error is not None:
+                self._end_after(error)
+            elif self._phase is Phase.OPEN:
+                self._commit(self._max_block, may_try_again=False)
+            elif self._phase is Phase.UNKNOWN:
+                raise OutcomeUnknownError(self._why)
+            elif self._why:
+                raise TransactionStateError(f"nothing was committed: {self._why}")
+
+    def _end_after(self, error: BaseException) -> None:
+        with noted_on(error, "aborting the transaction"):
+            self._abort(f"the transaction was aborted: {error!r}")
+
+    # Sending
+
+    @overload
+    def send(
+        self,
+        topic: Topic[K, V],
+        value: V,
+        *,
+        key: K | None = None,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+        headers: Headers = (),
+        expected_end_offset: int | None = None,
+        expected_key_offset: int | None = None,
+    ) -> Delivery[RecordMetadata]: ...
+    @overload
+    def send(
+        self,
+        topic: str,
+        value: Raw,
+        *,
+        key: bytes | None = None,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+        headers: Headers = (),
+        expected_end_offset: int | None = None,
+        expected_key_offset: int | None = None,
+    ) -> Delivery[RecordMetadata]: ...
+    def send(
+        self,
+        topic: Any,
+        value: Any,
+        *,
+        key: Any = None,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+        headers: Headers = (),
+        expected_end_offset: int | None = None,
+        expected_key_offset: int | None = None,
+    ) -> Delivery[RecordMetadata]:
+        """Add a record to the transaction. The delivery is done when the transaction has ended.
+
+        With `expected_end_offset` the whole transaction fails with `OffsetConflictError` unless the record gets that
+        offset; records sent before it in this transaction count. With `expected_key_offset` it does unless that is the
+        offset of the last record that `key` had before this transaction (-1: it had none).
+
+        Raises as `Producer.send`, and `TransactionStateError` when the transaction has ended, or `RecordTooLargeError`
+        when it would exceed the store's max_commit_bytes. The transaction then goes on without the record.
+        """
+        self._refuse_forked()
+        with self._lock:
+            encoder = self._encoder(topic)
+            state = encoder.state
+            log_ids = state.log_ids
+            if expected_end_offset is not None:
+                encoder._check_expected(expected_end_offset, partition)
+            raw, raw_key = encoder.serialize_value(value), None if key is None else encoder.serialize_key(key)
+            if raw_key is None and state.is_compacted:
+                raise missing_key(state)
+            pairs = header_tuple(headers) if headers else None
+            stamp = clock.now_ms() if timestamp_ms is None else check_timestamp(timestamp_ms)
+            size = len(raw or b"") + len(raw_key or b"") + header_size(pairs or ())
+            if size > state.settings["max_message_bytes"]:
+                raise too_large(state, size)
+            size += RECORD_OVERHEAD + HEADER_OVERHEAD * len(pairs or ())
+            self._check_room(size + MOST_OVERHEAD)
+            if partition is None:
+                partition = self._batches.choose(encoder, raw_key) if expected_end_offset is None else 0
+            encoder.check_partition(partition)
+            if expected_key_offset is not None:
+                log_id = state.chosen_log(log_ids, partition)
+                self._expectations.append(encoder.expectation(log_id, (key,), expected_key_offset))
+            batch = self._batches.open(encoder, partition, log_ids, expected_end_offset)
+            token = next(tokens)
+            batch.has_headers = batch.has_headers or bool(pairs)
+            batch.rows += (raw, raw_key, stamp, pairs, token)
+            self._batches.grown(batch, size)
+        return delivery_of(batch, token)
+
+    @overload
+    def send_many(
+        self,
+        topic: Topic[K, V],
+        values: Iterable[V],
+        *,
+        keys: Iterable[K | None] | None = None,
+        partition: int | None = None,
+        timestamps_ms: Iterable[int] | None = None,
+        headers: Iterable[Headers] | None = None,
+        expected_end_offset: int | None = None,
+        expected_key_offset: int | None = None,
+    ) -> Delivery[dict[int, range]]: ...
+    @overload
+    def send_many(
+        self,
+        topic: str,
+        values: Iterable[Raw],
+        *,
+        keys: Iterable[bytes | None] | None = None,
+        partition: int | None = None,
+        timestamps_ms: Iterable[int] | None = None,
+        headers: Iterable[Headers] | None = None,
+        expected_end_offset: int | None = None,
+        expected_key_offset: int | None = None,
+    ) -> Delivery[dict[int, range]]: ...
+    def send_many(
+        self,
+        topic: Any,
+        values: Iterable[Any],
+        *,
+        keys: Iterable[Any] | None = None,
+        partition: int | None = None,
+        timestamps_ms: Iterable[int] | None = None,
+        headers: Iterable[Headers] | None = None,
+        expected_end_offset: int | None = None,
+        expected_key_offset: int | None = None,
+    ) -> Delivery[dict[int, range]]:
+        """Add records to the transaction, the fast path. If this raises, none of them is added. Like `send`."""
+        self._refuse_forked()
+        with self._lock:
+            encoder = self._encoder(topic)
+            if expected_end_offset is not None:
+                encoder._check_expected(expected_end_offset, partition)
+            if partition is not None:
+                encoder.check_partition(partition)
+            keys = keys if expected_key_offset is None or keys is None else list(keys)
+            columns = encoder.columns(values, keys, headers, timestamps_ms)
+            self._refuse_over()  # the iterable may have ended the transaction
+            size = columns.size + RECORD_OVERHEAD * len(columns.values) + _headers_size(columns.headers)
+            log_ids = encoder.state.log_ids
+            parts = encoder.by_partition(columns, partition) if columns.values else []
+            batches = sum(len(part.split(self._batches._full_at)) for _, part in parts)
+            self._check_room(size + batches * MOST_OVERHEAD)
+            if expected_key_offset is not None and parts:
+                log_id = encoder.state.chosen_log(log_ids, parts[0][0])
+                self._expectations.append(encoder.expectation(log_id, keys, expected_key_offset))
+            return delivery_of(PendingGroup(self._batches.add(encoder, parts, log_ids, expected_end_offset, size)))
+
+    def send_offsets(
+        self,
+        offsets: Mapping[TopicPartition, int],
+        group: GroupMetadata,
+        *,
+        metadata: Mapping[TopicPartition, str] | None = None,
+    ) -> None:
+        """Commit *next* offsets of a consumer with the transaction: Kafka's `sendOffsetsToTransaction` (KIP-447).
+
+        This is for a consumer other than the transaction's `group`, whose offsets are committed anyway. `metadata` is
+        stored with the offsets. Raises `FencedMemberError`, here or at the commit, when the member has left the group,
+        or `StaleMemberEpochError` when its epoch has changed; `UnknownTopicError`, `UnknownPartitionError`,
+        `TransactionStateError`; `OffsetOutOfRangeError` for an offset from before a repartition.
+        """
+        with self._lock:
+            self._refuse_over()
+            said = metadata or {}
+            wanted = {place: Committed(offset, said.get(place, "")) for place, offset in offsets.items()}
+            self._sent_offsets.add(group, wanted)
+
+    def _encoder(self, topic: Any) -> TopicEncoder[Any, Any]:
+        self._refuse_over()
+        found = self._encoders.get(topic)
+        if found is None:
+            handle = self._topics(topic) if isinstance(topic, str) else topic
+            if not isinstance(handle, Topic) or handle._engine is not self._engine:
+                raise ConfigError(f"topic={topic!r} is not valid: give a Topic of this store, or the name of one")
+            self._engine.current(handle._state)
+            found = self._encoders[topic] = handle._encoder
+        return found
+
+    def _check_room(self, more: int) -> None:
+        if self._batches.bytes + more > self._most:
+            raise RecordTooLargeError(
+                f"the transaction has {self._batches.bytes} bytes, and {more} more would exceed the store's "
+                f"max_commit_bytes={self._most}: commit it in parts, or raise the limit with store.alter()"
+            )
+
+    def _deliver(self, _batch: PendingBatch, _deadline: Deadline) -> None:
+        """Refuse to wait for a record's outcome while the transaction is open."""
+        self._refuse_forked()
+        raise TransactionStateError("the transaction is open: ask for outcomes after its block has ended")
+
+    def _refuse_forked(self) -> None:
+        if self._incarnation != self._engine.incarnation:
+            raise ForkedError("this transaction belongs to the parent process: begin one in the child")
+
+    def _refuse_over(self) -> None:
+        self._refuse_forked()
+        if self._phase is not Phase.OPEN:
+            raise TransactionStateError(
+                f"this transaction {self._phase.value}{': ' if self._why else ''}{self._why}; begin another with `with`"
+            )
+        self._engine.use()
+
+    # Ending
+
+    def commit(self, timeout: float | None = None) -> None:
+        """Commit the transaction before the block ends. Raises what leaving the block does.
+
+        A `StoreBusyError` means that the store was not free within `timeout` seconds (None: max_block_ms). The
+        transaction is then still open, and this may be called again.
+        """
+        self._refuse_forked()
+        with self._lock:
+            self._refuse_over()
+            self._commit(self._max_block if timeout is None else timeout, may_try_again=True)
+
+    def abort(self) -> None:
+        """Abort the transaction before the block ends, and rewind the group."""
+        self._refuse_forked()
+        with self._lock:
+            self._refuse_over()
+            self._abort("the transaction was aborted")
+            self._why = ""
+
+    def close(self) -> None:
+        """Abort the transaction if it is open. Closing its producer or store calls this."""
+        if self._incarnation != self._engine.incarnation:
+            return
+        with self._lock:
+            if self._phase is Phase.OPEN:
+                self._abort("its producer or store was closed while it was open")
+
+    def _abort(self, why: str, cause: BaseException | None = None) -> None:
+        if self._phase not in (Phase.OPEN, Phase.COMMITTING):
+            return
+        self._why = why
+        self._finish(Phase.ABORTED, (), cause or TransactionStateError(f"nothing was committed: {why}"))
+
+    def _finish(self, phase: Phase, offsets: Iterable[int], error: BaseException | None) -> None:
+        self._phase = phase
+        try:
+            if self._group is not None and self._member is not None and error is not None:
+                group_transaction.rewind(self._group, self._member)
+        finally:
+            self._on_end()
+            self._batches.settle(offsets, error)
+
+    def _commit(self, seconds: float, *, may_try_again: bool) -> None:
+        handed_out: dict[int, int] = {}
+        self._phase = Phase.COMMITTING
+        operation = Operation()
+        try:
+            if self._group is not None and self._member is not None:
+                handed_out = group_transaction.handed_out(self._group, self._member)
+            appends = self._batches.appends(self._codec)
+            operation.decide = self._decision(appends, handed_out)
+            if appends or handed_out or self._sent_offsets or self._identity is not None:
+                self._engine.commit(operation, seconds)
+        except BaseException as failure:
+            if may_try_again and _is_untouched(operation, failure):
+                self._phase = Phase.OPEN
+                raise
+            self._settle_failed(operation, failure, handed_out)
+            return
+        self._committed(operation, handed_out)
+
+    def _decision(self, appends: Sequence[Append], offsets: Mapping[int, int]) -> Callable[[Any], list[Append]]:
+        def decide(transaction: Any) -> list[Append]:
+            if self._is_withdrawn:
+                raise TransactionStateError("the transaction was withdrawn because its commit took too long")
+            for expectation in self._expectations:
+                expectation.check(transaction)
+            found = list(appends)
+            records = self._sent_offsets.records(transaction)
+            if offsets and self._member is not None:
+                records += self._member.offset_records(transaction, offsets)
+            if records:
+                found.append(Append(OFFSETS_LOG, internal.batch_of(records)))
+            if self._identity is not None:
+                found += self._identity.committed(transaction)
+            return found
+
+        return decide
+
+    def _committed(self, operation: Operation, handed_out: Mapping[int, int]) -> None:
+        if self._group is not None and self._member is not None:
+            group_transaction.committed(self._group, self._member, handed_out)
+        if operation.is_moved:
+            self._batches.lose_places()
+        self._finish(Phase.COMMITTED, repeat(NO_OFFSET) if operation.is_moved else operation.offsets, None)
+
+    def _settle_failed(self, operation: Operation, failure: BaseException, handed_out: Mapping[int, int]) -> None:
+        """Settle a commit that raised: find out whether it happened, and raise unless it did and is durable."""
+        is_known = operation.is_done or self._withdraw(failure)
+        is_appended = operation.is_done and operation.error is None
+        if not is_appended and is_known:
+            self._abort(f"its commit failed: {failure}", failure)
+            raise failure
+        if is_appended and not isinstance(failure, KafkaliteError):  # interrupted
+            self._committed(operation, handed_out)
+            raise failure
+        if is_appended and self._is_flushed():
+            self._committed(operation, handed_out)
+            return
+        unknown = OutcomeUnknownError(
+            f"it is unknown whether the transaction was committed ({failure}): do not just send it again. With a "
+            "group, keep iterating: it resumes at the right record. Without one, read the topics first"
+        )
+        self._why = str(unknown)
+        self._finish(Phase.UNKNOWN, (), unknown)
+        raise unknown from failure
+
+    def _withdraw(self, failure: BaseException) -> bool:
+        """Withdraw a commit that another thread may be working on. Return whether its outcome is known now."""
+        if not isinstance(failure, OutcomeUnknownError) and not isinstance(failure.__cause__, OutcomeUnknownError):
+            return True
+        self._is_withdrawn = True
+        try:
+            self._engine.decide(lambda _: [], self._max_block, waits=False)  # queued behind it
+        except KafkaliteError:
+            return False
+        return True
+
+    def _is_flushed(self) -> bool:
+        """Flush once more, after the flush of the appended transaction failed. Return whether it is on the disk."""
+        try:
+            self._engine.flush(self._max_block)
+        except KafkaliteError:
+            return False
+        return True
+
+
+def _is_untouched(operation: Operation, failure: BaseException) -> bool:
+    """Whether a failed commit never started, and no other thread works on it."""
+    return isinstance(failure, StoreBusyError) and failure.__cause__ is None and not operation.is_done
+
+
+def _headers_size(headers: Sequence[HeaderTuple] | None) -> int:
+    return sum(header_size(one) + HEADER_OVERHEAD * len(one) for one in headers or ())

@@ -1,0 +1,1 @@
+"""Worker pools: processes that pass the records of a group to a handler."""

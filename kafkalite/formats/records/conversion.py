@@ -1,0 +1,73 @@
+"""Converts native batches into Kafka's v2 format, for Kafka clients.
+
+A converted batch has the offsets, timestamps, attributes and producer of the native one. It is not compressed, because
+every client can read that, and most clients run on the same machine. The exception is a compressed batch that would
+exceed a client's default fetch size: it gets gzip, which every client supports. The last converted batches are cached,
+so a batch that many consumers fetch is converted once.
+"""
+
+import threading
+import zlib
+from collections import OrderedDict
+from typing import Final
+
+from kafkalite.formats.records import kafka_v2, native
+from kafkalite.formats.records.checksum import crc32c
+from kafkalite.formats.records.compression import GZIP, GZIP_FORMAT, NONE
+from kafkalite.formats.records.envelope import CODEC_BITS, FIELDS, HEADER_SIZE, LENGTH_OVERHEAD, MAGIC_V2, PREFIX, parse
+
+KEPT_BYTES: Final = 32 << 20
+MAX_UNCOMPRESSED_BYTES: Final = 1 << 20
+
+
+def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
+    """Convert a whole batch to Kafka's v2 format. A v2 batch is returned as it is.
+
+    Raises `CorruptRecordError`.
+    """
+    envelope = parse(batch)
+    if envelope.magic == MAGIC_V2:
+        return batch
+    offsets, timestamps, keys, values, headers = native.decode(envelope, memoryview(batch)[HEADER_SIZE:])
+    base_offset, base_timestamp = envelope.base_offset, envelope.base_timestamp
+    payload = kafka_v2.pack(
+        values,
+        keys,
+        [timestamp - base_timestamp for timestamp in timestamps],
+        headers,
+        None if isinstance(offsets, range) else [offset - base_offset for offset in offsets],
+    )
+    codec = GZIP if envelope.codec and len(payload) > MAX_UNCOMPRESSED_BYTES else NONE
+    if codec:
+        payload = zlib.compress(payload, 1, GZIP_FORMAT)
+    fields = FIELDS.pack(envelope.attributes & ~CODEC_BITS | codec, *envelope[6:])
+    length, checksum = LENGTH_OVERHEAD + len(payload), crc32c(fields, payload)
+    return PREFIX.pack(base_offset, length, envelope.leader_epoch, MAGIC_V2, checksum) + fields + payload
+
+
+class ConvertedBatches:
+    """A cache of the last converted batches of one journal, by position. Threads may share it."""
+
+    def __init__(self, most_bytes: int = KEPT_BYTES) -> None:
+        self._most_bytes = most_bytes
+        self._lock = threading.Lock()
+        self._kept: OrderedDict[int, bytes | memoryview] = OrderedDict()
+        self._size = 0
+
+    def get(self, position: int, batch: bytes | memoryview) -> bytes | memoryview:
+        """Convert the batch at a position of the journal, or return it from the cache; raises `CorruptRecordError`."""
+        if batch[16] == MAGIC_V2:
+            return batch
+        with self._lock:
+            kept = self._kept.get(position)
+            if kept is not None:
+                self._kept.move_to_end(position)
+                return kept
+        converted = to_v2(batch)
+        with self._lock:
+            if position not in self._kept:
+                self._kept[position] = converted
+                self._size += len(converted)
+            while self._size > self._most_bytes:
+                self._size -= len(self._kept.popitem(last=False)[1])
+        return converted

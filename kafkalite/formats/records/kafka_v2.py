@@ -1,0 +1,434 @@
+"""The v2 payload: Kafka's own records, as Kafka's clients write and read them over the wire (KIP-98).
+
+The records of a batch stand one after another, compressed together when the attributes name a codec. A varint
+is zigzag (0, -1, 1, -2 … become 0, 1, 2, 3 …), then seven bits a byte, low ones first, the top bit set on all
+bytes but the last:
+
+    length            varint    bytes of this record after this field
+    attributes        1 byte    none is defined; written 0, ignored when read
+    timestamp delta   varlong   ms after the base timestamp (may be negative)
+    offset delta      varint    offset - base offset, rising (compaction leaves gaps)
+    key length        varint    -1 is Kafka's null; then the key
+    value length      varint    -1 is Kafka's null; then the value
+    header count      varint    then each: length, UTF-8 of its name, length (-1 is null), bytes of its value
+
+Key `k`, value `hi` at base offset and base timestamp: `12 00 00 00 02 6b 04 68 69 00`, where 12 is 9 bytes.
+
+Clients send such records, and they are stored unchanged after `check`. In-process producers write `native`, which is
+far cheaper in Python. For any input, decoding returns columns or raises `CorruptRecordError`, and takes memory in
+proportion to the payload: a record count that the payload cannot hold is refused.
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import count as counting
+from itertools import repeat
+from operator import lt
+from typing import Final, NamedTuple, NoReturn
+
+from kafkalite.errors import CorruptRecordError, InvalidRecordError, RecordTooLargeError, SerializationError
+from kafkalite.formats.records import compression
+from kafkalite.formats.records.envelope import (
+    FIELDS,
+    LEAST_RECORD_SIZE,
+    LOG_APPEND_TIME,
+    MAGIC_V2,
+    Envelope,
+    SealedBatch,
+    codec_of,
+    seal,
+)
+from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
+
+LEAST_HEADER_SIZE: Final = 2
+MAX_HEADERS: Final = 100_000
+"""Headers of a client's record."""
+UINT32_MAX: Final = 2**32 - 1
+UINT64_MAX: Final = 2**64 - 1
+LATEST_TIMESTAMP: Final = 2**61
+"""Clients may send timestamps up to this one, and down to its negative: the difference of any two fits into 64 bits."""
+
+
+class _Varints(dict[int, bytes]):
+    """Maps numbers to varints. It caches those of one and two bytes."""
+
+    def __missing__(self, number: int) -> bytes:
+        if not -(2**63) <= number < 2**63:
+            raise SerializationError(f"{number} does not fit into the 64 bits of Kafka's v2 format")
+        left = (number << 1) ^ (number >> 63)
+        groups = bytearray()
+        while left > 0x7F:
+            groups.append(left & 0x7F | 0x80)
+            left >>= 7
+        groups.append(left)
+        varint = bytes(groups)
+        if len(varint) <= 2:
+            self[number] = varint
+        return varint
+
+
+_varints: Final = _Varints()
+NULL: Final = _varints[-1]
+ZERO: Final = _varints[0]
+
+
+def encode(
+    values: Sequence[bytes | None],
+    *,
+    keys: Sequence[bytes | None] | None = None,
+    base_timestamp: int,
+    timestamp_deltas: Sequence[int] | None = None,
+    headers: Sequence[HeaderTuple | None] | None = None,
+    offset_deltas: Sequence[int] | None = None,
+    codec: int = compression.NONE,
+    attributes: int = 0,
+    producer_id: int = -1,
+    producer_epoch: int = -1,
+    base_sequence: int = -1,
+    last_offset_delta: int | None = None,
+) -> SealedBatch:
+    """Pack and seal records given as columns, as `native.encode` does; the checksum needs the `wire` extra.
+
+    Raises `SerializationError` when a header's name is not valid text or a delta needs more than 64 bits.
+    """
+    if offset_deltas and last_offset_delta is None:
+        last_offset_delta = offset_deltas[-1]
+    payload = pack(values, keys, timestamp_deltas, headers, offset_deltas)
+    if codec:
+        payload = compression.compress(codec, payload)
+    return seal(
+        payload,
+        count=len(values),
+        base_timestamp=base_timestamp,
+        max_timestamp=base_timestamp + (max(timestamp_deltas) if timestamp_deltas else 0),
+        attributes=attributes | codec,
+        producer_id=producer_id,
+        producer_epoch=producer_epoch,
+        base_sequence=base_sequence,
+        last_offset_delta=last_offset_delta,
+        magic=MAGIC_V2,
+    )
+
+
+def pack(
+    values: Sequence[bytes | None],
+    keys: Sequence[bytes | None] | None = None,
+    timestamp_deltas: Sequence[int] | None = None,
+    headers: Sequence[HeaderTuple | None] | None = None,
+    offset_deltas: Sequence[int] | None = None,
+) -> bytes:
+    """The records of a batch, one after another, not compressed; raises as `encode` does."""
+    columns = (keys, timestamp_deltas, headers, offset_deltas)
+    assert all(column is None or len(column) == len(values) for column in columns)
+    pieces: list[bytes] = []
+    for value, key, timestamp, offset, named in zip(
+        values,
+        keys or repeat(None),
+        timestamp_deltas or repeat(0),
+        offset_deltas or counting(),
+        headers or repeat(None),
+        strict=False,  # the substitutes for absent columns have no end
+    ):
+        record = b"".join(
+            (
+                b"\0",
+                _varints[timestamp],
+                _varints[offset],
+                NULL if key is None else _varints[len(key)],
+                key or b"",
+                NULL if value is None else _varints[len(value)],
+                value or b"",
+                _pack_headers(named) if named else ZERO,
+            )
+        )
+        pieces += (_varints[len(record)], record)
+    return b"".join(pieces)
+
+
+def _pack_headers(headers: HeaderTuple) -> bytes:
+    pieces = [_varints[len(headers)]]
+    for name, value in headers:
+        try:
+            text = name.encode()
+        except UnicodeEncodeError as error:
+            raise SerializationError(f"a header's name cannot be written as UTF-8: {error}") from error
+        pieces += (_varints[len(text)], text, NULL if value is None else _varints[len(value)], value or b"")
+    return b"".join(pieces)
+
+
+def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
+    """The columns of a v2 batch, with absolute offsets and timestamps; raises `CorruptRecordError`."""
+    if envelope.codec:
+        payload = compression.decompress(envelope.codec, payload)
+    if envelope.count * LEAST_RECORD_SIZE > len(payload):
+        raise _corrupt(envelope, f"says {envelope.count} records, its payload has {len(payload)} bytes")
+    try:
+        # Records need slices of bytes; slices of a view would have to be copied again.
+        timestamps, offsets, keys, values, headers = _records(bytes(payload), envelope.count)
+    except IndexError as error:
+        raise _corrupt(envelope, "ends inside a record") from error
+    except ValueError as error:  # also a name that is not UTF-8
+        raise _corrupt(envelope, str(error)) from error
+    return Columns(_offsets(envelope, offsets), _timestamps(envelope, timestamps), keys, values, headers)
+
+
+class Checked(NamedTuple):
+    """What the records of a client's batch say, whatever its header claims."""
+
+    have_keys: bool
+    max_timestamp: int
+
+
+class Budget:
+    """The work that is left for the batches of one request: a few compressed bytes can hold millions of headers."""
+
+    def __init__(self, entries: int = UINT64_MAX, decompressed_bytes: int = UINT64_MAX) -> None:
+        self.entries = entries
+        """Records and headers."""
+        self.decompressed_bytes = decompressed_bytes
+
+
+def check(batch: SealedBatch, most_bytes: int = compression.MAX_PAYLOAD_BYTES, budget: Budget | None = None) -> Checked:
+    """Check that `decode` can decode a client's batch, at half its cost.
+
+    Raises `InvalidRecordError`, and `RecordTooLargeError` if decompressed records take more than `most_bytes`, or the
+    budget is used up.
+    """
+    budget, codec = budget or Budget(), codec_of(batch)
+    try:
+        if codec and budget.decompressed_bytes <= 0:
+            raise _over_budget("decompressed bytes")
+        charged = most_bytes if codec else 0  # what a failure may cost
+        budget.decompressed_bytes -= charged
+        payload = compression.decompress(codec, batch.payload, most_bytes)
+        budget.decompressed_bytes += charged and charged - len(payload)
+        return _check(bytes(payload), batch.count, FIELDS.unpack(batch.fields)[2], budget)
+    except RecordTooLargeError:
+        raise
+    except IndexError:
+        trouble = "ends inside a record"
+    except (ValueError, CorruptRecordError) as error:
+        trouble = str(error)
+    raise InvalidRecordError(f"a producer sent a record batch that {trouble}")
+
+
+def _over_budget(what: str) -> RecordTooLargeError:
+    return RecordTooLargeError(f"a request holds too many {what} for its size: let the producer make smaller batches")
+
+
+def _spend(budget: Budget, entries: int) -> None:
+    if entries > budget.entries:
+        raise _over_budget("records and headers")
+    budget.entries -= entries
+
+
+def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Checked:  # noqa: PLR0915  (as `_records`)
+    """Follow the lengths in the records as `_records` does, without taking anything out."""
+    _spend(budget, min(count, len(data)))
+    have_keys = True
+    timestamp_deltas = set[int]()  # in zigzag form
+    at, previous = 0, -1
+    for offset in range(0, 2 * count, 2):  # in zigzag form
+        length = data[at]
+        at += 1
+        if length > 0x7F:
+            if data[at] > 0x7F:
+                length, at = _varint(data, at - 1, UINT32_MAX)
+            else:
+                length += (data[at] << 7) - 0x80
+                at += 1
+        end = at + (length >> 1)
+        number = data[at + 1]
+        at += 2
+        if number > 0x7F:
+            if data[at] > 0x7F:
+                number, at = _varint(data, at - 1, UINT64_MAX)
+            else:
+                number += (data[at] << 7) - 0x80
+                at += 1
+        if number != previous:
+            timestamp_deltas.add(previous := number)
+        number = data[at]
+        at += 1
+        if number > 0x7F:
+            if data[at] > 0x7F:
+                number, at = _varint(data, at - 1, UINT32_MAX)
+            else:
+                number += (data[at] << 7) - 0x80
+                at += 1
+        if number != offset:
+            raise ValueError(f"has offset deltas other than 0 to {count - 1}")
+        number = data[at]
+        at += 1
+        if number > 0x7F:
+            number, at = _varint(data, at - 1, UINT32_MAX)
+        if not number & 1:
+            at += number >> 1
+        elif number == 1:
+            have_keys = False
+        else:
+            _refuse(number)
+        number = data[at]
+        at += 1
+        if number > 0x7F:
+            if data[at] > 0x7F:
+                number, at = _varint(data, at - 1, UINT32_MAX)
+            else:
+                number += (data[at] << 7) - 0x80
+                at += 1
+        if not number & 1:
+            at += number >> 1
+        elif number != 1:
+            _refuse(number)
+        if data[at]:
+            at = _headers(data, at, end, budget)[1]
+        else:
+            at += 1
+        if at != end or length & 1:
+            raise ValueError(f"has a record of another length than the {length >> 1} bytes it says")
+    if at != len(data):
+        raise ValueError(f"has {len(data) - at} bytes behind its {count} records")
+    return Checked(have_keys, _max_timestamp(base_timestamp, timestamp_deltas))
+
+
+def _max_timestamp(base_timestamp: int, zigzag_deltas: Iterable[int]) -> int:
+    timestamps = [base_timestamp + (number >> 1 ^ -(number & 1)) for number in zigzag_deltas]
+    extreme = max(base_timestamp, *timestamps, key=abs)
+    if abs(extreme) > LATEST_TIMESTAMP:
+        raise ValueError(f"has the timestamp {extreme}, which is beyond {LATEST_TIMESTAMP}")
+    return max(timestamps)
+
+
+_Records = tuple[list[int], list[int], list[bytes | None], list[bytes | None], list[HeaderTuple]]
+
+
+def _records(data: bytes, count: int) -> _Records:  # noqa: PLR0915  (one loop, varints read in place: calls cost more)
+    """Timestamp deltas, offset deltas, keys, values and headers.
+
+    Varints of one and two bytes are read in place: a call for each field takes twice as long. A slice beyond the
+    payload's end is silently short, but reading the header count behind it then raises `IndexError`. A slice beyond its
+    record's end is noticed at the end of the record.
+    """
+    timestamps: list[int] = []
+    offsets: list[int] = []
+    keys: list[bytes | None] = []
+    values: list[bytes | None] = []
+    headers: list[HeaderTuple] = []
+    at = 0
+    for _ in range(count):
+        length = data[at]
+        at += 1
+        if length > 0x7F:
+            if data[at] > 0x7F:
+                length, at = _varint(data, at - 1, UINT32_MAX)
+            else:
+                length += (data[at] << 7) - 0x80
+                at += 1
+        end = at + (length >> 1)
+        number = data[at + 1]  # the byte after the attributes
+        at += 2
+        if number > 0x7F:
+            if data[at] > 0x7F:
+                number, at = _varint(data, at - 1, UINT64_MAX)
+            else:
+                number += (data[at] << 7) - 0x80
+                at += 1
+        timestamps.append(number >> 1 ^ -(number & 1))
+        number = data[at]
+        at += 1
+        if number > 0x7F:
+            if data[at] > 0x7F:
+                number, at = _varint(data, at - 1, UINT32_MAX)
+            else:
+                number += (data[at] << 7) - 0x80
+                at += 1
+        offsets.append(number >> 1 ^ -(number & 1))
+        number = data[at]
+        start = at = at + 1
+        if number > 0x7F:
+            number, start = _varint(data, at - 1, UINT32_MAX)
+        at = start + (number >> 1)
+        keys.append(data[start:at] if not number & 1 else None if number == 1 else _refuse(number))
+        number = data[at]
+        start = at = at + 1
+        if number > 0x7F:
+            if data[at] > 0x7F:
+                number, start = _varint(data, at - 1, UINT32_MAX)
+            else:
+                number += (data[at] << 7) - 0x80
+                start += 1
+        at = start + (number >> 1)
+        values.append(data[start:at] if not number & 1 else None if number == 1 else _refuse(number))
+        if data[at]:
+            named, at = _headers(data, at, end)
+            headers.append(named)
+        else:
+            at += 1
+            headers.append(NO_HEADERS)
+        if at != end or length & 1:
+            raise ValueError(f"has a record of another length than the {length >> 1} bytes it says")
+    if at != len(data):
+        raise ValueError(f"has {len(data) - at} bytes behind its {count} records")
+    return timestamps, offsets, keys, values, headers
+
+
+def _headers(data: bytes, at: int, end: int, budget: Budget | None = None) -> tuple[HeaderTuple, int]:
+    """Read the headers that start with their count at `at`; return them and their end, which is not beyond `end`."""
+    number, at = _varint(data, at, UINT32_MAX)
+    if number & 1 or (number >> 1) * LEAST_HEADER_SIZE > end - at:
+        raise ValueError(f"has a record of {number >> 1} headers in {end - at} bytes")
+    if budget is not None:
+        if number >> 1 > MAX_HEADERS:
+            raise RecordTooLargeError(f"a record has {number >> 1} headers, where {MAX_HEADERS} are allowed")
+        _spend(budget, number >> 1)
+    headers: list[tuple[str, bytes | None]] = []
+    for _ in range(number >> 1):
+        size, at = _varint(data, at, UINT32_MAX)
+        if size & 1:
+            raise ValueError("has a header without a name")
+        start, at = at, at + (size >> 1)
+        name = data[start:at].decode()
+        size, at = _varint(data, at, UINT32_MAX)
+        start, at = at, at + (size >> 1)
+        headers.append((name, data[start:at] if not size & 1 else None if size == 1 else _refuse(size)))
+    if at > min(end, len(data)):
+        raise ValueError("has headers that end behind their record")
+    return tuple(headers), at
+
+
+def _varint(data: bytes, at: int, greatest: int) -> tuple[int, int]:
+    """Read the unsigned number (still in zigzag form) that starts at `at`; return it and its end."""
+    number = shift = 0
+    while True:
+        group = data[at]
+        at += 1
+        number |= (group & 0x7F) << shift
+        if number > greatest or shift >= greatest.bit_length():
+            raise ValueError(f"has a varint that goes beyond {greatest}")
+        if group < 0x80:
+            return number, at
+        shift += 7
+
+
+def _refuse(number: int) -> NoReturn:
+    """Refuse a negative length (still in zigzag form) other than the -1 of null."""
+    raise ValueError(f"has a length of {-(number >> 1) - 1}")
+
+
+def _offsets(envelope: Envelope, deltas: list[int]) -> Sequence[int]:
+    base = envelope.base_offset
+    if deltas == list(range(len(deltas))):
+        return range(base, base + len(deltas))
+    if deltas[0] < 0 or deltas[-1] > envelope.last_offset_delta or not all(map(lt, deltas, deltas[1:])):
+        raise _corrupt(envelope, f"has offset deltas that do not rise from 0 to {envelope.last_offset_delta}")
+    return [base + delta for delta in deltas]
+
+
+def _timestamps(envelope: Envelope, deltas: list[int]) -> Sequence[int]:
+    if envelope.attributes & LOG_APPEND_TIME:
+        return (envelope.max_timestamp,) * len(deltas)
+    base = envelope.base_timestamp
+    return [base + delta for delta in deltas]
+
+
+def _corrupt(envelope: Envelope, trouble: str) -> CorruptRecordError:
+    return CorruptRecordError(f"the v2 batch at offset {envelope.base_offset} {trouble}")

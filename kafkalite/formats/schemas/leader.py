@@ -1,0 +1,19 @@
+"""Where a partition's leader is: what responses add for a client that asked another broker (KIP-951)."""
+
+from kafkalite.formats.schemas.fields import Int32, String, Struct
+
+
+class LeaderIdAndEpoch(Struct):
+    """The broker that leads a partition, -1 if it is not known."""
+
+    leader_id: Int32 = -1
+    leader_epoch: Int32 = -1
+
+
+class NodeEndpoint(Struct):
+    """The address of a broker."""
+
+    node_id: Int32
+    host: String
+    port: Int32
+    rack: String | None = None

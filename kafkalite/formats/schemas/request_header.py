@@ -1,0 +1,37 @@
+"""The header of a request. It says how the rest is to be read, so it is read first."""
+
+from struct import Struct as Layout
+from typing import Final
+
+from kafkalite.formats.schemas.api import invalid
+from kafkalite.formats.schemas.apis import APIS
+from kafkalite.formats.schemas.fields import FixedString, Int16, Int32, Struct
+from kafkalite.formats.schemas.message import fill_counting
+
+KEY_AND_VERSION: Final = Layout(">hh")
+MAX_TAGGED_FIELDS: Final = 100
+"""Kafka defines none for the header."""
+
+
+class RequestHeader(Struct):
+    """What a request begins with."""
+
+    api_key: Int16
+    api_version: Int16
+    correlation_id: Int32
+    client_id: FixedString | None = None
+
+
+def decode_header(frame: bytes | memoryview) -> tuple[RequestHeader, int]:
+    """The header of a request (without the size in front), and the position of the body.
+
+    An API or a version that is not in `APIS` is for the caller to refuse: the header says which request to answer.
+    Raises `InvalidRequestError` for bytes that are no header.
+    """
+    key, version = KEY_AND_VERSION.unpack_from(frame) if len(frame) >= KEY_AND_VERSION.size else (-1, 0)
+    is_flexible = key in APIS and version >= APIS[key].flexible
+    header = object.__new__(RequestHeader)
+    try:
+        return header, fill_counting(header, (RequestHeader, 0, is_flexible), frame, 0, MAX_TAGGED_FIELDS)[0]
+    except ValueError as error:
+        raise invalid("header", frame, error) from error

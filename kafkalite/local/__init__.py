@@ -1,0 +1,1 @@
+"""The backend on a storage engine in this process."""

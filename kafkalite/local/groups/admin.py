@@ -1,0 +1,499 @@
+"""Administration of consumer groups and share groups: list and describe them, change their offsets, delete them.
+
+A description comes from one snapshot of the index, so it shows one moment. Offsets can be changed, and groups deleted,
+only while a group has no members. This is decided under WRITE, so no member can join in between. Each call first
+removes members whose process has died: after a crash of all members no other process would do it.
+"""
+
+import contextlib
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
+from typing import Final, Literal, NamedTuple
+
+import lmdb
+
+from kafkalite.errors import (
+    GroupNotEmptyError,
+    GroupNotFoundError,
+    OffsetOutOfRangeError,
+    StoreBusyError,
+    UnknownTopicError,
+)
+from kafkalite.formats.schemas.group_records import (
+    LOCAL_HOST,
+    ConsumerGroupMetadata,
+    ConsumerGroupTargetAssignmentMetadata,
+    GroupMetadata,
+)
+from kafkalite.formats.schemas.internal_records import (
+    NO_EPOCH,
+    OffsetCommit,
+    OffsetCommits,
+    check_group_id,
+    decode,
+    group_prefix,
+)
+from kafkalite.local.groups import classic_log
+from kafkalite.local.groups.group_log import KINDS, Topics, groups, is_of, load, offsets_of
+from kafkalite.local.groups.heartbeat import members_of_store
+from kafkalite.local.groups.state_machine import Group
+from kafkalite.local.read import log_reader
+from kafkalite.local.share_groups import admin as share_groups
+from kafkalite.local.share_groups.membership import is_share_group, living
+from kafkalite.log import log
+from kafkalite.model import TopicPartition
+from kafkalite.storage import internal
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.commit import Append
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.handle import StoreHandle
+from kafkalite.storage.index import read_positions
+from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.system import clock
+
+DESCRIBE_TIMEOUT: Final = 1.0
+"""Seconds that a description waits for the write lock, to remove dead members."""
+SHARE_EPOCH: Final = 1
+"""The assignment epoch of every share group: its members have no assignments that could change."""
+STATEMENT_GROUP: Final = re.compile(r"sql-.+-[0-9a-f]{12}")
+"""The ids of the groups in which streaming SQL statements keep their progress."""
+
+
+class GroupMember(NamedTuple):
+    """A member: its names, its epoch, its partitions now, and its partitions in the target assignment.
+
+    All members of a share group have all partitions.
+    """
+
+    member_id: str
+    client_id: str
+    host: str
+    instance_id: str | None
+    epoch: int
+    partitions: tuple[TopicPartition, ...]
+    target: tuple[TopicPartition, ...]
+
+
+class GroupPartition(NamedTuple):
+    """A partition that a group reads, or has an offset of. `lag` counts offsets; it is None without a committed offset,
+    and 0 if there is no record from that offset on.
+
+    `committed` is the next offset to be read, `start` is the log start offset, `end` is the end offset for readers;
+    `owner` is a member's id.
+
+    In a share group `committed` is the start offset: all records before it are done. `lag` counts the records that are
+    not done, and `in_flight` those among them that members have acquired. No member owns a partition.
+    """
+
+    topic: str
+    partition: int
+    owner: str | None
+    committed: int | None
+    end: int
+    lag: int | None
+    in_flight: int | None = None
+    start: int = 0
+
+
+class Committed(NamedTuple):
+    """A committed offset: the next one to read, the metadata committed with it, and the leader epoch of the record
+    before it, which only Kafka clients give.
+    """
+
+    offset: int
+    metadata: str = ""
+    leader_epoch: int = NO_EPOCH
+
+
+class GroupInfo(NamedTuple):
+    """A group as of one moment. `state` and `type` are Kafka's words. `state` is Empty, Assigning, Reconciling or
+    Stable.
+
+    The members of a consumer group are processes that have the store open, and Kafka clients with
+    `group.protocol=consumer`; those of a classic group are Kafka clients without it.
+    """
+
+    group_id: str
+    state: str
+    epoch: int
+    assignor: str
+    members: tuple[GroupMember, ...]
+    partitions: tuple[GroupPartition, ...]
+    type: Literal["Consumer", "Classic", "Share"] = "Consumer"
+
+    @property
+    def lag(self) -> int:
+        """Number of offsets that are not confirmed yet. A partition without an offset counts with all that it has."""
+        return sum(one.end - one.start if one.lag is None else one.lag for one in self.partitions)
+
+
+def list_groups(store: StoreHandle) -> list[GroupInfo]:
+    """All groups that have members, had some, or have offsets, by name."""
+    engine = _engine(store)
+    try_remove_dead(engine)
+    return [_info(engine, name) for name in group_ids(engine)]
+
+
+def describe_group(store: StoreHandle, group_id: str) -> GroupInfo:
+    """One group; raises `GroupNotFoundError`, `InvalidGroupIdError`."""
+    check_group_id(group_id)
+    engine = _engine(store)
+    try_remove_dead(engine)
+    with engine.reading, engine.snapshot() as transaction:
+        if not _exists(transaction, group_id):
+            raise not_found(group_id)
+    return _info(engine, group_id)
+
+
+def group_ids(engine: Engine) -> list[str]:
+    """The ids of the groups that `list_groups` describes."""
+    with engine.reading, engine.snapshot() as transaction:
+        return sorted({*groups(transaction), *share_groups.share_groups(transaction)})
+
+
+def outline(engine: Engine, group_id: str) -> GroupInfo | None:
+    """A group without its `partitions`, whose lag takes long to find, and a share group without its members. Returns
+    None if there is no such group.
+    """
+    with engine.reading, engine.snapshot() as transaction:
+        if is_share_group(transaction, group_id):
+            state = "Stable" if living(transaction, engine.member_files, group_id) else "Empty"
+            return GroupInfo(group_id, state, SHARE_EPOCH, "", (), (), "Share")
+        if not _exists(transaction, group_id):
+            return None
+        classic = classic_log.classic_group(transaction, group_id)
+        if classic is not None:
+            return _classic(engine, classic)
+        return _embedded(*living_group(engine, transaction, engine.positions(transaction).catalogue, group_id))
+
+
+def alter_offsets(store: StoreHandle, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+    """Commit offsets, the *next* ones, for a group without members, in one atomic commit. The group need not exist yet.
+
+    A share group begins again at its offsets: records behind them are delivered again even if they were done.
+
+    Raises `GroupNotEmptyError`, `UnknownTopicError`, `UnknownPartitionError`, and `OffsetOutOfRangeError` for an offset
+    outside of its partition.
+    """
+    check_group_id(group_id)
+    engine = _engine(store)
+    remove_dead(engine)
+    _check_offsets(engine, offsets)
+
+    def decide(transaction: lmdb.Transaction) -> list[Append]:
+        _refuse_members(engine, transaction, group_id)
+        if is_share_group(transaction, group_id):
+            topics = Topics(transaction, read_positions(transaction).catalogue)
+            starts = {(_topic(topics, name), number): offset for (name, number), offset in offsets.items()}
+            return share_groups.restart(engine, transaction, group_id, starts)
+        committed = {place: Committed(offset) for place, offset in offsets.items()}
+        records = offset_records(transaction, group_id, committed)
+        return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
+
+    engine.decide(decide)
+
+
+def read_offsets(engine: Engine, group_id: str) -> dict[TopicPartition, Committed]:
+    """All offsets that a group has committed of existing topics."""
+    with engine.reading, engine.snapshot() as transaction:
+        positions = engine.positions(transaction)
+        topics = Topics(transaction, positions.catalogue)
+        return {
+            TopicPartition(one.topic, one.partition): Committed(one.offset, one.metadata, one.leader_epoch)
+            for one in _commits(transaction, group_id)
+            if (topic := topics.named(one.topic)) is not None and is_of(one, topic)
+        }
+
+
+def delete_group(store: StoreHandle, group_id: str) -> None:
+    """Delete a group without members and its offsets, in one commit.
+
+    Raises `GroupNotFoundError`, `GroupNotEmptyError`.
+    """
+    check_group_id(group_id)
+    engine = _engine(store)
+    remove_dead(engine)
+
+    def decide(transaction: lmdb.Transaction) -> list[Append]:
+        if not _exists(transaction, group_id):
+            raise not_found(group_id)
+        _refuse_members(engine, transaction, group_id)
+        appends = _deletion(transaction, group_id)
+        if is_share_group(transaction, group_id):
+            appends += share_groups.forget(transaction, group_id)
+        return appends
+
+    engine.decide(decide)
+
+
+def delete_unused(engine: Engine, oldest_ms: int) -> None:
+    """Delete the consumer groups that have had neither members nor commits since a time (KIP-211).
+
+    Share groups and the groups of `INSERT INTO … EMIT CHANGES` statements stay: they would repeat finished work.
+    """
+    remove_dead(engine)
+
+    def is_unused(transaction: lmdb.Transaction, group_id: str) -> bool:
+        if STATEMENT_GROUP.fullmatch(group_id) or is_share_group(transaction, group_id):
+            return False
+        is_old = all(used_ms < oldest_ms for used_ms in _uses(transaction, group_id))
+        return is_old and not _all_members(engine, transaction, group_id)
+
+    def decide(group_id: str, transaction: lmdb.Transaction) -> list[Append]:
+        return _deletion(transaction, group_id) if is_unused(transaction, group_id) else []
+
+    with engine.reading, engine.snapshot() as transaction:
+        unused = [group_id for group_id in groups(transaction) if is_unused(transaction, group_id)]
+    for group_id in unused:
+        if engine.decide(partial(decide, group_id), waits=False).appends:
+            log().info("group %r was deleted: it was not used for offsets_retention_minutes", group_id)
+
+
+def _uses(transaction: lmdb.Transaction, group_id: str) -> Iterator[int]:
+    """When a group's membership last changed, and when each of its offsets was committed."""
+    for kind in (ConsumerGroupTargetAssignmentMetadata, GroupMetadata):
+        for key, value in internal.states(transaction, OFFSETS_LOG, group_prefix(kind, group_id)):
+            record = decode(OFFSETS_LOG, key, value)
+            if isinstance(record, ConsumerGroupTargetAssignmentMetadata):
+                yield record.assignment_timestamp_ms
+            elif isinstance(record, GroupMetadata):
+                yield record.current_state_timestamp_ms
+    yield from (one.commit_timestamp_ms for one in _commits(transaction, group_id))
+
+
+def _deletion(transaction: lmdb.Transaction, group_id: str) -> list[Append]:
+    """The records that delete a consumer group and its offsets."""
+    gone: list[KeyedRecord] = [
+        (key, None)
+        for kind in (OffsetCommit, GroupMetadata, *KINDS)
+        for key, _ in internal.states(transaction, OFFSETS_LOG, group_prefix(kind, group_id))
+    ]
+    return [Append(OFFSETS_LOG, internal.batch_of(gone))] if gone else []
+
+
+def delete_offsets(store: StoreHandle, group_id: str, places: Iterable[TopicPartition]) -> None:
+    """Delete the offsets that a group without members has committed for these partitions, in one commit. A share group
+    forgets what it has delivered of them.
+
+    Raises `GroupNotFoundError`, `GroupNotEmptyError`.
+    """
+    check_group_id(group_id)
+    engine = _engine(store)
+    remove_dead(engine)
+
+    def decide(transaction: lmdb.Transaction) -> list[Append]:
+        if not _exists(transaction, group_id):
+            raise not_found(group_id)
+        _refuse_members(engine, transaction, group_id)
+        if is_share_group(transaction, group_id):
+            topics = Topics(transaction, read_positions(transaction).catalogue)
+            known = [(_topic(topics, name).topic_id, number) for name, number in places]
+            return share_groups.forget_partitions(transaction, group_id, known)
+        keys = [OffsetCommit.key_of(group_id=group_id, topic=name, partition=number) for name, number in places]
+        found = [(key, None) for key in keys if internal.state(transaction, OFFSETS_LOG, key) is not None]
+        return [Append(OFFSETS_LOG, internal.batch_of(found))] if found else []
+
+    engine.decide(decide)
+
+
+def forget_topic(transaction: lmdb.Transaction, name: str, topic_id: bytes) -> list[Append]:
+    """Remove what groups of both kinds have recorded of a topic that is being deleted."""
+    keys = offsets_of(transaction, name)
+    offsets = [Append(OFFSETS_LOG, internal.batch_of([(key, None) for key in keys]))] if keys else []
+    return offsets + share_groups.forget_topic(transaction, topic_id)
+
+
+# Helpers
+
+
+def _engine(store: StoreHandle) -> Engine:
+    store._use()
+    return store._engine
+
+
+def remove_dead(engine: Engine) -> None:
+    """Remove the members of processes that died, and commit the offsets that they had confirmed."""
+    if not engine.is_read_only:
+        members_of_store(engine).expel_dead()
+
+
+def try_remove_dead(engine: Engine) -> None:
+    """As `remove_dead`, unless another process keeps the write lock. Descriptions leave dead members out anyway."""
+    if not engine.is_read_only:
+        with contextlib.suppress(StoreBusyError):
+            members_of_store(engine).expel_dead(DESCRIBE_TIMEOUT)
+
+
+def offset_records(
+    transaction: lmdb.Transaction, group_id: str, offsets: Mapping[TopicPartition, Committed]
+) -> list[KeyedRecord]:
+    """The records that commit offsets; raises `UnknownTopicError`, `UnknownPartitionError`, and
+    `OffsetOutOfRangeError` for an offset from before a repartition.
+    """
+    encoder, topics = OffsetCommits(group_id), Topics(transaction, read_positions(transaction).catalogue)
+    stamp = clock.now_ms()
+    records: list[KeyedRecord] = []
+    for (name, number), (offset, metadata, leader_epoch) in offsets.items():
+        topic = _topic(topics, name)
+        topic.log_id(number)  # raises UnknownPartitionError
+        topic.refuse_stale(number, offset)
+        value = encoder.value(offset, stamp, metadata, leader_epoch, topic.topic_id)
+        records.append((encoder.key(name, number), value))
+    return records
+
+
+def _topic(topics: Topics, name: str) -> TopicState:
+    topic = topics.named(name)
+    if topic is None:
+        raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists what there is")
+    return topic
+
+
+def _info(engine: Engine, group_id: str) -> GroupInfo:
+    with engine.reading, engine.snapshot() as transaction:
+        is_queue = is_share_group(transaction, group_id)
+    return _share_info(engine, group_id) if is_queue else _consumer_info(engine, group_id)
+
+
+def _share_info(engine: Engine, group_id: str) -> GroupInfo:
+    with engine.reading, engine.snapshot() as transaction:
+        topics = Topics(transaction, engine.positions(transaction).catalogue)
+        members = living(transaction, engine.member_files, group_id)
+        found = {topics.identified(topic_id) for topic_id in share_groups.topic_ids(transaction, group_id)}
+        found |= {topics.named(name) for member in members for name in member.subscribed_topic_names}
+    states = sorted(filter(None, found), key=lambda topic: topic.name)
+    bounds = {topic: log_reader.bounds(engine, topic, range(topic.partition_count)) for topic in states}
+    partitions = [
+        GroupPartition(
+            key.topic.name, key.partition, None, one.start_offset, one.end, one.unfinished, one.in_flight,
+            bounds[key.topic].get(key.partition, (0, 0))[0],
+        )
+        for key, one in share_groups.progress(engine, group_id, states)
+    ]  # fmt: skip
+    shown = []
+    for member in members:
+        names = member.subscribed_topic_names
+        places = tuple(TopicPartition(one.topic, one.partition) for one in partitions if one.topic in names)
+        host = member.client_host or LOCAL_HOST
+        shown.append(GroupMember(member.member_id, member.client_id, host, None, SHARE_EPOCH, places, places))
+    state = "Stable" if members else "Empty"
+    return GroupInfo(group_id, state, SHARE_EPOCH, "", tuple(shown), tuple(partitions), "Share")
+
+
+def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
+    with engine.reading, engine.snapshot() as transaction:
+        positions = engine.positions(transaction)
+        group, topics = living_group(engine, transaction, positions.catalogue, group_id)
+        offsets = {(one.topic, one.partition): one for one in _commits(transaction, group_id)}
+        classic = classic_log.classic_group(transaction, group_id)
+        info = _embedded(group, topics) if classic is None else _classic(engine, classic)
+        names = {name for name, _ in offsets} | {name for one in group.members.values() for name in one.topics}
+        names |= {place.topic for one in info.members for place in one.partitions}
+        states = [state for name in sorted(names) if (state := topics.named(name)) is not None]
+    owners = {one: member.member_id for member in info.members for one in member.partitions}
+    partitions = []
+    for state in states:
+        bounds = log_reader.bounds(engine, state, range(state.partition_count))
+        for number, (start, end) in bounds.items():
+            found = offsets.get((state.name, number))
+            at = found.offset if found is not None and found.offset >= 0 and is_of(found, state) else None
+            lag = None if at is None else log_reader.lag(engine, state, number, at, end)
+            owner = owners.get(TopicPartition(state.name, number))
+            partitions.append(GroupPartition(state.name, number, owner, at, end, lag, start=start))
+    return info._replace(partitions=tuple(partitions))
+
+
+def _embedded(group: Group, topics: Topics) -> GroupInfo:
+    """A consumer group, without its partitions."""
+    members = tuple(_member(group, topics, member_id) for member_id in sorted(group.members))
+    return GroupInfo(group.group_id, str(group.state).capitalize(), group.epoch, group.assignor(""), members, ())
+
+
+def _classic(engine: Engine, group: GroupMetadata) -> GroupInfo:
+    """A classic group, without its partitions. It has members only while a server runs."""
+    members = []
+    for one in group.members if engine.is_served() else ():
+        places = classic_log.assigned(group, one.assignment)
+        host, instance_id = one.client_host, one.group_instance_id
+        members.append(GroupMember(one.member_id, one.client_id, host, instance_id, group.generation, places, places))
+    state = "Stable" if members else "Empty"
+    return GroupInfo(group.group_id, state, group.generation, group.protocol or "", tuple(members), (), "Classic")
+
+
+def living_group(engine: Engine, transaction: lmdb.Transaction, catalogue: int, group_id: str) -> tuple[Group, Topics]:
+    """A group without its dead members. In a read-only store they cannot be removed."""
+    loaded = load(transaction, catalogue, group_id, engine.member_files)
+    members = loaded.group.members
+    for member_id, member in list(members.items()):
+        if not (member.is_away or engine.member_files.is_alive(member_id)):
+            del members[member_id]
+    return loaded.group, loaded.topics
+
+
+def _member(group: Group, topics: Topics, member_id: str) -> GroupMember:
+    one = group.members[member_id]
+    return GroupMember(
+        member_id, one.client_id, one.client_host, one.instance_id, one.epoch, _names(topics, one.owned),
+        _names(topics, group.target.get(member_id, frozenset())),
+    )  # fmt: skip
+
+
+def _names(topics: Topics, logs: frozenset[int]) -> tuple[TopicPartition, ...]:
+    owners = filter(None, map(topics.owner, logs))
+    return tuple(sorted(TopicPartition(topic.name, number) for topic, number in owners))
+
+
+def _commits(transaction: lmdb.Transaction, group_id: str) -> Iterator[OffsetCommit]:
+    for key, value in internal.states(transaction, OFFSETS_LOG, group_prefix(OffsetCommit, group_id)):
+        record = decode(OFFSETS_LOG, key, value)
+        if isinstance(record, OffsetCommit):
+            yield record
+
+
+def _exists(transaction: lmdb.Transaction, group_id: str) -> bool:
+    if is_share_group(transaction, group_id):
+        return True
+    prefixes = [group_prefix(kind, group_id) for kind in (ConsumerGroupMetadata, GroupMetadata, OffsetCommit)]
+    return any(next(internal.states(transaction, OFFSETS_LOG, prefix), None) is not None for prefix in prefixes)
+
+
+def not_found(group_id: str) -> GroupNotFoundError:
+    """The error for a group that does not exist."""
+    return GroupNotFoundError(f"there is no group {group_id!r}: it has neither members nor offsets")
+
+
+def consumer_members(engine: Engine, transaction: lmdb.Transaction, group_id: str) -> list[str]:
+    """The members of a consumer group or share group."""
+    group, _ = living_group(engine, transaction, read_positions(transaction).catalogue, group_id)
+    return [*group.members, *(one.member_id for one in living(transaction, engine.member_files, group_id))]
+
+
+def _all_members(engine: Engine, transaction: lmdb.Transaction, group_id: str) -> list[str]:
+    classic = classic_log.served_members(engine, transaction, group_id)
+    return consumer_members(engine, transaction, group_id) + [one.member_id for one in classic]
+
+
+def _refuse_members(engine: Engine, transaction: lmdb.Transaction, group_id: str) -> None:
+    members = _all_members(engine, transaction, group_id)
+    if members:
+        raise GroupNotEmptyError(
+            f"group {group_id!r} has members, {', '.join(sorted(members))}: end them first, then try again"
+        )
+
+
+def _check_offsets(engine: Engine, offsets: Mapping[TopicPartition, int]) -> None:
+    for (name, number), offset in offsets.items():
+        state = engine.topic(name)
+        state.log_id(number)
+        first, end = log_reader.bounds(engine, state, [number])[number]
+        check_offset(TopicPartition(name, number), offset, first, end)
+
+
+def check_offset(place: TopicPartition, offset: int, first: int, end: int) -> None:
+    """Raise `OffsetOutOfRangeError` unless a group could continue at this offset of a partition."""
+    if type(offset) is not int or not first <= offset <= end:
+        raise OffsetOutOfRangeError(
+            f"offset {offset!r} is outside of {place.topic!r}, partition {place.partition}, which has offsets {first} "
+            f"to {end}"
+        )

@@ -1,0 +1,248 @@
+"""The partitions that a member reads: its position in each, and which one is next.
+
+Partitions take turns. A turn lasts as long as one look-up of the partition's batches (`LogReader`: some thousand
+batches or 1 MiB), because a change of partition discards the rest of the look-up. The reader keeps its batch until all
+its records are handed out (`has_rest`).
+"""
+
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from kafkalite.errors import FencedMemberError, KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.formats.records.native import Columns
+from kafkalite.local.groups.group_log import Owner
+from kafkalite.local.groups.member import Membership
+from kafkalite.local.groups.subscription import Subscription
+from kafkalite.local.read import log_reader
+from kafkalite.local.read.iterators import PartitionReader, Source
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.engine import Engine
+
+PART_RECORDS: Final = 1000
+"""When a batch is handed out in parts, the most records of one part: each part is a copy."""
+
+
+class Assignment:
+    """A member's partitions, by log id. `positions` are the offsets of the next records to hand out."""
+
+    def __init__(self, engine: Engine, subscription: Subscription, settings: Mapping[str, Any]) -> None:
+        self._settings = settings
+        self._engine = engine
+        self._subscription = subscription
+        self.readers: dict[int, PartitionReader] = {}
+        self.positions: dict[int, int] = {}
+        self.paused: set[int] = set()
+        self._turns: list[int] = []
+
+    def _add(self, log_id: int, owner: Owner) -> None:
+        """Add a partition; the caller sets its position and its turn."""
+        topic, number = owner
+        key, value = self._subscription.serdes.get(topic.name, (self._subscription.key, self._subscription.value))
+        reader = self.readers[log_id] = PartitionReader(self._engine, Source(topic, key, value, ()), number, 0)
+        reader.log.reads_committed = self._settings["isolation_level"] == "read_committed"
+
+    def begin(self, member: Membership, owners: Sequence[Owner]) -> None:
+        """Begin partitions at the group's offsets. Without an offset a new partition begins at its start, others by
+        `auto_offset_reset`; this is committed at once.
+
+        Raises `OffsetOutOfRangeError`, or `FencedMemberError` if another member has had one of them meanwhile. Then
+        none is begun.
+        """
+        starts: dict[int, int] = {}
+        logs = frozenset(topic.log_ids[number] for topic, number in owners)
+        try:
+            offsets, bounds = member.committed_offsets(owners), self._bounds_of(owners)
+            if bounds.keys() != logs:
+                raise FencedMemberError("a topic was repartitioned while its partitions were assigned")
+            for topic, number in owners:
+                log_id = topic.log_ids[number]
+                self._add(log_id, (topic, number))
+                offset, (first, end) = offsets.get(log_id), bounds[log_id]
+                if offset is None and member.is_new(topic, number):
+                    offset = starts[log_id] = first
+                elif offset is None or offset > end:  # beyond: a user's commit, or lost records
+                    offset = starts[log_id] = self._first(log_id, first, end)
+                self.go_to(log_id, offset)
+            self._turns[:0] = [topic.log_ids[number] for topic, number in reversed(owners)]
+            for log_id, offset in starts.items():
+                member.moved(log_id, offset)
+            if starts:
+                member.commit_starts(starts, offsets)
+        except KafkaliteError:
+            self.drop(logs)
+            member.release(logs)
+            raise
+
+    def reset(self, member: Membership, log_id: int) -> None:
+        """Move a partition to where `auto_offset_reset` says, and commit that at once."""
+        offset = self._first(log_id, *self.bounds(log_id))
+        self.go_to(log_id, offset)
+        member.moved(log_id, offset)
+        member.commit({log_id: offset})
+
+    def drop(self, logs: Collection[int]) -> None:
+        """Remove partitions that this member no longer owns."""
+        for log_id in logs:
+            self.readers.pop(log_id, None)
+            self.positions.pop(log_id, None)
+        self.paused.difference_update(logs)
+        self._turns = [log_id for log_id in self._turns if log_id not in logs]
+
+    def go_to(self, log_id: int, offset: int) -> None:
+        """Continue a partition at another offset than its reader's."""
+        self.positions[log_id] = offset
+        reader = self.readers[log_id]
+        reader.has_rest = False
+        reader.log.seek(offset)
+
+    def bounds(self, log_id: int) -> tuple[int, int]:
+        """A partition's first offset, and its end offset for readers; raises `FencedMemberError` if it is replaced."""
+        reader = self.readers[log_id]
+        found = self._bounds_of([(reader.source.topic, reader.log.partition)])
+        if log_id not in found:
+            raise FencedMemberError(
+                f"topic {reader.source.topic.name!r} was repartitioned, and has other offsets: ask for records, which "
+                "resumes in the new partitions"
+            )
+        return found[log_id]
+
+    def extend(self, ends: dict[int, int]) -> bool:
+        """Add the present ends of partitions that have replaced ones in `ends`; return whether there were any."""
+        owners = [
+            (reader.source.topic, reader.log.partition)
+            for log_id, reader in self.readers.items()
+            if log_id not in ends and any(extents[0][0] in ends for extents in reader.source.topic.former)
+        ]
+        added = {log_id: end for log_id, (_, end) in self._bounds_of(owners).items() if log_id not in ends}
+        ends |= added
+        return bool(added)
+
+    def lag(self, log_id: int, position: int) -> int:
+        """How many offsets of a partition this member has still to read, from its position on."""
+        reader = self.readers[log_id]
+        return log_reader.lag(self._engine, reader.source.topic, reader.log.partition, position, self.bounds(log_id)[1])
+
+    def _bounds_of(self, owners: Iterable[Owner]) -> dict[int, tuple[int, int]]:
+        """The first offset of each partition, and its end offset for readers, by log id."""
+        numbers: dict[TopicState, list[int]] = {}
+        for topic, number in owners:
+            numbers.setdefault(topic, []).append(number)
+        return {
+            topic.log_ids[number]: bounds
+            for topic, wanted in numbers.items()
+            for number, bounds in log_reader.bounds(self._engine, topic, wanted).items()
+        }
+
+    def _first(self, log_id: int, first: int, end: int) -> int:
+        """Where to begin a partition without a valid committed offset. May raise `OffsetOutOfRangeError`."""
+        how = self._settings["auto_offset_reset"]
+        if how == "error":
+            reader = self.readers[log_id]
+            raise OffsetOutOfRangeError(
+                f"there is no valid offset for {reader.source.topic.name!r}, partition {reader.log.partition}, and "
+                "auto_offset_reset='error': commit one, or give 'earliest' or 'latest'"
+            )
+        return first if how == "earliest" else end
+
+    def catch_up(self, member: Membership, kept: Iterable[int]) -> None:
+        """Go to the group's offsets in partitions that were other members' since this member last looked at the group.
+
+        The step that gave such a partition back has cleared its position in the member's file.
+        """
+        owners = [member.owned[log_id] for log_id in kept if log_id in self.positions]
+        confirmed = member.file.confirmed()
+        for log_id, offset in member.committed_offsets(owners).items():
+            if offset > self.positions[log_id] or confirmed.get(log_id) == 0:
+                self.go_to(log_id, offset)
+
+    def uncommitted(self, member: Membership) -> dict[int, int]:
+        """Positions beyond the committed offsets."""
+        return {one: at for one, at in self.positions.items() if not member.has_committed(one, at)}
+
+    def is_at(self, ends: Mapping[int, int]) -> bool:
+        """Whether all records before these ends were read. Call it when `ready` finds nothing: it looks at paused
+        partitions.
+
+        An end may lie behind the last stable offset. The records of an open transaction in between cannot be read yet.
+        """
+        return all(self.positions[log_id] >= ends.get(log_id, 0) for log_id in self.paused)
+
+    def readable(self, ends: Mapping[int, int] | None) -> list[int]:
+        """Partitions that are neither paused nor at their end, if there are `ends`."""
+        return [
+            log_id
+            for log_id in self._turns
+            if log_id not in self.paused and (ends is None or self.positions[log_id] < ends.get(log_id, 0))
+        ]
+
+    def has_next(self, log_id: int) -> bool:
+        """Whether a partition has a next record; raises `OffsetOutOfRangeError` if its position was removed."""
+        reader = self.readers[log_id]
+        try:
+            return reader.has_rest or reader.log.has_next()
+        except UnknownTopicError:  # deleted just now: the group will notice
+            return False
+
+    def ready(self, ends: Mapping[int, int] | None) -> int | None:
+        """The next partition in turn that has a record, before its end if there are `ends`; else None.
+
+        The empty partitions before it go to the end of the queue. So 10,000 of them are not looked at for each record.
+        """
+        for place, log_id in enumerate(self._turns):
+            if log_id in self.paused or (ends is not None and self.positions[log_id] >= ends.get(log_id, 0)):
+                continue
+            if self.has_next(log_id):
+                if place:
+                    self._turns = self._turns[place:] + self._turns[:place]
+                return log_id
+        return None
+
+    def lost(self) -> list[int]:
+        """Partitions whose position was removed."""
+        found = []
+        for log_id in self._turns:
+            try:
+                self.has_next(log_id)
+            except OffsetOutOfRangeError:
+                found.append(log_id)
+        return found
+
+    def next_columns(self, log_id: int, most: int | None) -> Columns | None:
+        """The next records of a partition, at most `most`, from one batch; None if there are none."""
+        reader = self.readers[log_id]
+        if reader.has_rest:
+            reader.has_rest = False
+            most = PART_RECORDS if most is None else most
+        else:
+            try:
+                fetched = reader.log.next_batch()
+            except (OffsetOutOfRangeError, UnknownTopicError):  # gone since the look-up: the next `ready` finds that
+                return None
+            if fetched is None or fetched.envelope.is_control:
+                self.positions[log_id] = reader.log.offset
+                return None
+            reader.fetched = fetched
+        assert reader.fetched is not None
+        columns = self._part(reader, self.positions[log_id], most)
+        if not columns.values:
+            self.positions[log_id] = reader.log.offset
+            return None
+        if not reader.log.has_looked_up():
+            turns = [*self._turns, log_id]
+            turns.remove(log_id)
+            self._turns = turns  # at once: Ctrl-C must not leave the partition without a turn
+        return columns
+
+    def shortened(self, log_id: int, columns: Columns, count: int) -> Columns:
+        """The first `count` of these records; the partition's next turn continues behind them."""
+        return self._part(self.readers[log_id], columns.offsets[0], count)
+
+    @staticmethod
+    def _part(reader: PartitionReader, start: int, most: int | None) -> Columns:
+        """At most `most` records of the reader's batch, beginning at an offset; notes whether more are left."""
+        assert reader.fetched is not None
+        offsets = reader.fetched.columns.offsets
+        end = len(offsets) if most is None else bisect_left(offsets, start) + most
+        reader.has_rest = end < len(offsets)
+        return log_reader.between(reader.fetched.columns, start, offsets[end] if reader.has_rest else None)

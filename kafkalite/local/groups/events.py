@@ -1,0 +1,299 @@
+"""The parts of a consumer group: members and their phases, events, outputs, and THE table.
+
+`state_machine` runs by this table. An event is about one member (it has a `member_id`) or about the group. Either may
+change a member's phase, and so may an event about another member.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Final
+
+from kafkalite.formats.schemas.group_records import LOCAL_HOST
+
+Partitions = frozenset[int]
+NONE: Final[Partitions] = frozenset()
+LEAVE_EPOCH: Final = -1
+STATIC_LEAVE_EPOCH: Final = -2
+
+
+class State(StrEnum):
+    """A member's state, as in its record; see the table above."""
+
+    STABLE = "stable"
+    UNREVOKED_PARTITIONS = "unrevoked partitions"
+    UNRELEASED_PARTITIONS = "unreleased partitions"
+
+
+class Phase(StrEnum):
+    """A member's phase: its state, or why it has none. These are the states of the table."""
+
+    ABSENT = "absent"
+    STABLE = "stable"
+    UNREVOKED = "unrevoked partitions"
+    UNRELEASED = "unreleased partitions"
+    AWAY = "away"
+
+
+_PHASES: Final = {state: Phase(state) for state in State}
+
+
+class GroupState(StrEnum):
+    """A group's state, in Kafka's words. It follows from the members' states."""
+
+    EMPTY = "empty"
+    ASSIGNING = "assigning"
+    RECONCILING = "reconciling"
+    STABLE = "stable"
+
+
+class GroupError(Exception):
+    """An event was refused. `reason` is one word for the sender's program:
+
+    unknown_member_id, fenced_member_epoch, stale_member_epoch, unreleased_instance_id, inconsistent_protocol,
+    invalid_request (a member cannot change its instance id), invalid_assignment (a target assigns a partition twice).
+    """
+
+    def __init__(self, reason: str, message: str) -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+# Events
+
+
+@dataclass(frozen=True, slots=True)
+class Join:
+    """A member joins, or changes what it wants.
+
+    `topics` are the names that it gave and those that its `patterns` match now. The caller resolves the patterns, and
+    sends `TopicsChanged` when they match other topics. `assignors` are the strategies that the member supports, the
+    preferred one first; if empty, it accepts any.
+    """
+
+    member_id: str
+    topics: tuple[str, ...]
+    patterns: tuple[str, ...] = ()
+    instance_id: str | None = None
+    assignors: tuple[str, ...] = ()
+    session_timeout_ms: int = 45_000
+    rebalance_timeout_ms: int = 300_000
+    client_id: str = ""
+    client_host: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Leave:
+    """A member leaves. A static one that does not leave for good keeps its partitions until its session ends."""
+
+    member_id: str
+    is_final: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Gone:
+    """A member's process has ended: a dynamic member is removed at once, a static one when its session ends."""
+
+    member_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class Fence:
+    """A member sent no heartbeat, or asked for no records, for too long: it is removed, even if it is static."""
+
+    member_id: str
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class Owns:
+    """A heartbeat: the member is at `epoch`, and owns exactly `owned`, or with None what it was last told."""
+
+    member_id: str
+    epoch: int
+    owned: Partitions | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Install:
+    """A target assignment, computed for `epoch`. Ignored if the group has a newer epoch, or a target already."""
+
+    epoch: int
+    target: Mapping[str, Partitions]
+
+
+@dataclass(frozen=True, slots=True)
+class TopicsChanged:
+    """A subscribed topic was created, deleted or given partitions; `existing` has all partitions that exist.
+
+    `topics` has what members with patterns want now, by member: the names that they gave, which stay subscribed even if
+    the topic does not exist, and the topics that the patterns match.
+    """
+
+    existing: Partitions
+    topics: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Tick:
+    """Time has passed: check the deadlines.
+
+    `is_late`: the caller itself was delayed, and could not notice members. Expired deadlines are extended once.
+    """
+
+    is_late: bool = False
+
+
+Event = Join | Leave | Gone | Fence | Owns | Install | TopicsChanged | Tick
+
+
+# Outputs
+
+
+@dataclass(frozen=True, slots=True)
+class Assigned:
+    """A member's assignment changed: it is at `epoch`, may read `assigned`, and must give up `revoking`."""
+
+    member_id: str
+    epoch: int
+    assigned: Partitions
+    revoking: Partitions
+
+
+@dataclass(frozen=True, slots=True)
+class Removed:
+    """A member was removed, for the reason `why`; `owned` has its partitions."""
+
+    member_id: str
+    why: str
+    owned: Partitions
+
+
+@dataclass(frozen=True, slots=True)
+class NeedsTarget:
+    """The group has no target for its epoch: compute one from `Group.wants`, and `Install` it."""
+
+    epoch: int
+
+
+Output = Assigned | Removed | NeedsTarget
+
+
+# The table
+
+_LIVE: Final = (Phase.STABLE, Phase.UNREVOKED, Phase.UNRELEASED)
+_S, _V, _L, _W, _X = Phase.STABLE, Phase.UNREVOKED, Phase.UNRELEASED, Phase.AWAY, Phase.ABSENT
+
+Row = tuple[Phase, type[Event] | None]
+
+_FOLLOWING: Final[dict[Row, tuple[Phase, ...]]] = {
+    # Events about the member itself.
+    (_X, Join): (_S, _L),
+    (_S, Join): (_S,),
+    (_V, Join): (_V,),
+    (_L, Join): (_L,),
+    (_W, Join): (_S, _L),
+    **{(phase, event): (_X, _W) for phase in _LIVE for event in (Leave, Gone)},
+    (_W, Leave): (_X, _W),
+    (_W, Gone): (_W,),
+    **{(phase, Fence): (_X,) for phase in (*_LIVE, _W)},
+    (_S, Owns): (_S,),
+    (_V, Owns): (_V, _S, _L),
+    (_L, Owns): (_L,),
+    # Events about the group.
+    (_S, Install): (_S, _V, _L),
+    (_V, Install): (_V,),
+    (_L, Install): (_S, _V, _L),
+    (_W, Install): (_W,),
+    (_S, TopicsChanged): (_S,),
+    (_V, TopicsChanged): (_V, _S, _L),
+    (_L, TopicsChanged): (_L, _S),
+    (_W, TopicsChanged): (_W,),
+    (_S, Tick): (_S,),
+    (_V, Tick): (_V, _X),
+    (_L, Tick): (_L, _S),
+    (_W, Tick): (_W, _X),
+    # Events about another member: it may free partitions that this one waits for, or replace a static one that is away.
+    (_S, None): (_S,),
+    (_V, None): (_V,),
+    (_L, None): (_L, _S),
+    (_W, None): (_W, _X),
+}
+
+TRANSITIONS: Final[Mapping[Row, frozenset[Phase]]] = {row: frozenset(phases) for row, phases in _FOLLOWING.items()}
+"""THE table: (phase of a member, event) to the phases that may follow; None is any event about another member.
+
+An event without a row is refused: from a process that is not a member, or a heartbeat of a member that is away.
+"""
+
+
+def picture() -> str:
+    """The table as a mermaid state diagram, for the documentation, without events that change nothing."""
+    labels: dict[tuple[Phase, Phase], list[str]] = {}
+    for (phase, event), following in TRANSITIONS.items():
+        for after in sorted(following - {phase}):
+            labels.setdefault((phase, after), []).append(event.__name__ if event else "another's event")
+    lines = [
+        f"    {_node(before)} --> {_node(after)}: {', '.join(events)}" for (before, after), events in labels.items()
+    ]
+    names = [f'    state "{phase}" as {phase.name}' for phase in Phase if phase is not Phase.ABSENT]
+    return "\n".join(["stateDiagram-v2", *names, *lines])
+
+
+def _node(phase: Phase) -> str:
+    return "[*]" if phase is Phase.ABSENT else phase.name
+
+
+@dataclass(slots=True)
+class Member:
+    """A member of the group. It owns `assigned` and `revoking`; `epoch` is -2 while a static member is away."""
+
+    member_id: str
+    topics: tuple[str, ...]
+    patterns: tuple[str, ...] = ()
+    instance_id: str | None = None
+    assignors: tuple[str, ...] = ()
+    session_timeout_ms: int = 45_000
+    rebalance_timeout_ms: int = 300_000
+    client_id: str = ""
+    client_host: str = ""
+    epoch: int = 0
+    previous_epoch: int = 0
+    """The last epoch that the member itself has sent: it may be behind."""
+    state: State = State.STABLE
+    assigned: Partitions = NONE
+    revoking: Partitions = NONE
+    deadline_ms: int | None = None
+    """When the member is fenced, unless it has given up its `revoking` partitions, or has returned if it is away."""
+
+    @property
+    def owned(self) -> Partitions:
+        """The partitions that no other member may have."""
+        return self.assigned | self.revoking
+
+    @property
+    def wanted(self) -> frozenset[str]:
+        """The names of the topics that it wants, in any order."""
+        return frozenset(self.topics)
+
+    @property
+    def is_away(self) -> bool:
+        """Whether it is a static member whose process has ended."""
+        return self.epoch == STATIC_LEAVE_EPOCH
+
+    @property
+    def is_client(self) -> bool:
+        """Whether it is a Kafka client, whose server is a member in its place."""
+        return self.client_host != LOCAL_HOST
+
+    @property
+    def phase(self) -> Phase:
+        """Its phase in the table."""
+        return Phase.AWAY if self.is_away else _PHASES[self.state]
+
+    @property
+    def allowed_ms(self) -> int | None:
+        """How long it may take to give up partitions, or to return; None if it has to do neither."""
+        if self.is_away:
+            return self.session_timeout_ms
+        return self.rebalance_timeout_ms if self.revoking else None

@@ -1,0 +1,344 @@
+"""A group in the index: loaded into the state machine, and written back as records of `__consumer_offsets`.
+
+The state machine uses log ids; Kafka's records use topic ids and partition numbers. `Topics` translates. A group is
+loaded as a whole, changed by the state machine, and only its changed records are written.
+
+`ConsumerGroupPartitionMetadata` records how many partitions a topic had when the group first subscribed to it. Later
+partitions are new to the group. Each begins at its start, whichever member gets it first and however late.
+`auto_offset_reset` applies only to the partitions that existed before.
+"""
+
+from collections.abc import Container, Iterable, Mapping
+from dataclasses import dataclass, field
+from itertools import count, repeat
+from typing import Final
+
+import lmdb
+import msgpack
+
+from kafkalite import config
+from kafkalite.formats.schemas.group_records import (
+    LOCAL_HOST,
+    ConsumerGroupCurrentMemberAssignment,
+    ConsumerGroupMemberMetadata,
+    ConsumerGroupMetadata,
+    ConsumerGroupPartitionMetadata,
+    ConsumerGroupTargetAssignmentMember,
+    ConsumerGroupTargetAssignmentMetadata,
+    GroupMetadata,
+    TopicMetadata,
+)
+from kafkalite.formats.schemas.internal_records import NO_TOPIC_ID, OffsetCommit, OffsetCommits, decode, group_prefix
+from kafkalite.formats.schemas.record import Record
+from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions, State
+from kafkalite.storage import catalogue, index, internal
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.system import clock
+from kafkalite.system.member_file import DEADLINE, TIMEOUT, MemberFiles, file_name
+
+MEMBER_KINDS = (
+    ConsumerGroupMemberMetadata,
+    ConsumerGroupTargetAssignmentMember,
+    ConsumerGroupCurrentMemberAssignment,
+)
+KINDS = (
+    ConsumerGroupMetadata,
+    ConsumerGroupPartitionMetadata,
+    ConsumerGroupTargetAssignmentMetadata,
+    *MEMBER_KINDS,
+)
+DEFAULT_SESSION_MS: Final[int] = config.defaults("group")["session_timeout_ms"]
+"""For a static member that is away, and whose file was deleted when the store was last closed."""
+STATES = (State.STABLE, State.UNREVOKED_PARTITIONS, State.UNRELEASED_PARTITIONS)
+"""The states by Kafka's number."""
+
+Owner = tuple[TopicState, int]
+"""A log id's topic, and its partition there."""
+
+
+class Topics:
+    """The topics of one moment, by name and by id, loaded when needed."""
+
+    def __init__(self, transaction: lmdb.Transaction, epoch: int) -> None:
+        self._transaction = transaction
+        self.epoch = epoch
+        self._by_name: dict[str, TopicState | None] = {}
+        self._by_id: dict[bytes, TopicState] = {}
+        self._owners: dict[int, Owner] = {}
+        self._unsorted: list[TopicState] = []
+        """Topics whose logs are not among the owners yet: often they are not needed."""
+
+    def named(self, name: str) -> TopicState | None:
+        """A topic by its name, or None if it does not exist."""
+        if name not in self._by_name:
+            found = self._by_name[name] = catalogue.read_topic(self._transaction, name, self.epoch)
+            if found is not None:
+                self._note(found)
+        return self._by_name[name]
+
+    def _note(self, topic: TopicState) -> None:
+        self._by_id[topic.topic_id] = topic
+        self._unsorted.append(topic)
+
+    def _all(self) -> None:
+        for key, value in index.rows(self._transaction, index.TOPICS):
+            if msgpack.unpackb(value)["id"] not in self._by_id:
+                self.named(key[1:].decode())
+
+    def identified(self, topic_id: bytes) -> TopicState | None:
+        """A topic by its id, or None if it was deleted."""
+        if topic_id not in self._by_id:
+            self._all()
+        return self._by_id.get(topic_id)
+
+    def owner(self, log_id: int) -> Owner | None:
+        """The topic and partition of a log, or None if it was deleted."""
+        if log_id not in self._owners:
+            self._sort()
+        if log_id not in self._owners:
+            self._all()
+            self._sort()
+        return self._owners.get(log_id)
+
+    def _sort(self) -> None:
+        while self._unsorted:
+            topic = self._unsorted.pop()
+            self._owners.update(zip(topic.log_ids, zip(repeat(topic), count()), strict=False))
+
+    def logs(self, assignment: Mapping[bytes, Iterable[int]]) -> Partitions:
+        """The log ids of partitions in Kafka's form, without those that were deleted."""
+        found: set[int] = set()
+        for topic_id, numbers in assignment.items():
+            topic = self.identified(topic_id)
+            if topic is not None:
+                log_ids, count = topic.log_ids, topic.partition_count
+                found.update(log_ids[number] for number in numbers if number < count)
+        return frozenset(found)
+
+    def partitions(self, logs: Partitions) -> dict[bytes, tuple[int, ...]]:
+        """Log ids as partitions in Kafka's form."""
+        found: dict[bytes, list[int]] = {}
+        for log_id in sorted(logs):
+            owner = self.owner(log_id)
+            if owner is not None:
+                found.setdefault(owner[0].topic_id, []).append(owner[1])
+        return {topic_id: tuple(numbers) for topic_id, numbers in sorted(found.items())}
+
+
+@dataclass(slots=True)
+class Loaded:
+    """A group loaded from the index, with the records that it was loaded from."""
+
+    group: Group
+    topics: Topics
+    transaction: lmdb.Transaction
+    raw: dict[bytes, bytes] = field(default_factory=dict)
+    met: dict[bytes, TopicMetadata] = field(default_factory=dict)
+    """For each topic that the group knows, by id, its partitions at the first subscription."""
+
+    def changes(self) -> list[KeyedRecord]:
+        """The records that have changed since."""
+        group = self.group
+        records: list[Record] = []
+        gone: list[bytes] = []
+        if "" in group.changed:
+            records.append(ConsumerGroupMetadata(group_id=group.group_id, epoch=group.epoch))
+            records.append(
+                ConsumerGroupTargetAssignmentMetadata(
+                    group_id=group.group_id, assignment_epoch=group.target_epoch, assignment_timestamp_ms=clock.now_ms()
+                )
+            )
+            self._meet()
+            records.append(ConsumerGroupPartitionMetadata(group_id=group.group_id, topics=tuple(self.met.values())))
+        for member_id in sorted(group.changed - {""}):
+            member = group.members.get(member_id)
+            if member is not None:
+                records += self._records_of(member)
+            else:
+                gone += [kind.key_of(group_id=group.group_id, member_id=member_id) for kind in MEMBER_KINDS]
+        written: list[KeyedRecord] = [(key, None) for key in gone if key in self.raw]
+        for record in records:
+            key, value = record.key(), record.value()
+            if self.raw.get(key) != value:
+                written.append((key, value))
+        return written
+
+    def _meet(self) -> None:
+        """Record the subscribed topics that are new to the group, and forget deleted ones."""
+        names = sorted({name for member in self.group.members.values() for name in member.topics})
+        for topic in filter(None, map(self.topics.named, names)):
+            self.met.setdefault(
+                topic.topic_id,
+                TopicMetadata(topic_id=topic.topic_id, topic=topic.name, partition_count=topic.partition_count),
+            )
+        for topic_id in [topic_id for topic_id in self.met if self.topics.identified(topic_id) is None]:
+            del self.met[topic_id]
+
+    def _records_of(self, member: Member) -> list[Record]:
+        group_id, topics = self.group.group_id, self.topics
+        return [
+            ConsumerGroupMemberMetadata(
+                group_id=group_id,
+                member_id=member.member_id,
+                instance_id=member.instance_id,
+                client_id=member.client_id,
+                client_host=member.client_host,
+                subscribed_topic_names=member.topics,
+                subscribed_topic_regex="|".join(member.patterns) or None,
+                rebalance_timeout_ms=member.rebalance_timeout_ms,
+                server_assignor=member.assignors[0] if member.assignors else None,
+            ),
+            ConsumerGroupTargetAssignmentMember(
+                group_id=group_id,
+                member_id=member.member_id,
+                topic_partitions=topics.partitions(self.group.target.get(member.member_id, NONE)),
+            ),
+            ConsumerGroupCurrentMemberAssignment(
+                group_id=group_id,
+                member_id=member.member_id,
+                member_epoch=member.epoch,
+                previous_member_epoch=member.previous_epoch,
+                state=STATES.index(member.state),
+                assigned_partitions=topics.partitions(member.assigned),
+                partitions_pending_revocation=topics.partitions(member.revoking),
+            ),
+        ]
+
+
+def load(transaction: lmdb.Transaction, catalogue_epoch: int, group_id: str, files: MemberFiles) -> Loaded:
+    """Load a group as of a transaction. An unknown group is empty, at epoch 0."""
+    topics, raw = Topics(transaction, catalogue_epoch), {}
+    epoch = target_epoch = 0
+    members: dict[str, Member] = {}
+    met: dict[bytes, TopicMetadata] = {}
+    target: dict[str, Partitions] = {}
+    for kind in KINDS:
+        for key, value in internal.states(transaction, OFFSETS_LOG, group_prefix(kind, group_id)):
+            raw[key] = value
+            match record := decode(OFFSETS_LOG, key, value):
+                case ConsumerGroupMetadata():
+                    epoch = record.epoch
+                case ConsumerGroupPartitionMetadata():
+                    met = {topic.topic_id: topic for topic in record.topics}
+                case ConsumerGroupTargetAssignmentMetadata():
+                    target_epoch = record.assignment_epoch
+                case ConsumerGroupMemberMetadata():
+                    members[record.member_id] = _member(record)
+                case ConsumerGroupTargetAssignmentMember():
+                    target[record.member_id] = topics.logs(record.topic_partitions)
+                case ConsumerGroupCurrentMemberAssignment(member_id=member_id) if member_id in members:
+                    _owns(members[member_id], record, topics)
+    for member in members.values():
+        if member.instance_id is not None or member.revoking:
+            _read_times(member, files)
+    group = Group.load(group_id, epoch, target_epoch, members.values(), target, clock.boot_ms())
+    return Loaded(group, topics, transaction, raw, met)
+
+
+def _owns(member: Member, record: ConsumerGroupCurrentMemberAssignment, topics: Topics) -> None:
+    """Set a member's partitions from its record, without those that were deleted since."""
+    member.epoch, member.previous_epoch = record.member_epoch, record.previous_member_epoch
+    member.assigned = topics.logs(record.assigned_partitions)
+    member.revoking = topics.logs(record.partitions_pending_revocation)
+    member.state = STATES[record.state] if record.state < len(STATES) else State.STABLE
+    if member.state is State.UNREVOKED_PARTITIONS and not member.revoking:
+        member.state = State.STABLE
+
+
+def _member(record: ConsumerGroupMemberMetadata) -> Member:
+    regex, assignor = record.subscribed_topic_regex, record.server_assignor
+    return Member(
+        record.member_id,
+        tuple(record.subscribed_topic_names),
+        (regex,) if regex else (),
+        record.instance_id,
+        (assignor,) if assignor else (),
+        DEFAULT_SESSION_MS,
+        record.rebalance_timeout_ms,
+        record.client_id,
+        record.client_host,
+    )
+
+
+def _read_times(member: Member, files: MemberFiles) -> None:
+    """Read from its file how long a member may be away, and its deadline."""
+    file = files.find(member.member_id)
+    if file is not None:
+        member.session_timeout_ms = file.words[TIMEOUT]
+        if member.allowed_ms is not None:
+            member.deadline_ms = file.words[DEADLINE] or None
+
+
+def keep_deadlines(group: Group, files: MemberFiles) -> None:
+    """Write the members' deadlines into their files, under WRITE."""
+    for member in group.members.values():
+        if member.deadline_ms is not None:
+            files.find_or_make(member.member_id, member.session_timeout_ms).words[DEADLINE] = member.deadline_ms
+
+
+def groups(transaction: lmdb.Transaction) -> list[str]:
+    """The names of all groups that have members, had some, or have offsets."""
+    found: set[str] = set()
+    for kind in (ConsumerGroupMetadata, GroupMetadata, OffsetCommit):
+        prefix = kind.KIND.to_bytes(2)
+        for key, value in internal.states(transaction, OFFSETS_LOG, prefix):
+            record = decode(OFFSETS_LOG, key, value)
+            if isinstance(record, kind):
+                found.add(record.group_id)
+    return sorted(found)
+
+
+def members_of(transaction: lmdb.Transaction, names: Container[str]) -> dict[str, list[str]]:
+    """The members with files of these names, by group."""
+    found: dict[str, list[str]] = {}
+    prefix = ConsumerGroupMemberMetadata.KIND.to_bytes(2)
+    for key, value in internal.states(transaction, OFFSETS_LOG, prefix):
+        record = decode(OFFSETS_LOG, key, value)
+        if isinstance(record, ConsumerGroupMemberMetadata) and file_name(record.member_id) in names:
+            found.setdefault(record.group_id, []).append(record.member_id)
+    return found
+
+
+def groups_with_clients(transaction: lmdb.Transaction) -> list[str]:
+    """The names of consumer groups with Kafka clients among their members."""
+    prefix = ConsumerGroupMemberMetadata.KIND.to_bytes(2)
+    records = (decode(OFFSETS_LOG, *row) for row in internal.states(transaction, OFFSETS_LOG, prefix))
+    members = [record for record in records if isinstance(record, ConsumerGroupMemberMetadata)]
+    return sorted({record.group_id for record in members if record.client_host != LOCAL_HOST})
+
+
+def offsets_of(transaction: lmdb.Transaction, topic: str) -> list[bytes]:
+    """The keys under which groups have committed offsets for a topic."""
+    found: list[bytes] = []
+    for key, value in internal.states(transaction, OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2)):
+        record = decode(OFFSETS_LOG, key, value)
+        if isinstance(record, OffsetCommit) and record.topic == topic:
+            found.append(key)
+    return found
+
+
+def committed(transaction: lmdb.Transaction, group_id: str, topic: str, partition: int) -> OffsetCommit | None:
+    """The offset that a group committed for a partition, published or not."""
+    key = OffsetCommit.key_of(group_id=group_id, topic=topic, partition=partition)
+    value = internal.state(transaction, OFFSETS_LOG, key)
+    record = decode(OFFSETS_LOG, key, value) if value is not None else None
+    return record if isinstance(record, OffsetCommit) else None
+
+
+def committed_offset(
+    transaction: lmdb.Transaction, commits: OffsetCommits, topic: TopicState, number: int
+) -> int | None:
+    """A group's offset of a partition; None if it has none, or only one of an earlier topic with that name.
+
+    Kafka clients commit a negative offset to say that there is none.
+    """
+    key = commits.key(topic.name, number)
+    value = internal.state(transaction, OFFSETS_LOG, key)
+    offset, topic_id = (commits.offset(key, value) if value is not None else None) or (None, NO_TOPIC_ID)
+    return offset if offset is not None and offset >= 0 and topic_id in (NO_TOPIC_ID, topic.topic_id) else None
+
+
+def is_of(found: OffsetCommit, topic: TopicState) -> bool:
+    """Whether an offset belongs to this topic, not to an earlier one with its name. (Old versions have no topic id.)"""
+    return found.topic_id in (NO_TOPIC_ID, topic.topic_id)

@@ -1,0 +1,240 @@
+"""Heartbeat: this process's members of the groups of one store, and the thread that looks after them.
+
+The thread belongs to the store, so that a member stays alive while other work, or another store, keeps the background
+thread waiting. Every 50 ms it
+- writes into the members' files that the process is alive,
+- commits the offsets that each member has confirmed,
+- cuts short the run of a member whose group has changed,
+- computes the target of a group if its member did not stop to do so,
+- checks the next member in the ring of files. If that one is dead, it commits the confirmed offsets of all dead members
+  and removes them.
+
+A member holds its lock for life, so a death is noticed within a round. A thread that ran late removes no member.
+"""
+
+import contextlib
+import threading
+from collections.abc import Callable, Container
+from typing import Final
+
+import lmdb
+
+from kafkalite.errors import FencedMemberError, KafkaliteError, StoreBusyError
+from kafkalite.local.groups.group_log import load, members_of
+from kafkalite.local.groups.member import Membership
+from kafkalite.local.groups.state_machine import Fence, Gone
+from kafkalite.local.groups.step import Stepped, step
+from kafkalite.log import Guard
+from kafkalite.storage import internal
+from kafkalite.storage.commit import Append
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.index import read_positions
+from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.system import clock
+from kafkalite.system.background import BackgroundThread
+from kafkalite.system.member_file import HEARTBEAT, TIMEOUT, file_name
+from kafkalite.system.shared_page import epoch_place
+
+PROBE_SECONDS: Final = 0.05
+QUIET_MS: Final = 150
+"""After three rounds without a heartbeat, a member may be stopped. Then others watch the members that it watches."""
+LATE_MS: Final = 1000
+"""A thread that ran so late removes no member: its own process was stopped."""
+
+Removal = Gone | Fence
+"""The events for members that do not leave by themselves."""
+
+
+class Heartbeat:
+    """This process's members of the groups of one store; one for an engine."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine = engine
+        self._lock = threading.Lock()
+        self._members: list[Membership] = []
+        self._is_due = False
+        self._last = 0
+        self._guard = Guard("looking after the members of groups")
+        self._thread = BackgroundThread("kafkalite-heartbeat")
+        engine.after_fork(self._begin)
+
+    def _begin(self) -> None:
+        """In a forked child: forget the members, which are the parent's.
+
+        End their runs first: going on with one would write positions into the file of the parent's member.
+        """
+        for member in self._members:
+            member.interrupt()
+        self._lock = threading.Lock()
+        self._members = []
+        self._is_due = False
+        self._thread = BackgroundThread("kafkalite-heartbeat")
+
+    def add(self, member: Membership) -> None:
+        """Look after a member from now on."""
+        with self._lock:
+            self._members.append(member)
+            self._last = clock.boot_ms()
+            if not self._is_due:
+                self._is_due = True
+                self._thread.after(PROBE_SECONDS, self.round)
+
+    def remove(self, member: Membership) -> None:
+        """Stop looking after a member."""
+        with self._lock:
+            if member in self._members:
+                self._members.remove(member)
+
+    # The thread's round
+
+    def round(self) -> None:
+        """Look after all members once, and schedule the next round."""
+        with self._lock:
+            members = list(self._members)
+            if not members or not self.engine.is_open:
+                self._is_due = False
+                return
+        try:
+            now = clock.boot_ms()
+            is_late, self._last = now - self._last > LATE_MS, now
+            self.engine.member_files.beat()
+            catalogue = self.engine.index.positions().catalogue
+            failure: Exception | None = None
+            for member in members:
+                try:
+                    self._look_after(member, now, catalogue, is_late=is_late)
+                except FencedMemberError:  # the member's own thread notices at its next request
+                    member.interrupt()
+                except StoreBusyError:  # the others would wait as long, for nothing
+                    raise
+                except Exception as error:  # noqa: BLE001  (a user's assignor may fail: the others still need a look)
+                    failure = error
+            if not is_late:
+                self._probe(now)
+            if failure is not None:
+                raise failure
+        except Exception:  # the next round tries again
+            if self.engine.is_open:
+                with self._guard:
+                    raise
+        finally:
+            self._thread.after(PROBE_SECONDS, self.round)
+
+    def _look_after(self, member: Membership, now: int, catalogue: int, *, is_late: bool) -> None:
+        if catalogue not in (member.catalogue, member.told):
+            member.told = catalogue
+            self.engine.wakeup.poke([member.place])
+        if member.has_changed():
+            member.interrupt()
+        self._judge(member, now, is_late=is_late)
+        if member.owes_look:
+            self._look(member)
+        if member.deadline_ms is not None and member.deadline_ms <= now:
+            member.tick(is_late=is_late)
+        if now >= member.commits_at_ms:
+            member.commits_at_ms = now + member.settings["auto_commit_interval_ms"]
+            if not member.commit_confirmed():
+                member.commits_at_ms = 0
+
+    def _look(self, member: Membership) -> None:
+        """Look at a member's group once, for all members of this process whose look is due."""
+        alike = [other for other in list(self._members) if other.owes_look and other.group_id == member.group_id]
+        for other in alike:  # clear first: a later change needs another look
+            other.owes_look = False
+        try:
+            member.look()
+        except BaseException:
+            for other in alike:
+                other.owes_look = True
+            raise
+        for other in alike:
+            other.note_deadline(member.deadline_ms, member.deadline_seen)
+
+    def _judge(self, member: Membership, now: int, *, is_late: bool) -> None:
+        """Fence a member that has not asked for records for too long. Waiting for records does not count."""
+        progress, limit = member.file.progress(), member.settings["max_poll_interval_ms"]
+        if member.is_waiting or is_late or member.progress != progress:
+            member.progress, member.polled_ms = progress, now
+        elif now - member.polled_ms > limit:
+            member.remove(f"it asked for no records for more than max_poll_interval_ms={limit}")
+
+    def _probe(self, now: int) -> None:
+        """Check the members behind each of this process's in the ring of names, up to the first that is well."""
+        own, names = self.engine.member_files.own, sorted(self.engine.member_files.names())
+        start = next((at for at, name in enumerate(names) if name in own), 0)
+        is_well = True
+        for name in [*names[start:], *names[:start]]:
+            if name in own:
+                is_well = False
+            elif not is_well:
+                is_well = self._is_well(name, now)
+
+    def _is_well(self, name: str, now: int) -> bool:
+        """Whether a member watches those behind it. Removes one that is dead, or was stopped for too long."""
+        files = self.engine.member_files
+        file = files.find(name)
+        if file is None or not file.words[HEARTBEAT]:
+            return False
+        if not files.is_alive(name):
+            self.expel_dead()
+            return False
+        silent = now - file.words[HEARTBEAT]
+        if silent >= LATE_MS and silent > file.words[TIMEOUT]:
+            why = f"its process gave no sign for {silent} ms"
+            self._remove({name}, lambda member_id: Fence(member_id, why))
+        return silent < QUIET_MS
+
+    def expel_dead(self, timeout: float = DEFAULT_TIMEOUT) -> None:
+        """Remove all members whose processes have ended, and commit the offsets that they had confirmed.
+
+        A joining member calls this first, and so can take over their partitions.
+        """
+        files = self.engine.member_files
+        if dead := files.dead():
+            for name in dead - self._remove(dead, Gone, timeout):
+                files.remove(name)  # a member of a share group, or one killed while it joined or left
+
+    def _remove(
+        self, names: Container[str], event: Callable[[str], Removal], timeout: float = DEFAULT_TIMEOUT
+    ) -> set[str]:
+        """Remove the members with files of these names from their groups; returns the names that were found."""
+        groups: set[str] = set()
+        all_stepped: list[Stepped] = []
+        files, page = self.engine.member_files, self.engine.wakeup.page
+
+        def decide(transaction: lmdb.Transaction) -> list[Append]:
+            groups.clear()
+            all_stepped.clear()
+            catalogue = read_positions(transaction).catalogue
+            for group_id, members in members_of(transaction, names).items():
+                loaded = load(transaction, catalogue, group_id, files)
+                all_stepped.append(step(loaded, list(map(event, members)), files, page, epoch_place(group_id)))
+                groups.add(group_id)
+            records = [record for stepped in all_stepped for record in stepped.records]
+            return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
+
+        with self.engine.reading, self.engine.snapshot() as transaction:
+            found = members_of(transaction, names)
+        if not found:
+            return set()
+        self.engine.decide(decide, timeout, waits=False)
+        for stepped in all_stepped:
+            stepped.settle(files)
+        self.engine.wakeup.poke(map(epoch_place, groups))
+        for member in list(self._members):
+            if member.group_id in groups:
+                groups.discard(member.group_id)
+                with contextlib.suppress(KafkaliteError):  # the look stays due: the next round tries again
+                    self._look(member)
+        return {file_name(member_id) for members in found.values() for member_id in members}
+
+
+_making = threading.Lock()
+
+
+def members_of_store(engine: Engine) -> Heartbeat:
+    """The members of this process in a store; the engine keeps them."""
+    with _making:
+        if not isinstance(engine.members, Heartbeat):
+            engine.members = Heartbeat(engine)
+        return engine.members

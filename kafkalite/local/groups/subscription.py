@@ -1,0 +1,82 @@
+"""What a group reads, and how: turns a user's arguments into names, patterns, serdes and checked settings."""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from kafkalite import config
+from kafkalite.api.topic import Topic
+from kafkalite.config import ConfigMapping
+from kafkalite.errors import ConfigError
+from kafkalite.formats.serde import BatchSerde
+from kafkalite.local.groups.assignors import named
+
+CHOICES: Final = "on_error='skip', or dead_letter=TOPIC"
+"""What an error about a record offers."""
+_FLAGS = (("i", re.IGNORECASE), ("m", re.MULTILINE), ("s", re.DOTALL), ("x", re.VERBOSE))
+
+
+class Subscription(NamedTuple):
+    """Topics by name with their serdes, patterns of whole names, and the serdes for topics that patterns match.
+
+    A subscription with patterns also has the names among them. So they can be resolved again without anything else.
+    """
+
+    serdes: Mapping[str, tuple[BatchSerde[Any], BatchSerde[Any]]]
+    patterns: tuple[str, ...]
+    key: BatchSerde[Any]
+    value: BatchSerde[Any]
+
+
+def given_group_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
+    """A member's settings, checked, with defaults for the rest."""
+    given = config.given("group", settings, dotted)
+    found = config.defaults("group") | given | error_settings(given.get("on_error"), given.get("dead_letter"))
+    named(found["partition_assignment_strategy"])
+    if found["dead_letter"] is not None and not found["enable_auto_commit"]:
+        raise ConfigError(
+            "dead_letter= commits offsets, and enable_auto_commit=False leaves that to you: give on_error='skip', or "
+            "catch DeserializationError and send its .record yourself"
+        )
+    return found
+
+
+def subscription(topics: Any, key: BatchSerde[Any], value: BatchSerde[Any]) -> Subscription:
+    """A subscription from a user's arguments; raises `ConfigError`."""
+    given = [topics] if isinstance(topics, str | re.Pattern | Topic) else list(topics)
+    serdes: dict[str, tuple[BatchSerde[Any], BatchSerde[Any]]] = {}
+    patterns: list[str] = []
+    for one in given:
+        if isinstance(one, Topic):
+            serdes[one.name] = (one.key_serde, one.value_serde)
+        elif isinstance(one, str):
+            serdes[one] = (key, value)
+        elif isinstance(one, re.Pattern) and isinstance(one.pattern, str):
+            patterns.append(_text(one))
+        else:
+            raise ConfigError(f"topics={one!r} is not valid: give names, topics, or compiled patterns of text")
+    if not serdes and not patterns:
+        raise ConfigError("topics= is empty: a group reads at least one topic or pattern")
+    if patterns:
+        patterns += [re.escape(name) for name in sorted(serdes)]
+    return Subscription(serdes, tuple(patterns), key, value)
+
+
+def _text(pattern: "re.Pattern[str]") -> str:
+    """A compiled pattern as text that can be joined to others: its flags apply to it alone."""
+    flags = "".join(letter for letter, flag in _FLAGS if pattern.flags & flag)
+    return f"(?{flags}:{pattern.pattern})"
+
+
+def error_settings(on_error: str | None, topic: Any) -> dict[str, Any]:
+    """`on_error` and `dead_letter` as settings; a topic alone is enough. Raises `ConfigError`."""
+    name = getattr(topic, "name", topic)
+    if name is None:
+        if on_error == "dead_letter":
+            raise ConfigError("on_error='dead_letter' needs a topic: give dead_letter=TOPIC as well")
+        return {"on_error": on_error or "raise", "dead_letter": None}
+    if not isinstance(name, str):
+        raise ConfigError(f"dead_letter={topic!r} is not valid: give a topic or its name")
+    if on_error not in (None, "dead_letter"):
+        raise ConfigError(f"on_error={on_error!r} sends nothing to dead_letter={name!r}: leave one of them out")
+    return {"on_error": "dead_letter", "dead_letter": name}

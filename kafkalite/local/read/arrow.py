@@ -1,0 +1,260 @@
+r"""Records as Arrow: the columns of a topic, and its records as rows.
+
+    the fields of the values   see `fields`
+    _key                       text; a whole number for `key=int`
+    _partition _offset _timestamp
+    _headers                   a map of text; of several headers with one name, the last
+    _error                     why a value, or a field of it, cannot be read; null where all can
+    _value                     the whole value as text, where values have no fields, or on request
+
+In text that is not UTF-8, `\xNN` stands for a byte. A record that does not fit has nulls and an `_error`: one broken
+record does not fail a query over the others. msgspec decodes only the fields that are asked for.
+
+This module needs pyarrow (extra `sql`).
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from operator import attrgetter
+from typing import Any, Final
+
+import msgspec
+import pyarrow as pa
+
+from kafkalite.errors import UnsupportedError
+from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.formats.serde import BatchSerde
+from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde
+from kafkalite.formats.serde.spec import OptionalSerde
+from kafkalite.formats.serde.typed import TypedSerde
+from kafkalite.local.read import fields
+from kafkalite.local.read.chunk import Chunk, ChunkIterator
+from kafkalite.local.read.fields import OTHER, UNKNOWN, WHOLE, Kind
+from kafkalite.local.read.iterators import Range, Source
+from kafkalite.local.read.registered import Schemas, is_registered
+from kafkalite.storage.engine import Engine
+
+SAMPLED: Final = 500
+"""So many of a topic's first records, and of its last, say which fields there are, if its type does not."""
+EARLIEST_MS: Final = int(datetime(1, 1, 2, tzinfo=UTC).timestamp()) * 1000
+LATEST_MS: Final = int(datetime(9999, 12, 31, tzinfo=UTC).timestamp()) * 1000
+"""Python's dates end here. A later timestamp is shown as this one."""
+
+OWN: Final[Mapping[str, pa.DataType]] = {
+    "_key": pa.string(),
+    "_partition": pa.int32(),
+    "_offset": pa.int64(),
+    "_timestamp": pa.timestamp("us", tz="UTC"),
+    "_headers": pa.map_(pa.string(), pa.string()),
+    "_error": pa.string(),
+    "_value": pa.string(),
+}
+"""The columns that do not come from fields."""
+
+ToJson = Callable[[bytes | None], bytes | None]
+
+_encode: Final = msgspec.json.Encoder(enc_hook=str).encode
+_decode: Final = msgspec.json.Decoder().decode
+
+
+class Layout:
+    """The columns of a topic, as a handle with these serdes reads it."""
+
+    def __init__(
+        self,
+        source: Source,
+        found: Mapping[str, Kind | None],
+        convert: ToJson | None = None,
+        *,
+        has_value: bool,
+        may_widen: bool = False,
+    ) -> None:
+        """`convert` makes JSON of a value, if that is not what it is. With `may_widen`, columns can get other types."""
+        self._key, self._value = _inner(source.key), _inner(source.value)
+        self._to_json = convert
+        self.fields = fields.usable(found, OWN, UNKNOWN if may_widen else OTHER)
+        types = {name: kind.arrow for name, kind in self.fields.items()} | dict(OWN)
+        for name, serde in (("_key", self._key), ("_value", self._value)):
+            types[name] = pa.int64() if isinstance(serde, IntSerde) else pa.string()
+        if self.fields and not has_value:
+            del types["_value"]
+        self.schema = pa.schema(types)
+        self._decoders: dict[tuple[str, ...], Callable[[bytes], Any]] = {}
+        self._may_widen = may_widen
+        self.learned: dict[str, Kind | None] = {}
+        """Fields that are more than the sample showed, such as fractions and not whole numbers."""
+
+    def widen(self, kinds: Mapping[str, Kind | None]) -> None:
+        """Give these fields the types that they need."""
+        for name, kind in kinds.items():
+            if kind is not None and self.fields.get(name) in (WHOLE, UNKNOWN):
+                self.fields[name] = kind
+                self.schema = self.schema.set(self.schema.get_field_index(name), pa.field(name, kind.arrow))
+        self._decoders.clear()
+        self.learned = {}
+
+    def select(self, names: Iterable[str]) -> pa.Schema:
+        """The schema of these columns."""
+        return pa.schema([self.schema.field(name) for name in names])
+
+    def batch(self, chunk: Chunk, names: Sequence[str]) -> pa.RecordBatch:
+        """These columns of a chunk."""
+        wanted = tuple(self.fields) if "_error" in names else tuple(name for name in names if name in self.fields)
+        arrays = self._decoded(chunk.columns.values, wanted) if wanted else {}
+        columns = [arrays[name] if name in arrays else self._own(name, chunk) for name in names]
+        return pa.record_batch(columns, schema=self.select(names))
+
+    def _own(self, name: str, chunk: Chunk) -> pa.Array:
+        columns = chunk.columns
+        match name:
+            case "_partition":
+                return pa.array(chunk.partitions, pa.int32())
+            case "_offset":
+                return pa.array(columns.offsets, pa.int64())
+            case "_timestamp":
+                return _times(columns.timestamps_ms)
+            case "_key":
+                return _scalars(self._key, columns.keys)
+            case "_value" if self._to_json is None or isinstance(self._value, IntSerde):
+                return _scalars(self._value, columns.values)
+            case "_value":
+                return pa.array([_text(self._quietly(data)) for data in columns.values], pa.string())
+            case "_headers":
+                return pa.array([_header_map(headers) for headers in columns.headers], OWN["_headers"])
+        return pa.nulls(len(columns.values), pa.string())  # `_error`, where values have no fields
+
+    def _decoded(self, values: Sequence[bytes | None], names: tuple[str, ...]) -> dict[str, pa.Array]:
+        """The columns of these fields, and `_error`."""
+        decode = self._decoders.get(names) or self._decoders.setdefault(names, self._decoder(names))
+        errors: list[str | None] = [None] * len(values)
+        jsons: Any = values if self._to_json is None else map(self._to_json, values)
+        try:
+            rows = list(map(decode, jsons))
+        except Exception:  # noqa: BLE001  (a null, a broken value, or what a user's serde raises)
+            rows = [self._row(decode, names, data, errors, place) for place, data in enumerate(values)]
+        found = {"_error": pa.array(errors, pa.string())}
+        for number, name in enumerate(names):
+            column = list(map(attrgetter(f"c{number}"), rows))
+            if self.fields[name] is OTHER:
+                column = [None if part is None else _encode(part).decode() for part in column]
+            found[name] = pa.array(column, self.fields[name].arrow)
+        return found
+
+    def _quietly(self, data: bytes | None) -> bytes | None:
+        """The JSON of a value; the value itself if it cannot be read."""
+        assert self._to_json is not None
+        try:
+            return self._to_json(data)
+        except Exception:  # noqa: BLE001  (what a user's serde raises)
+            return data
+
+    def _decoder(self, names: tuple[str, ...]) -> Callable[[bytes], Any]:
+        """A function from JSON to an object with the attributes c0, c1 …: these fields, or None."""
+        members = [(f"c{number}", self.fields[name].checked | None, None) for number, name in enumerate(names)]
+        renamed = {f"c{number}": name for number, name in enumerate(names)}
+        return msgspec.json.Decoder(msgspec.defstruct("Row", members, rename=renamed, gc=False)).decode
+
+    def _row(
+        self,
+        decode: Callable[[bytes], Any],
+        names: tuple[str, ...],
+        data: bytes | None,
+        errors: list[str | None],
+        place: int,
+    ) -> Any:
+        """A row of any value. If it does not fit, takes the fields that do, and notes the error at its place."""
+        row = decode(b"{}")
+        value: Any = None
+        try:
+            json = data if self._to_json is None else self._to_json(data)
+            if json is None:
+                return row
+            value = _decode(json)
+            return decode(json)
+        except Exception as error:  # noqa: BLE001  (as above)
+            errors[place] = str(error)
+        for number, name in enumerate(names if isinstance(value, dict) else ()):
+            part, kind = value.get(name), self.fields[name]
+            try:
+                setattr(row, f"c{number}", msgspec.convert(part, kind.checked | None))
+            except msgspec.ValidationError:
+                if self._may_widen:
+                    fields.learn_wider(self.learned, name, kind, part)
+        return row
+
+
+def layout(
+    engine: Engine, source: Source, store: object, *, has_value: bool = False, may_widen: bool = False
+) -> Layout:
+    """The layout of a topic. Reads a sample of its records, unless its type says which fields there are."""
+    serde = _inner(source.value)
+    if isinstance(serde, IntSerde | StrSerde):
+        return Layout(source, {}, has_value=True)
+    convert = to_json(serde)
+    if isinstance(serde, TypedSerde) and serde.tp is not Any:
+        return Layout(source, fields.of_type(serde.tp), convert, has_value=has_value)
+    sample = list(_sample(engine, source, store))
+    if isinstance(serde, BytesSerde) and any(map(is_registered, sample)):
+        convert = Schemas(engine, store).to_json
+    found: dict[str, Kind | None] = {}
+    for data in sample:
+        try:
+            fields.learn(found, data if convert is None else convert(data))
+        except UnsupportedError:  # an extra is missing
+            raise
+        except Exception:  # noqa: BLE001, S112  (what a user's serde raises: `_error` will say so)
+            continue
+    return Layout(source, found, convert, has_value=has_value, may_widen=may_widen)
+
+
+def _sample(engine: Engine, source: Source, store: object) -> Iterable[bytes | None]:
+    """Values of the first records and of the last ones."""
+    count = SAMPLED // max(1, len(source.ranges)) + 1
+    ranges: list[Range] = []
+    for partition, start, end in source.ranges:
+        assert end is not None
+        middle = min(start + count, end)
+        ranges += [Range(partition, start, middle), Range(partition, max(middle, end - count), end)]
+    for chunk in ChunkIterator(engine, [source._replace(ranges=ranges)], store=store):
+        yield from chunk.columns.values
+
+
+def to_json(serde: BatchSerde[Any]) -> ToJson | None:
+    """A function from a record's value to its JSON; None where a value is its own JSON, or no JSON at all."""
+    if isinstance(serde, BytesSerde | StrSerde) or (isinstance(serde, TypedSerde) and serde.format == "json"):
+        return None
+
+    def converted(data: bytes | None) -> bytes | None:
+        value = None if data is None else serde.deserialize(data)
+        return None if value is None else _encode(value)
+
+    return converted
+
+
+def _inner(serde: BatchSerde[Any]) -> BatchSerde[Any]:
+    return serde.inner if isinstance(serde, OptionalSerde) else serde
+
+
+def _scalars(serde: BatchSerde[Any], datas: Sequence[bytes | None]) -> pa.Array:
+    """Whole keys or values: numbers, or text."""
+    if isinstance(serde, IntSerde):
+        numbers = [int.from_bytes(data, "big", signed=True) if data and len(data) == 8 else None for data in datas]
+        return pa.array(numbers, pa.int64())
+    try:
+        return pa.array(datas, pa.binary()).cast(pa.string())
+    except pa.ArrowInvalid:
+        return pa.array([_text(data) for data in datas], pa.string())
+
+
+def _text(data: bytes | None) -> str | None:
+    return None if data is None else data.decode("utf-8", "backslashreplace")
+
+
+def _header_map(headers: HeaderTuple) -> list[tuple[str, str | None]]:
+    return [(name, _text(value)) for name, value in dict(headers).items()]
+
+
+def _times(timestamps_ms: Sequence[int]) -> pa.Array:
+    if max(timestamps_ms) > LATEST_MS or min(timestamps_ms) < EARLIEST_MS:
+        timestamps_ms = [min(max(stamp, EARLIEST_MS), LATEST_MS) for stamp in timestamps_ms]
+    return pa.array(timestamps_ms, pa.timestamp("ms", tz="UTC")).cast(OWN["_timestamp"])

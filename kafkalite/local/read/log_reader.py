@@ -1,0 +1,373 @@
+"""Reads the batches of a log from an offset on, and returns their columns.
+
+A look-up takes one short snapshot of the index, and returns the positions of the next batches before `published`. Then
+each batch is copied out of the journal's map. The copy is verified, compared with the index, and decoded. On a mismatch
+the position is looked up once more, because the cleaner may have moved the batch; only an unchanged position means
+corruption.
+
+Batches of a transaction over the wire have the transactional bit, and a later control batch of the same producer
+decides about them. A commit shows them, an abort hides them. The reader stops at a batch that is undecided: Kafka's
+last stable offset. On the first such batch it reads ahead for control batches, each batch of the log once (`Markers`),
+so the index needs no record of them. Embedded transactions need none of this: their batches have the bit clear, which
+costs one test.
+"""
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.formats.records import batch
+from kafkalite.formats.records.envelope import CONTROL, FIELDS, HEADER_SIZE, PREFIX_SIZE, TRANSACTIONAL, Envelope, parse
+from kafkalite.formats.records.markers import Markers
+from kafkalite.formats.records.native import Columns
+from kafkalite.storage import catalogue, frame, index, internal
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import BatchRow
+from kafkalite.storage.internal import TRANSACTION_LOG
+from kafkalite.system import clock
+
+LOOKUP_BYTES: Final = 1 << 20
+LOOKUP_ROWS: Final = 1024
+CHECK_EVERY_MS: Final = 1000
+
+
+class FetchedBatch(NamedTuple):
+    """A batch that was read: its header, and its records as columns."""
+
+    envelope: Envelope
+    columns: Columns
+
+
+def bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict[int, tuple[int, int]]:
+    """For each partition the first offset, and the end that readers see."""
+    with engine.reading, engine.snapshot() as transaction:
+        positions = engine.positions(transaction)
+        if topic.epoch != positions.catalogue:
+            catalogue.revalidate(transaction, topic, positions.catalogue)
+        logs = [topic.log_id(partition) for partition in partitions]
+        return dict(zip(partitions, index.visible_bounds(transaction, logs, positions.published), strict=True))
+
+
+def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict[int, tuple[int, int]]:
+    """As `bounds`, but a partition ends where an open transaction of a Kafka client may begin."""
+    found = bounds(engine, topic, partitions)  # first: what begins later lies behind these ends
+    with engine.reading, engine.snapshot() as transaction:
+        rows = list(internal.states(transaction, TRANSACTION_LOG, b""))
+    if not rows:
+        return found
+    from kafkalite.formats.schemas.internal_records import TransactionLog, decode  # noqa: PLC0415  (rarely used)
+
+    for row in rows:
+        state = decode(TRANSACTION_LOG, *row)
+        if isinstance(state, TransactionLog) and state.partitions:  # only an open one has partitions
+            places = [(name, number) for name, numbers in state.partitions.items() for number in numbers]
+            for (name, number), begin in zip(places, state.begins, strict=True):
+                if name == topic.name and number in found:
+                    start, end = found[number]
+                    found[number] = start, max(start, min(end, begin))
+    return found
+
+
+def lag(
+    engine: Engine, topic: TopicState, partition: int, offset: int, end: int, *, counts_undecided: bool = True
+) -> int:
+    """How many offsets before `end` a reader at `offset` has still to read.
+
+    It is 0 if no record is left there. The last offsets may be those of a transaction's marker, of aborted records, or
+    of records that compaction removed: a reader gets nothing there, and stays before them.
+    """
+    if offset >= end:
+        return 0
+    reader = LogReader(engine, topic, partition, offset, offset + 1)
+    try:
+        if reader.has_next() and reader.is_next_full():
+            return end - offset
+        while (found := reader.next_batch()) is not None:
+            if found.columns.offsets and found.columns.offsets[-1] >= offset:
+                return end - offset
+    except (CorruptRecordError, OffsetOutOfRangeError):
+        return end - offset
+    return max(0, end - reader.offset) if counts_undecided else 0
+
+
+class LogReader:
+    """Reads one partition forward. `offset` is the next one to read."""
+
+    def __init__(self, engine: Engine, topic: TopicState, partition: int, offset: int, end: int | None = None) -> None:
+        """`end` is where the caller will stop: batches behind it are not looked up together with those before."""
+        self._engine = engine
+        self._end = index.OFFSET_MAX if end is None else end
+        self._topic = topic
+        self.partition = partition
+        self.log_id = topic.log_id(partition)
+        self.offset = offset
+        self.reads_committed = True
+        """Whether to skip the records of aborted and undecided transactions."""
+        self._rows: list[BatchRow] = []
+        self._markers: Markers | None = None
+        self._awaits: Envelope | None = None
+        self._next_check_ms = 0
+
+    def seek(self, offset: int) -> None:
+        """Continue at another offset."""
+        rows = self._rows if offset >= self.offset else []
+        while rows and rows[-1].last_offset < offset:
+            rows.pop()
+        self.offset = offset
+        self._rows = rows
+        self._awaits = None
+        if self._markers is not None and offset < self._markers.start:
+            self._markers = None
+
+    @property
+    def markers(self) -> Markers | None:
+        """What it has read ahead. Another reader of the log, at `markers.start` or later, can continue with that."""
+        return self._markers
+
+    @markers.setter
+    def markers(self, markers: Markers | None) -> None:
+        self._markers = markers
+
+    def begin_with(self, row: BatchRow) -> None:
+        """Take the place of the next batch as known."""
+        self._rows = [row]
+
+    def refuse_repartitioned(self) -> None:
+        """Raise `UnknownTopicError` when the partition is in another log by now, where its offsets are others."""
+        if self._topic.log_ids[self.partition] != self.log_id:
+            raise UnknownTopicError(
+                f"topic {self._topic.name!r} was repartitioned while it was read, and has other offsets: read it again"
+            )
+
+    def has_looked_up(self) -> bool:
+        """Whether the next batch's position is known already."""
+        return bool(self._rows)
+
+    def has_next(self) -> bool:
+        """Whether there is a published batch at or after `offset`."""
+        return bool(self._rows) or self._look_up()
+
+    def is_next_full(self) -> bool:
+        """Whether the next batch has a record at each of its offsets, for all readers. Call `has_next` before.
+
+        This looks only at the batch's header, and does not verify it.
+        """
+        head = self._engine.journal.read(self._rows[-1].position + frame.HEADER_SIZE, HEADER_SIZE)
+        fields = FIELDS.unpack_from(head, PREFIX_SIZE)
+        attributes, last_offset_delta, count = fields[0], fields[1], fields[-1]
+        return not attributes & (TRANSACTIONAL | CONTROL) and count == last_offset_delta + 1
+
+    def next_batch(self) -> FetchedBatch | None:
+        """The next batch, records before `offset` included; None at the end. Moves `offset` behind it.
+
+        Skips control batches, and batches of aborted transactions; an undecided batch is the end. Raises
+        `CorruptRecordError`, and has then moved behind the damage; `OffsetOutOfRangeError` when `offset` was removed;
+        `UnknownTopicError`. After an error of the system the same batch comes again.
+        """
+        start = self.offset
+        while (found := self._next()) is not None:
+            if not found.envelope.attributes & (TRANSACTIONAL | CONTROL) or not self.reads_committed:
+                break
+            if found.envelope.is_control:
+                continue
+            try:
+                is_committed = self.verdict(found.envelope)
+                is_compacted = is_committed is not None and not self.is_undisturbed(found.envelope)
+            except BaseException:
+                self.seek(max(start, found.envelope.base_offset))  # the next call reads this batch again
+                raise
+            if is_compacted:
+                self.seek(max(start, found.envelope.base_offset))
+                continue
+            if is_committed:
+                break
+            if is_committed is None:
+                self.offset = max(start, found.envelope.base_offset)
+                self._awaits = found.envelope
+                if not self._look_up():
+                    return None
+        return found
+
+    def verdict(self, envelope: Envelope) -> bool | None:
+        """Whether a transactional batch of this log was committed; None if that is undecided.
+
+        It counts only if `is_undisturbed` afterwards.
+        """
+        if self._markers is None or self._markers.end <= envelope.base_offset:  # what lies between may be removed
+            self._markers = Markers(envelope)
+        return self._markers.verdict(envelope) if self._scan(envelope) else None
+
+    def is_undisturbed(self, envelope: Envelope) -> bool:
+        """Whether compaction has not reached a transactional batch yet, and so not its marker either. Otherwise a
+        verdict may have come from the marker of the producer's next transaction.
+        """
+        row = batch_at(self._engine, self._topic, self.partition, envelope.base_offset)
+        if row is None or not row.is_copy:
+            return row is not None
+        header = self._header(row)
+        return header is not None and header.is_transactional
+
+    def _scan(self, envelope: Envelope) -> bool:
+        """Read ahead until the batch is decided or the log ends. Return whether it is decided."""
+        markers = self._markers
+        assert markers is not None
+        while markers.verdict(envelope) is None:
+            rows = self._published(markers.end)
+            if not rows:
+                return False
+            for row in rows:
+                markers.add(row.last_offset, read_batch(self._engine, self.log_id, row))
+        return True
+
+    def _next(self) -> FetchedBatch | None:
+        if not self._rows and not self._look_up():
+            return None
+        try:
+            row = self._rows.pop()
+            found = self._read(row)
+            if found is None:
+                self._rows.clear()
+                if not self._look_up():
+                    return None
+                row = self._rows.pop()
+                found = self._read(row)
+                if found is None:
+                    raise CorruptRecordError(self._damaged(row))
+            self.offset = found.envelope.last_offset + 1
+        except CorruptRecordError:
+            self.offset = row.last_offset + 1  # the next call continues behind the damage
+            raise
+        except BaseException:
+            self._rows.clear()  # the next call looks this batch up again
+            raise
+        return found
+
+    def _damaged(self, row: BatchRow) -> str:
+        return (
+            f"topic {self._topic.name!r}, partition {self.partition}, offsets {self.offset} to {row.last_offset}: "
+            f"segment {row.position >> 32}, byte {row.position & 0xFFFFFFFF} does not hold the batch that was "
+            "acknowledged. `kafkalite check` locates the damage. Continue reading behind it, restore a backup, or save "
+            "the undamaged records with `kafkalite repair`"
+        )
+
+    def _look_up(self) -> bool:
+        """Look up the positions of the next batches; return whether there are any."""
+        awaits, self._rows = self._awaits, []
+        is_decided = awaits is None or self._scan(awaits)
+        rows = self._published(self.offset)
+        if not is_decided and rows and self._header(rows[0]) == awaits:
+            return self._is_abandoned() and self._look_up()
+        self._awaits = None  # decided, or compaction made plain records of it, and removed the control batch
+        rows.reverse()
+        self._rows = rows
+        return bool(rows)
+
+    def _is_abandoned(self) -> bool:
+        """At an undecided batch, at most once a second: whether its transaction was abandoned, and is aborted now."""
+        now = clock.boot_ms()
+        if now < self._next_check_ms:
+            return False
+        self._next_check_ms = now + CHECK_EVERY_MS
+        return self._engine.on_undecided(self._engine)
+
+    def _header(self, row: BatchRow) -> Envelope | None:
+        view = read_batch(self._engine, self.log_id, row)
+        return None if view is None else parse(view)
+
+    def _published(self, offset: int) -> list[BatchRow]:
+        """The rows of the next published batches, from an offset on."""
+        rows: list[BatchRow] = []
+        with self._engine.reading, self._engine.snapshot() as transaction:
+            positions = self._engine.positions(transaction)
+            if self._topic.epoch != positions.catalogue:
+                catalogue.revalidate(transaction, self._topic, positions.catalogue)
+            self.refuse_repartitioned()
+            start, _ = index.log_bounds(transaction, self.log_id)
+            size = 0
+            for row in index.batches(transaction, self.log_id, offset):
+                is_hidden = row.position >= positions.published and not row.is_copy
+                if is_hidden or size >= LOOKUP_BYTES or len(rows) >= LOOKUP_ROWS:
+                    break
+                rows.append(row)
+                size += row.length
+                if offset < self._end <= row.last_offset + 1:
+                    break
+        if offset < start:
+            self._topic.refuse_stale(self.partition, offset)
+            raise OffsetOutOfRangeError(
+                f"offset {offset} of topic {self._topic.name!r}, partition {self.partition} was removed: "
+                f"the first one left is {start}"
+            )
+        return rows
+
+    def _read(self, row: BatchRow) -> FetchedBatch | None:
+        """The batch that a row names, or None when other bytes are there."""
+        view = read_batch(self._engine, self.log_id, row)
+        if view is None:
+            return None
+        envelope, columns = batch.decode(view)
+        if envelope.last_offset != row.last_offset:
+            return None
+        return FetchedBatch(envelope, columns)
+
+
+def read_batch(engine: Engine, log_id: int, row: BatchRow) -> memoryview | None:
+    """The bytes of the batch that a row names, verified; None when other bytes are there."""
+    try:
+        data = engine.journal.read(row.position, frame.HEADER_SIZE + row.length)
+    except CorruptRecordError:
+        return None
+    return frame.batch_of(data, row.position, log_id)
+
+
+def offset_at(engine: Engine, topic: TopicState, partition: int, timestamp_ms: int) -> int:
+    """The offset of a partition's first record with that timestamp or a later one; its end when there is none."""
+    return first_since(engine, topic, partition, timestamp_ms)[0]
+
+
+def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms: int) -> tuple[int, int | None]:
+    """Offset and timestamp of a partition's first record with that timestamp or a later one; its end and None when
+    there is none.
+    """
+    log_id = topic.log_id(partition)
+    with engine.reading, engine.snapshot() as transaction:
+        positions = engine.positions(transaction)
+        end = index.published_end(transaction, log_id, positions.published)
+        start, _ = index.log_bounds(transaction, log_id)
+        row = index.first_batch_since(transaction, log_id, timestamp_ms, end)
+    if row is None:
+        return end, None
+    reader = LogReader(engine, topic, partition, max(row.last_offset, start))
+    reader.reads_committed = False  # a reader that begins here waits for an open transaction
+    while reader.offset < end:
+        found = reader.next_batch()
+        if found is None:
+            break
+        for offset, timestamp in zip(found.columns.offsets, found.columns.timestamps_ms, strict=True):
+            if timestamp >= timestamp_ms and offset >= start:
+                return offset, timestamp
+    return end, None
+
+
+def batch_at(engine: Engine, topic: TopicState, partition: int, offset: int) -> BatchRow | None:
+    """The index row of a partition's first batch whose last offset is at or after `offset`."""
+    with engine.reading, engine.snapshot() as transaction:
+        return index.batch_at(transaction, topic.log_id(partition), offset)
+
+
+def between(columns: Columns, start: int, end: int | None) -> Columns:
+    """The records of a batch with start <= offset < end."""
+    offsets = columns.offsets
+    if offsets and offsets[0] >= start and (end is None or offsets[-1] < end):
+        return columns
+    first = bisect_left(offsets, start)
+    last = len(offsets) if end is None else bisect_left(offsets, end)
+    return Columns(
+        offsets[first:last],
+        columns.timestamps_ms[first:last],
+        columns.keys[first:last],
+        columns.values[first:last],
+        columns.headers[first:last],
+    )

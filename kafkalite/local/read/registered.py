@@ -1,0 +1,103 @@
+"""Values that were written with a schema registry, as JSON.
+
+    0  1  always 0
+    1  4  the id of the schema
+    5     the value, in Avro or JSON
+
+The schemas are in the topic `_schemas` of the same store (see `registry.subjects`), where clients found them too.
+"""
+
+import json
+from collections.abc import Callable, Iterator
+from io import BytesIO
+from typing import Any, Final
+
+import msgspec
+
+from kafkalite.errors import DeserializationError, UnknownTopicError, UnsupportedError, missing_extra
+from kafkalite.formats.serde import resolve
+from kafkalite.local.read import log_reader
+from kafkalite.local.read.chunk import ChunkIterator
+from kafkalite.local.read.iterators import Range, Source
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.handle import StoreHandle
+
+TOPIC: Final = "_schemas"
+HEAD_SIZE: Final = 5
+
+_encode: Final = msgspec.json.Encoder(enc_hook=str).encode
+_decode: Final = msgspec.json.Decoder().decode
+
+
+def is_registered(data: bytes | None) -> bool:
+    """Whether a value begins as those that name their schema. No text begins with a 0."""
+    return data is not None and len(data) > HEAD_SIZE and data[0] == 0
+
+
+class Schemas:
+    """The schemas of a store, which are read when a value needs one that is not known."""
+
+    def __init__(self, engine: Engine, store: object) -> None:
+        self._engine = engine
+        self._store = store
+        self._end = 0
+        self._by_id: dict[int, Any] = {}
+        self._by_version: dict[tuple[str, int], Any] = {}
+        self._readers: dict[int, Callable[[bytes], bytes]] = {}
+
+    def to_json(self, data: bytes | None) -> bytes | None:
+        """The JSON of a value; the value itself if it names no schema. Raises `DeserializationError`."""
+        if data is None or not is_registered(data):
+            return data
+        schema_id = int.from_bytes(data[1:HEAD_SIZE], "big")
+        read = self._readers.get(schema_id) or self._readers.setdefault(schema_id, self._reader(schema_id))
+        return read(data[HEAD_SIZE:])
+
+    def _reader(self, schema_id: int) -> Callable[[bytes], bytes]:
+        """A function from a value without its head to its JSON."""
+        if schema_id not in self._by_id:
+            self._catch_up()
+        found = self._by_id.get(schema_id)
+        if found is None:
+            raise DeserializationError(f"the value names schema {schema_id}, which is not in the topic {TOPIC!r}")
+        kind = found.get("schemaType", "AVRO")
+        if kind == "JSON":
+            return bytes
+        if kind != "AVRO":
+            raise DeserializationError(f"schema {schema_id} is of type {kind}: only AVRO and JSON can be read")
+        try:
+            import fastavro  # noqa: PLC0415  (it needs the extra)
+        except ModuleNotFoundError as error:
+            raise UnsupportedError(missing_extra("decoding Avro", "registry", error)) from error
+        names: dict[str, Any] = {}
+        for reference in self._referenced(found):
+            fastavro.parse_schema(json.loads(reference["schema"]), names)
+        schema = fastavro.parse_schema(json.loads(found["schema"]), names)
+        return lambda data: _encode(fastavro.schemaless_reader(BytesIO(data), schema, None))
+
+    def _referenced(self, schema: Any) -> Iterator[Any]:
+        """The schemas that one refers to, each after those that it needs itself."""
+        for one in schema.get("references") or ():
+            found = self._by_version[one["subject"], one["version"]]
+            yield from self._referenced(found)
+            yield found
+
+    def _catch_up(self) -> None:
+        """Read the records that the topic has got."""
+        try:
+            state = self._engine.topic(TOPIC)
+        except UnknownTopicError:
+            return
+        first, end = log_reader.bounds(self._engine, state, [0])[0]
+        wanted = Source(state, resolve(None), resolve(None), [Range(0, max(first, self._end), end)])
+        for chunk in ChunkIterator(self._engine, [wanted], store=self._store):
+            for key, value in zip(chunk.columns.keys, chunk.columns.values, strict=True):
+                if value is not None and _decode(key or b"{}").get("keytype") == "SCHEMA":
+                    found = _decode(value)
+                    self._by_id[found["id"]] = self._by_version[found["subject"], found["version"]] = found
+        self._end = end
+
+
+def schemas_of(store: StoreHandle) -> Schemas:
+    """The schemas of an open store."""
+    return Schemas(store._engine, store)

@@ -1,0 +1,165 @@
+"""A topic as a table: the last record of a key, the last records of all keys, and all records of one key.
+
+The key index (`storage.key_index`) says where a key's last record is, and nothing of the records before it. To find all
+records of a key, its partition is read up to the last one.
+
+The index names a record as soon as it is appended, and readers see it only when it is flushed. So a look-up that finds
+an unflushed record flushes it.
+"""
+
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import Any, Final
+
+from kafkalite.errors import OffsetOutOfRangeError
+from kafkalite.formats.records.native import Columns, pick
+from kafkalite.local.read import log_reader
+from kafkalite.local.read.iterators import OneByOne, PartitionReader, Range, Source
+from kafkalite.model import Record
+from kafkalite.storage import catalogue, index, key_index
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import BatchRow
+from kafkalite.storage.key_index import NO_RECORD
+
+ROWS_PER_SNAPSHOT: Final = 4096
+
+Wanted = tuple[int, bytes]
+"""The offset of a key's last record, and the row of the key index that says so."""
+
+
+def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Record[Any, Any] | None:
+    """The last record of a key; None when there is none, or a tombstone. Raises `DeserializationError`."""
+    tried = NO_RECORD
+    while (found := _latest(engine, source.topic, key, partition_of)) is not None and found[1] != tried:
+        partition, tried, row = found  # the record may be removed before it is read: then the key may have a later one
+        reader = PartitionReader(engine, source, partition, tried, tried + 1)
+        reader.log.begin_with(row)
+        columns = _read(reader)
+        if columns is not None and columns.values:
+            return next(OneByOne(source, partition, columns))
+    return None
+
+
+def _latest(
+    engine: Engine, topic: TopicState, key: bytes, partition_of: Callable[[bytes], int]
+) -> tuple[int, int, BatchRow] | None:
+    """Partition and offset of a key's last record, and its batch, which is visible when this returns."""
+    with engine.reading, engine.snapshot() as transaction:
+        positions = engine.positions(transaction)
+        if topic.epoch != positions.catalogue:
+            catalogue.revalidate(transaction, topic, positions.catalogue)
+        key_index.refuse_missing(topic)
+        partition = partition_of(key)
+        log_id = topic.log_id(partition)
+        offset = key_index.latest(transaction, log_id, key)
+        row = index.batch_at(transaction, log_id, offset) if offset != NO_RECORD else None
+    if row is None:
+        return None
+    if row.position >= positions.published:
+        engine.flush()
+    return partition, offset, row
+
+
+def _show_all(engine: Engine) -> None:
+    """Flush what was appended, so that readers see it."""
+    with engine.reading, engine.snapshot() as transaction:
+        positions = engine.positions(transaction)
+    if positions.published < positions.tail:
+        engine.flush()
+
+
+def _read(reader: PartitionReader) -> Columns | None:
+    try:
+        fetched = reader.log.next_batch()
+    except OffsetOutOfRangeError:
+        return None
+    return None if fetched is None else log_reader.between(fetched.columns, reader.start, reader.end)
+
+
+def of_key(engine: Engine, source: Source, key: bytes) -> Source:
+    """Only the records of one key. With a key index a reader that has an end ends with the last of them."""
+
+    def choose(_: PartitionReader, columns: Columns) -> Columns:
+        places = [place for place, one in enumerate(columns.keys) if one == key] if key in columns.keys else []
+        return pick(columns, places)
+
+    ranges = source.ranges
+    if source.topic.settings["key_index"]:
+        keys = [key_index.row_key(source.topic.log_id(one.partition), key) for one in ranges]
+        with engine.reading, engine.snapshot() as transaction:
+            rows = [index.get(transaction, one) for one in keys]
+        ranges = [_up_to(one, row) for one, row in zip(ranges, rows, strict=True)]
+    return source._replace(ranges=ranges, choose=choose)
+
+
+def _up_to(wanted: Range, row: bytes | None) -> Range:
+    if row is None or wanted.end is None:  # a key that was deleted may have no row
+        return wanted
+    return wanted._replace(end=min(wanted.end, key_index.offset_of(row) + 1))
+
+
+def latest_of_all(engine: Engine, source: Source) -> Source:
+    """Only the last record of each key, as of now, without tombstones; in each partition the oldest first."""
+    latest = _Latest(engine, source.topic)
+    ranges = [Range(partition, keys[-1][0], keys[0][0] + 1) for partition, keys in latest.wanted.items() if keys]
+    return source._replace(ranges=ranges, choose=latest.choose)
+
+
+class _Latest:
+    """The last records of all keys of a topic, to be read in the order of the log."""
+
+    def __init__(self, engine: Engine, topic: TopicState) -> None:
+        self._engine = engine
+        self._topic = topic
+        engine.current(topic)
+        key_index.refuse_missing(topic)
+        self.wanted = {
+            partition: sorted(self._rows(log_id), reverse=True) for partition, log_id in enumerate(topic.log_ids)
+        }
+        """By partition; the next one is the last of the list."""
+        _show_all(engine)
+
+    def _rows(self, log_id: int) -> Iterator[Wanted]:
+        prefix = start = key_index.row_key(log_id, b"")
+        while True:
+            with self._engine.reading, self._engine.snapshot() as transaction:
+                first, _ = index.log_bounds(transaction, log_id)
+                rows = list(islice(index.rows(transaction, prefix, start), ROWS_PER_SNAPSHOT))
+            for key, value in rows:
+                (offset,) = key_index.ROW.unpack(value)
+                if offset >= first:
+                    yield offset, key
+            if len(rows) < ROWS_PER_SNAPSHOT:
+                return
+            start = rows[-1][0] + b"\0"
+
+    def choose(self, reader: PartitionReader, columns: Columns) -> Columns:
+        """Those of one batch; the reader goes on at the batch that has the next one."""
+        wanted, offsets = self.wanted[reader.log.partition], columns.offsets
+        places: list[int] = []
+        gone: list[bytes] = []
+        while wanted and wanted[-1][0] < reader.log.offset:
+            offset, key = wanted.pop()
+            place = bisect_left(offsets, offset)
+            if place < len(offsets) and offsets[place] == offset:
+                places.append(place)
+            else:
+                gone.append(key)
+        if gone:
+            self._look_again(reader, wanted, gone)
+        if wanted:
+            reader.log.seek(wanted[-1][0])
+        return pick(columns, places)
+
+    def _look_again(self, reader: PartitionReader, wanted: list[Wanted], gone: Sequence[bytes]) -> None:
+        """Compaction has removed records whose keys have later ones by now: these are read instead."""
+        with self._engine.reading, self._engine.snapshot() as transaction:
+            rows = [(index.get(transaction, key), key) for key in gone]
+        for row, key in rows:
+            offset = NO_RECORD if row is None else key_index.ROW.unpack(row)[0]
+            if offset >= reader.log.offset:
+                insort(wanted, (offset, key), key=lambda one: -one[0])
+                reader.end = max(reader.end or 0, offset + 1)
+        _show_all(self._engine)

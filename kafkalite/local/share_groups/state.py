@@ -1,0 +1,537 @@
+"""Share partitions in a store: loading, stepping and saving them, under WRITE.
+
+`Snapshot` holds what must survive. It is stored as a record of `__share_group_state`, Kafka's ShareSnapshot, always
+complete: the state table keeps a key's last value, so Kafka's ShareUpdate, which holds changes, is not needed. Locks
+may be lost. They are stored only in the index, in a table of their own that a rebuild leaves empty:
+
+    key      LOCKS, then the key of the partition's ShareSnapshot
+    value    boot id (16), then for each lock: first and last offset, end in ms since boot (8 each), delivery count (2),
+             length of the owner's name (1), and the name
+
+One LMDB transaction changes both, so that they always agree. Acquiring records writes a lock: it appends nothing to the
+journal and waits for no flush; an acknowledgement does. Locks are valid for one boot, because the clock starts anew
+with the next. An index that was closed cleanly keeps them, so locks with another boot id count as ended.
+
+An owner is a member's id (`membership`).
+"""
+
+import struct
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from struct import Struct
+from typing import Final, NamedTuple
+
+import lmdb
+
+from kafkalite.errors import ConfigError, CorruptRecordError, StoreVersionError, UnknownTopicError
+from kafkalite.formats.schemas import internal_records as records
+from kafkalite.formats.schemas.group_records import (
+    ConsumerGroupMemberMetadata,
+    ConsumerGroupMetadata,
+    GroupMetadata,
+    ShareGroupMetadata,
+)
+from kafkalite.formats.schemas.internal_records import ShareSnapshot, StateBatch
+from kafkalite.local.read import log_reader
+from kafkalite.local.share_groups import membership
+from kafkalite.local.share_groups.membership import EMBEDDED, Client
+from kafkalite.local.share_groups.state_machine import (
+    MAX_DELIVERY_COUNT,
+    NOBODY,
+    Acknowledge,
+    Acknowledgement,
+    Acquire,
+    Acquired,
+    Archived,
+    Batch,
+    Bury,
+    Freed,
+    Gone,
+    Lock,
+    LogStart,
+    Output,
+    Refused,
+    SharePartition,
+    Snapshot,
+    Span,
+    State,
+    Tick,
+)
+from kafkalite.storage import catalogue, index, internal
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.commit import Append
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import LOCKS, Positions
+from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG
+from kafkalite.system import clock, disk
+
+MAX_CANDIDATES: Final = 8
+"""Partitions from which one visit takes records. This bounds the work under WRITE."""
+PROBE_MS: Final = 200
+"""How often a waiting member checks whether the processes that hold records still live."""
+_LOCK: Final = Struct(">QQQHB")
+_BOOT_ID_SIZE: Final = 16
+
+Letters = Sequence[tuple[int, int, Sequence[Append]]]
+"""First and last offset of archived records, and the appends that copy them to the dead letter topic."""
+
+
+class SharePartitionKey:
+    """One partition of one share group, with the keys of its state."""
+
+    __slots__ = ("partition", "row", "state_key", "topic")
+
+    def __init__(self, group_id: str, topic: TopicState, partition: int) -> None:
+        self.topic = topic
+        self.partition = partition
+        topic.log_id(partition)  # raises UnknownPartitionError
+        self.state_key = ShareSnapshot.key_of(group_id=group_id, topic_id=topic.topic_id, partition=partition)
+        self.row = LOCKS + self.state_key
+
+    @property
+    def log_id(self) -> int:
+        """The partition's log. A repartition replaces it, which is allowed until the group has acquired a record."""
+        return self.topic.log_ids[self.partition]
+
+    def __repr__(self) -> str:
+        return f"<SharePartitionKey {self.topic.name!r}, partition {self.partition}>"
+
+
+class Taken(NamedTuple):
+    """Acquired records of a share partition."""
+
+    key: SharePartitionKey
+    acquired: Acquired
+
+
+@dataclass(slots=True)
+class Visit:
+    """What one visit under WRITE does in each share partition, and its results."""
+
+    acknowledgements: Mapping[SharePartitionKey, Sequence[Acknowledgement]] = field(default_factory=dict)
+    candidates: Sequence[SharePartitionKey] = ()
+    """Share partitions to acquire from: at most `max_records` in all, none at or beyond their `ends`."""
+    max_records: int = 0
+    ends: Mapping[SharePartitionKey, int] | None = None
+    leaves: Sequence[SharePartitionKey] = ()
+    """Share partitions in which the owner releases everything that it still has."""
+    is_last: bool = False
+    """The owner leaves the group."""
+    letters: Mapping[SharePartitionKey, Letters] = field(default_factory=dict)
+    taken: list[Taken] = field(default_factory=list)
+    refused: list[tuple[SharePartitionKey, Refused]] = field(default_factory=list)
+    archived: list[tuple[SharePartitionKey, Archived]] = field(default_factory=list)
+    freed: set[SharePartitionKey] = field(default_factory=set)
+    archiving: dict[SharePartitionKey, list[Span]] = field(default_factory=dict)
+    """Archived records that must still be sent to the dead letter topic."""
+
+    def partitions(self) -> list[SharePartitionKey]:
+        """All share partitions that the visit steps."""
+        return list(dict.fromkeys([*self.acknowledgements, *self.candidates, *self.leaves, *self.letters]))
+
+    def begin(self) -> None:
+        """Clear the results: an aborted transaction is decided again."""
+        for results in (self.taken, self.refused, self.archived, self.freed, self.archiving):
+            results.clear()
+
+
+class Survey(NamedTuple):
+    """Which of a group's share partitions have records, and when to look again (ms since boot) if nothing happens."""
+
+    candidates: list[SharePartitionKey]
+    look_again: int | None
+    unfinished: int
+
+
+class Progress(NamedTuple):
+    """A group's progress in a partition: all records before the start offset are finished, `unfinished` ones up to
+    `end` are not, and `in_flight` of these are locked for members.
+    """
+
+    start_offset: int
+    in_flight: int
+    unfinished: int
+    end: int
+
+
+class _Loaded(NamedTuple):
+    partition: SharePartition
+    was: ShareSnapshot | None
+    snapshot: Snapshot
+    locks: list[Lock]
+
+
+class ShareState:
+    """The share partitions of one group, seen by one owner."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        group_id: str,
+        *,
+        max_delivery_count: int = MAX_DELIVERY_COUNT,
+        acquire_timeout_ms: int = 0,
+        has_dead_letter: bool = False,
+        client: Client = EMBEDDED,
+    ) -> None:
+        """The settings are for a member. They are not needed to look at the group or to restart it."""
+        self._engine = engine
+        self.group_id = group_id
+        self.owner = NOBODY
+        self._max_delivery_count = max_delivery_count
+        self._acquire_timeout_ms = acquire_timeout_ms
+        self._has_dead_letter = has_dead_letter
+        self._client = client
+
+    # Looking
+
+    def survey(self, keys: Sequence[SharePartitionKey], ends: Mapping[SharePartitionKey, int] | None = None) -> Survey:
+        """Find, without taking a lock, partitions that need a visit, and count the unfinished records; both before
+        `ends`.
+        """
+        candidates: list[SharePartitionKey] = []
+        deadlines: list[int] = []
+        unfinished = 0
+        now_ms = clock.boot_ms()
+        with self._engine.reading, self._engine.snapshot() as transaction:
+            positions = self._engine.positions(transaction)
+            for key in keys:
+                partition = self._load(transaction, positions, key).partition
+                end = _end(transaction, positions, key, ends)
+                unfinished += partition.unfinished(end)
+                if partition.is_available(end, now_ms, self._dead(partition)):
+                    candidates.append(key)
+                    if len(candidates) == MAX_CANDIDATES:
+                        break
+                deadline = partition.next_deadline()
+                if deadline is not None:
+                    deadlines.append(deadline)
+                if partition.owners() - {self.owner}:  # a process may end before its locks do
+                    deadlines.append(now_ms + PROBE_MS)
+        return Survey(candidates, min(deadlines, default=None), unfinished)
+
+    def ends(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, int]:
+        """The visible end of each share partition."""
+        with self._engine.reading, self._engine.snapshot() as transaction:
+            positions = self._engine.positions(transaction)
+            return {key: _end(transaction, positions, key) for key in keys}
+
+    def progress(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, Progress]:
+        """The group's progress in each share partition."""
+        found: dict[SharePartitionKey, Progress] = {}
+        now_ms = clock.boot_ms()
+        with self._engine.reading, self._engine.snapshot() as transaction:
+            positions = self._engine.positions(transaction)
+            for key in keys:
+                partition, end = self._load(transaction, positions, key).partition, _end(transaction, positions, key)
+                in_flight = partition.in_flight(now_ms, self._dead(partition))
+                found[key] = Progress(partition.start_offset, in_flight, partition.unfinished(end), end)
+        for key, one in found.items():
+            if one.unfinished:  # perhaps only offsets without records, such as the marker of a transaction
+                most = log_reader.lag(self._engine, key.topic, key.partition, one.start_offset, one.end)
+                found[key] = one._replace(unfinished=min(one.unfinished, most))
+        return found
+
+    def describe(self, keys: Sequence[SharePartitionKey]) -> list[dict[str, object]]:
+        """The state of the partitions, as plain data."""
+        with self._engine.reading, self._engine.snapshot() as transaction:
+            positions = self._engine.positions(transaction)
+            return [
+                {"topic": key.topic.name, "partition": key.partition}
+                | self._load(transaction, positions, key).partition.describe()
+                for key in keys
+            ]
+
+    # Stepping
+
+    def decide(self, visit: Visit) -> Callable[[lmdb.Transaction], Sequence[Append]]:
+        """The step of a visit, for `Operation(decide=…)`."""
+
+        def decide(transaction: lmdb.Transaction) -> Sequence[Append]:
+            visit.begin()
+            positions = self._engine.index.seen(transaction)
+            changed: list[internal.KeyedRecord] = []
+            locked: list[tuple[bytes, bytes | None]] = []
+            appends: list[Append] = []
+            for key in visit.partitions():
+                try:
+                    loaded = self._load(transaction, positions, key)
+                except UnknownTopicError:  # deleted, with its state; `survey` raises the error to the user
+                    continue
+                appends += self._step(transaction, positions, visit, key, loaded.partition)
+                self._save(key, loaded, changed, locked)
+            for append in appends:
+                if append.topic is not None and append.topic.epoch != positions.catalogue:
+                    catalogue.revalidate(transaction, append.topic, positions.catalogue)
+            # Nothing may raise from here on: these rows stay even if the operation is refused later.
+            for row, value in locked:
+                _put(transaction, row, value)
+            if visit.is_last:
+                membership.leave(transaction, self.group_id, self.owner)
+            return [Append(SHARE_LOG, internal.batch_of(changed)), *appends] if changed else appends
+
+        return decide
+
+    def renew(self, transaction: lmdb.Transaction, keys: Iterable[SharePartitionKey], owners: Container[str]) -> None:
+        """Extend the locks of these owners that have not expired. Locks are not in the journal."""
+        now_ms = clock.boot_ms()
+        for key in keys:
+            locks = _locks_of(index.get(transaction, key.row))
+            renewed = [
+                lock._replace(until_ms=now_ms + self._acquire_timeout_ms)
+                if lock.owner in owners and lock.until_ms > now_ms
+                else lock
+                for lock in locks
+            ]
+            if renewed != locks:
+                _put(transaction, key.row, _packed(renewed))
+
+    def _step(
+        self,
+        transaction: lmdb.Transaction,
+        positions: Positions,
+        visit: Visit,
+        key: SharePartitionKey,
+        partition: SharePartition,
+    ) -> list[Append]:
+        now_ms = clock.boot_ms()
+        outputs = partition.step(Tick(), now_ms)
+        said = visit.acknowledgements.get(key)
+        if said:
+            outputs += partition.step(Acknowledge(self.owner, said), now_ms)
+        gone = self._dead(partition)
+        if key in visit.leaves:
+            gone |= {self.owner}
+        if gone:
+            outputs += partition.step(Gone(gone), now_ms)
+        appends = self._bury(transaction, visit, key, partition, outputs, now_ms)
+        left = visit.max_records - sum(one.acquired.last - one.acquired.first + 1 for one in visit.taken)
+        is_alone = any(one.acquired.delivery_count > 1 for one in visit.taken)
+        if left > 0 and key in visit.candidates and not is_alone:
+            end = _end(transaction, positions, key, visit.ends)
+            outputs += partition.step(Acquire(self.owner, left, end, is_fresh=bool(visit.taken)), now_ms)
+        _sort(visit, key, outputs)
+        return appends
+
+    def _bury(
+        self,
+        transaction: lmdb.Transaction,
+        visit: Visit,
+        key: SharePartitionKey,
+        partition: SharePartition,
+        outputs: list[Output],
+        now_ms: int,
+    ) -> list[Append]:
+        """Finish archived records: at once without a dead letter topic, else together with their dead letters.
+
+        Only embedded members know the dead letter topic. So a Kafka client leaves archived records to them, if any.
+        """
+        appends: list[Append] = []
+        archiving = partition.archiving()
+        is_client, files = self._client is not EMBEDDED, self._engine.member_files
+        if archiving and is_client and membership.has_embedded(transaction, files, self.group_id):
+            return appends
+        if not self._has_dead_letter:
+            spans = [(span.first, span.last) for span in archiving]
+            outputs += partition.step(Bury(spans), now_ms) if spans else []
+            return appends
+        for first, last, letters in visit.letters.get(key, ()):
+            if any(span.first <= first and last <= span.last for span in partition.archiving()):
+                outputs += partition.step(Bury([(first, last)]), now_ms)
+                appends += letters
+        left = partition.archiving()
+        if left:
+            visit.archiving[key] = left
+        return appends
+
+    def _dead(self, partition: SharePartition) -> frozenset[str]:
+        owners = partition.owners() - {self.owner}
+        return frozenset(owner for owner in owners if not self._engine.member_files.is_alive(owner))
+
+    # Loading and saving
+
+    def _load(self, transaction: lmdb.Transaction, positions: Positions, key: SharePartitionKey) -> _Loaded:
+        if key.topic.epoch != positions.catalogue:
+            catalogue.revalidate(transaction, key.topic, positions.catalogue)
+        start, _ = index.log_bounds(transaction, key.log_id)
+        was = _read(transaction, key.state_key)
+        partition = SharePartition(
+            max_delivery_count=self._max_delivery_count, acquire_timeout_ms=self._acquire_timeout_ms
+        )
+        locks = _locks_of(index.get(transaction, key.row))
+        partition.restore(Snapshot(start) if was is None else _snapshot_of(was), locks)
+        if start > partition.start_offset:
+            partition.step(LogStart(start), 0)
+        return _Loaded(partition, was, partition.snapshot(), partition.locks())
+
+    def _save(
+        self,
+        key: SharePartitionKey,
+        loaded: _Loaded,
+        changed: list[internal.KeyedRecord],
+        locked: list[tuple[bytes, bytes | None]],
+    ) -> None:
+        snapshot, locks = loaded.partition.snapshot(), loaded.partition.locks()
+        if snapshot != loaded.snapshot:
+            now_ms = clock.now_ms()
+            was = loaded.was
+            record = ShareSnapshot(
+                group_id=self.group_id,
+                topic_id=key.topic.topic_id,
+                partition=key.partition,
+                snapshot_epoch=was.snapshot_epoch + 1 if was else 0,
+                start_offset=snapshot.start_offset,
+                create_timestamp_ms=was.create_timestamp_ms if was else now_ms,
+                write_timestamp_ms=now_ms,
+                state_batches=[
+                    StateBatch(first_offset=first, last_offset=last, delivery_state=state, delivery_count=count)
+                    for first, last, state, count in snapshot.batches
+                ],
+            )
+            changed.append((key.state_key, record.value()))
+        if locks != loaded.locks:
+            locked.append((key.row, _packed(locks)))
+
+    # The group
+
+    def enter(self, transaction: lmdb.Transaction, owner: str, topics: Sequence[str]) -> Sequence[Append]:
+        """Become a member. Make the group a share group if its id is new, or a consumer group without members has it.
+
+        Raises `ConfigError`.
+        """
+        appends = self._become_share_group(transaction)
+        self.owner = owner
+        membership.enter(transaction, self._engine.member_files, self.group_id, owner, topics, self._client)
+        return appends
+
+    def _become_share_group(self, transaction: lmdb.Transaction) -> Sequence[Append]:
+        group_id = self.group_id
+        if membership.is_share_group(transaction, group_id):
+            return []
+        members = records.group_prefix(ConsumerGroupMemberMetadata, group_id)
+        if any(True for _ in internal.states(transaction, OFFSETS_LOG, members)) or self._has_clients(transaction):
+            raise ConfigError(
+                f"the group {group_id!r} is a consumer group with members, and a group has one type: give this "
+                "share group another id"
+            )
+        offsets = records.group_prefix(records.OffsetCommit, group_id)
+        if any(True for _ in internal.states(transaction, OFFSETS_LOG, offsets)):
+            raise ConfigError(
+                f"the group {group_id!r} is a consumer group with committed offsets, and a group has one type: give "
+                "this share group another id, or delete that group first"
+            )
+        own = ShareGroupMetadata(group_id=group_id, epoch=1)
+        said: list[internal.KeyedRecord] = [(own.key(), own.value())]
+        former = [kind.key_of(group_id=group_id) for kind in (ConsumerGroupMetadata, GroupMetadata)]
+        said += [(key, None) for key in former if internal.state(transaction, OFFSETS_LOG, key) is not None]
+        return [Append(OFFSETS_LOG, internal.batch_of(said))]
+
+    def _has_clients(self, transaction: lmdb.Transaction) -> bool:
+        """Whether Kafka clients are members of the group, which only a server can tell."""
+        key = GroupMetadata.key_of(group_id=self.group_id)
+        value = internal.state(transaction, OFFSETS_LOG, key)
+        found = None if value is None else records.decode(OFFSETS_LOG, key, value)
+        return isinstance(found, GroupMetadata) and bool(found.members) and self._engine.is_served()
+
+    def restart(self, transaction: lmdb.Transaction, starts: Mapping[SharePartitionKey, int]) -> list[Append]:
+        """Set the start offsets, as if no record from there on had been delivered. For a group without members."""
+        positions = self._engine.index.seen(transaction)
+        changed: list[internal.KeyedRecord] = []
+        locked: list[tuple[bytes, bytes | None]] = []
+        for key, offset in starts.items():
+            loaded = self._load(transaction, positions, key)
+            loaded.partition.restore(Snapshot(offset))
+            self._save(key, loaded, changed, locked)
+        for row, value in locked:
+            _put(transaction, row, value)
+        return [Append(SHARE_LOG, internal.batch_of(changed))] if changed else []
+
+
+def _sort(visit: Visit, key: SharePartitionKey, outputs: Iterable[Output]) -> None:
+    for output in outputs:
+        match output:
+            case Acquired():
+                visit.taken.append(Taken(key, output))
+            case Refused():
+                visit.refused.append((key, output))
+            case Archived():
+                visit.archived.append((key, output))
+            case Freed():
+                visit.freed.add(key)
+
+
+def _end(
+    transaction: lmdb.Transaction,
+    positions: Positions,
+    key: SharePartitionKey,
+    ends: Mapping[SharePartitionKey, int] | None = None,
+) -> int:
+    """The offset before which records of a share partition may be taken: its visible end, or an earlier one in
+    `ends`.
+    """
+    end = index.published_end(transaction, key.log_id, positions.published)
+    return end if ends is None else min(end, ends.get(key, 0))
+
+
+def _read(transaction: lmdb.Transaction, key: bytes) -> ShareSnapshot | None:
+    value = internal.state(transaction, SHARE_LOG, key)
+    if value is None:
+        return None
+    record = records.decode(SHARE_LOG, key, value)
+    if isinstance(record, ShareSnapshot):
+        return record
+    raise StoreVersionError(
+        f"the share group's record with the key {key.hex()} was written by a newer kafkalite: upgrade this one"
+    )
+
+
+def _snapshot_of(record: ShareSnapshot) -> Snapshot:
+    try:
+        batches = tuple(
+            Batch(one.first_offset, one.last_offset, State(one.delivery_state), one.delivery_count)
+            for one in record.state_batches
+        )
+    except ValueError as error:
+        raise CorruptRecordError(
+            f"the state of share group {record.group_id!r}, partition {record.partition}, cannot be read: {error}"
+        ) from error
+    return Snapshot(record.start_offset, batches)
+
+
+def _put(transaction: lmdb.Transaction, row: bytes, value: bytes | None) -> None:
+    if value is None:
+        transaction.delete(row)
+    else:
+        transaction.put(row, value)
+
+
+def _packed(locks: Sequence[Lock]) -> bytes | None:
+    if not locks:
+        return None
+    parts = [disk.boot_id()]
+    for lock in locks:
+        owner = lock.owner.encode()
+        parts += (_LOCK.pack(lock.first, lock.last, lock.until_ms, lock.delivery_count, len(owner)), owner)
+    return b"".join(parts)
+
+
+def _locks_of(row: bytes | None) -> list[Lock]:
+    """The locks of a row. A damaged row counts as empty, since locks may be lost."""
+    if row is None:
+        return []
+    is_of_this_boot = row[:_BOOT_ID_SIZE] == disk.boot_id()
+    locks: list[Lock] = []
+    at = _BOOT_ID_SIZE
+    try:
+        while at < len(row):
+            first, last, until_ms, delivery_count, size = _LOCK.unpack_from(row, at)
+            at += _LOCK.size
+            owner = row[at : at + size].decode()
+            at += size
+            if at > len(row) or first > last:
+                return []
+            # a lock of another boot has ended: time 1 lets it time out, so that its delivery counts
+            locks.append(Lock(first, last, delivery_count, owner, until_ms if is_of_this_boot else 1))
+    except (struct.error, UnicodeDecodeError):
+        return []
+    return locks

@@ -1,0 +1,331 @@
+"""The state of a transactional id: Kafka's transaction states (KIP-98, KIP-360), as a pure state machine.
+
+A transactional id belongs to the producer that claimed it last. A claim raises the epoch, and events with an older
+epoch are refused (`ProducerFencedError`). So a process that was thought dead, and continues, can commit nothing.
+
+    state             a transaction                          left by
+    EMPTY             was never begun since the claim        `Add`, `Whole`, `Claim`, `End` (an abort)
+    ONGOING           has batches in partitions, undecided   `End`, `Claim` (aborts it), `Expire` (aborts it)
+    COMPLETE_COMMIT   was committed                          `Add`, `Whole`, `Claim`, `End` (an abort)
+    COMPLETE_ABORT    was aborted                            `Add`, `Whole`, `Claim`, `End` (an abort)
+
+`TRANSITIONS` is that table, and `step` uses it: it refuses an event without a row, and asserts the resulting state.
+Kafka's states in between (PREPARE_COMMIT, PREPARE_ABORT, PREPARE_EPOCH_FENCE) do not occur: in one store, one commit
+writes all markers and the state.
+
+Embedded transactions are buffered and arrive as one commit, so they are never ongoing: `Whole` leads from any state but
+ONGOING to COMPLETE_COMMIT. Transactions over the wire first `Add` partitions, and `End` later; the step's `ended` then
+says what to mark. A request that the client repeats, because it did not get the first answer, changes nothing.
+
+In the second version of the protocol (KIP-890) each transaction has its own epoch: the `End` of one gives the next
+epoch to the producer. Then a late batch of an ended transaction can never become part of the next one. Only in that
+version may a client abort a transaction that has nothing.
+
+The cleaner forgets an id that nobody uses for a week. The next commit of an embedded producer brings its id back. That
+may be an older producer, which was fenced before: it is fenced again by the next commit of the newest. A Kafka client
+gets an error, and claims its id again.
+
+Each event carries its time, in ms since 1970. Invariants (`check`): an epoch never falls; only an ONGOING transaction
+has partitions and offsets.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from enum import IntEnum
+from typing import TYPE_CHECKING, Final
+
+from kafkalite.errors import ProducerFencedError, TransactionStateError, UnknownTransactionalIdError
+from kafkalite.model import TopicPartition
+
+if TYPE_CHECKING:
+    from kafkalite.local.groups.admin import Committed
+
+LAST_EPOCH: Final = 2**15 - 2
+"""The highest epoch of a claim. After it, the id gets another producer id. One more epoch is left for fencing."""
+NO_TIMESTAMP: Final = -1
+NO_PRODUCER: Final = -1
+
+Partitions = Mapping[TopicPartition, int]
+"""Partitions of a transaction. None of its batches lies before the offset: the partition's end when it was added."""
+Offsets = Mapping[str, Mapping[TopicPartition, "Committed"]]
+"""Offsets to commit with a transaction, by group. A group may have none yet."""
+
+
+class State(IntEnum):
+    """The state of a transactional id, with Kafka's numbers."""
+
+    EMPTY = 0
+    ONGOING = 1
+    COMPLETE_COMMIT = 4
+    COMPLETE_ABORT = 5
+
+    @property
+    def kafka_name(self) -> str:
+        """As Kafka's tools show it: CompleteCommit."""
+        return self.name.title().replace("_", "")
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """A producer begins to use the id. `producer_id` is for an id that has none, or whose epochs are used up.
+
+    With `claimed`, (producer id, epoch), the claim is refused unless that producer still has the id: a producer that
+    claims its id again (KIP-360).
+    """
+
+    producer_id: int
+    timeout_ms: int
+    now_ms: int
+    claimed: tuple[int, int] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Add:
+    """Partitions, and offsets that it will commit, become part of the transaction. Later offsets replace earlier."""
+
+    producer_id: int
+    epoch: int
+    now_ms: int
+    partitions: Partitions = field(default_factory=dict)
+    offsets: Offsets = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Whole:
+    """A whole transaction in one commit."""
+
+    producer_id: int
+    epoch: int
+    now_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class End:
+    """The transaction is committed or aborted.
+
+    With `next_producer_id` the producer gets a new epoch, or that id if its epochs are used up.
+    """
+
+    producer_id: int
+    epoch: int
+    now_ms: int
+    is_commit: bool
+    next_producer_id: int = NO_PRODUCER
+
+
+@dataclass(frozen=True, slots=True)
+class Expire:
+    """Time has passed: a transaction past its timeout is aborted, and its producer is fenced."""
+
+    now_ms: int
+
+
+Event = Claim | Add | Whole | End | Expire
+
+_IDLE: Final = (State.EMPTY, State.COMPLETE_COMMIT, State.COMPLETE_ABORT)
+
+TRANSITIONS: Final[Mapping[tuple[State, type[Event]], frozenset[State]]] = {
+    **{(state, Claim): frozenset({State.EMPTY}) for state in State},
+    **{(state, Add): frozenset({State.ONGOING}) for state in State},
+    **{(state, Whole): frozenset({State.COMPLETE_COMMIT}) for state in _IDLE},
+    **{(state, Expire): frozenset({state}) for state in _IDLE},
+    (State.ONGOING, Expire): frozenset({State.ONGOING, State.COMPLETE_ABORT}),
+    (State.EMPTY, End): frozenset({State.COMPLETE_ABORT}),
+    (State.ONGOING, End): frozenset({State.COMPLETE_COMMIT, State.COMPLETE_ABORT}),
+    (State.COMPLETE_COMMIT, End): frozenset({State.COMPLETE_COMMIT, State.COMPLETE_ABORT}),
+    (State.COMPLETE_ABORT, End): frozenset({State.COMPLETE_ABORT}),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Ended:
+    """The partitions to mark in the same commit, with this producer id and epoch, and the offsets to commit."""
+
+    producer_id: int
+    epoch: int
+    partitions: Partitions
+    offsets: Offsets
+    is_commit: bool
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionalId:
+    """A transactional id: its producer, and the state of its transaction.
+
+    `previous_producer_id` is the one whose epochs were used up. `is_renewed` says that the producer got its present
+    epoch for the one before: if it still uses that, it did not get the answer.
+    """
+
+    name: str
+    producer_id: int = -1
+    epoch: int = -1
+    state: State = State.EMPTY
+    timeout_ms: int = 0
+    updated_ms: int = NO_TIMESTAMP
+    started_ms: int = NO_TIMESTAMP
+    partitions: Partitions = field(default_factory=dict)
+    offsets: Offsets = field(default_factory=dict)
+    previous_producer_id: int = NO_PRODUCER
+    is_renewed: bool = False
+
+    def is_repeated_by(self, producer_id: int, epoch: int) -> bool:
+        """Whether a request is from this producer, which has not heard of its present epoch."""
+        before = (self.producer_id, self.epoch - 1) if self.epoch else (self.previous_producer_id, LAST_EPOCH)
+        return self.is_renewed and self.state is not State.ONGOING and (producer_id, epoch) == before
+
+    def next_deadline(self) -> int | None:
+        """When `Expire` would abort the transaction; None if there is none."""
+        return self.started_ms + self.timeout_ms if self.state is State.ONGOING else None
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        assert 0 <= self.epoch <= LAST_EPOCH + 1, self
+        assert self.state is State.ONGOING or not (self.partitions or self.offsets), self
+        assert (self.started_ms == NO_TIMESTAMP) == (self.state is not State.ONGOING), self
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The id after an event, and the partitions to mark."""
+
+    after: TransactionalId
+    ended: Ended | None = None
+
+
+def step(before: TransactionalId, event: Event) -> Step:
+    """Apply an event. Raises `ProducerFencedError`, `UnknownTransactionalIdError` or `TransactionStateError`, and then
+    changes nothing.
+    """
+    if isinstance(event, End) and before.is_repeated_by(event.producer_id, event.epoch):
+        if before.state is not _verdict(event):
+            raise _misplaced(before, event)
+        return Step(before)
+    if isinstance(event, Whole) and _was_forgotten(before, event):
+        before = replace(before, producer_id=event.producer_id, epoch=event.epoch)
+    if not isinstance(event, Claim | Expire):
+        refuse_fenced(before, event.producer_id, event.epoch)
+        if event.epoch > LAST_EPOCH:
+            raise ProducerFencedError(
+                f"no producer was given epoch {event.epoch} of transactional_id={before.name!r}: claim the id again"
+            )
+    allowed = TRANSITIONS.get((before.state, type(event)))
+    if allowed is None:
+        raise _misplaced(before, event)
+    match event:
+        case Claim():
+            done = _claim(before, event)
+        case Add():
+            done = Step(_added(before, event))
+        case Whole():
+            done = Step(_over(before, State.COMPLETE_COMMIT, event.now_ms))
+        case End():
+            done = _end(before, event)
+        case Expire():
+            done = _expire(before, event)
+    assert done.after.state in allowed, (before, event, done)
+    done.after.check()
+    return done
+
+
+def _was_forgotten(before: TransactionalId, event: Whole) -> bool:
+    """Whether the store has forgotten the claim of an embedded producer. An older producer may have come back first."""
+    is_newer = event.producer_id == before.producer_id and event.epoch > before.epoch
+    return before.producer_id == NO_PRODUCER or is_newer
+
+
+def refuse_fenced(known: TransactionalId, producer_id: int, epoch: int) -> None:
+    """Raise `ProducerFencedError` unless this producer has the id, `UnknownTransactionalIdError` if none has."""
+    if known.producer_id == NO_PRODUCER:
+        raise UnknownTransactionalIdError(
+            f"no producer has claimed transactional_id={known.name!r}, or the store forgot it after "
+            "transactional_id_expiration_ms without use: claim it again"
+        )
+    if (known.producer_id, known.epoch) != (producer_id, epoch):
+        raise ProducerFencedError(
+            f"transactional_id={known.name!r} was claimed by a newer producer: this one has producer id {producer_id}, "
+            f"epoch {epoch}, the newer one {known.producer_id}, epoch {known.epoch}; nothing was committed"
+        )
+
+
+def _misplaced(before: TransactionalId, event: Event) -> TransactionStateError:
+    return TransactionStateError(
+        f"transactional_id={before.name!r} is in state {before.state.name}, which does not allow "
+        f"{type(event).__name__}: begin a transaction before you end it, and end it before you begin another"
+    )
+
+
+def _claim(before: TransactionalId, event: Claim) -> Step:
+    if event.claimed is not None:
+        if before.state is State.EMPTY and before.is_repeated_by(*event.claimed):
+            return Step(before)
+        refuse_fenced(before, *event.claimed)
+    after = replace(
+        _renewed(_over(before, State.EMPTY, event.now_ms), event.producer_id),
+        timeout_ms=event.timeout_ms,
+        is_renewed=event.claimed is not None,
+    )
+    return Step(after, _fencing(before))
+
+
+def _renewed(before: TransactionalId, producer_id: int) -> TransactionalId:
+    """Give the producer its next epoch, or this id if it has none or its epochs are used up."""
+    if before.producer_id >= 0 and before.epoch < LAST_EPOCH:
+        return replace(before, epoch=before.epoch + 1, is_renewed=True)
+    return replace(before, producer_id=producer_id, epoch=0, previous_producer_id=before.producer_id, is_renewed=True)
+
+
+def _fencing(before: TransactionalId) -> Ended | None:
+    """Abort a transaction without its producer. Its markers have the epoch that fences it, as in Kafka."""
+    if before.state is not State.ONGOING:
+        return None
+    return Ended(before.producer_id, _fencing_epoch(before), before.partitions, before.offsets, is_commit=False)
+
+
+def _fencing_epoch(before: TransactionalId) -> int:
+    return min(before.epoch, LAST_EPOCH) + 1
+
+
+def _added(before: TransactionalId, event: Add) -> TransactionalId:
+    is_first = before.state is not State.ONGOING
+    offsets = {group: {**before.offsets.get(group, {}), **added} for group, added in event.offsets.items()}
+    return replace(
+        before,
+        state=State.ONGOING,
+        started_ms=event.now_ms if is_first else before.started_ms,
+        updated_ms=event.now_ms,
+        partitions={**event.partitions, **before.partitions},
+        offsets={**before.offsets, **offsets},
+    )
+
+
+def _over(before: TransactionalId, state: State, now_ms: int) -> TransactionalId:
+    return replace(
+        before, state=state, updated_ms=now_ms, started_ms=NO_TIMESTAMP, partitions={}, offsets={},
+        is_renewed=False,
+    )  # fmt: skip
+
+
+def _verdict(event: End) -> State:
+    return State.COMPLETE_COMMIT if event.is_commit else State.COMPLETE_ABORT
+
+
+def _end(before: TransactionalId, event: End) -> Step:
+    verdict, gets_epoch = _verdict(event), event.next_producer_id != NO_PRODUCER
+    if before.state is verdict and not gets_epoch:
+        return Step(before)  # repeated
+    if before.state is not State.ONGOING and (event.is_commit or not gets_epoch):
+        raise _misplaced(before, event)
+    after = _over(before, verdict, event.now_ms)
+    if gets_epoch:
+        after = _renewed(after, event.next_producer_id)
+    if before.state is not State.ONGOING:
+        return Step(after)
+    return Step(after, Ended(before.producer_id, before.epoch, before.partitions, before.offsets, event.is_commit))
+
+
+def _expire(before: TransactionalId, event: Expire) -> Step:
+    deadline = before.next_deadline()
+    if deadline is None or event.now_ms < deadline:
+        return Step(before)
+    after = replace(_over(before, State.COMPLETE_ABORT, event.now_ms), epoch=_fencing_epoch(before))
+    return Step(after, _fencing(before))

@@ -1,0 +1,179 @@
+"""Transactional ids in the index: loaded into the state machine, and written back as records of `__transaction_state`.
+
+`step` returns all that an event appends: the record of the new state and, when a transaction ends, a marker for each of
+its partitions and the offsets that it commits. All this is one atomic commit, so a transaction is never half ended.
+
+A record has what an open transaction needs for its end: partitions, and offsets that are not committed yet. So the
+transaction survives its server. If nobody ends it, `abort_abandoned` does after its timeout. The server calls that, and
+so does an embedded reader that waits at the transaction.
+"""
+
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from operator import itemgetter
+from typing import Final
+
+import lmdb
+
+from kafkalite.errors import CorruptRecordError, KafkaliteError, TransactionStateError
+from kafkalite.formats.records import control
+from kafkalite.formats.schemas.internal_records import TransactionLog, TransactionOffset, decode
+from kafkalite.local.groups.admin import Committed, living_group, offset_records
+from kafkalite.local.groups.group_log import Topics
+from kafkalite.local.transactions import state_machine as core
+from kafkalite.local.transactions.state_machine import Ended, Event, Expire, Offsets, State, TransactionalId
+from kafkalite.model import TopicPartition
+from kafkalite.storage import internal
+from kafkalite.storage.commit import Append
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import read_positions
+from kafkalite.storage.internal import OFFSETS_LOG, TRANSACTION_LOG
+from kafkalite.system import clock
+
+COORDINATOR_EPOCH: Final = 0
+"""A store has one coordinator."""
+ABORT_TIMEOUT: Final = 1.0
+"""Seconds that a reader waits for the store to abort an abandoned transaction."""
+
+
+def step(
+    engine: Engine, transaction: lmdb.Transaction, name: str, event: Event
+) -> tuple[TransactionalId, list[Append]]:
+    """Apply an event under WRITE; return the id after it, and what to append.
+
+    Raises `ProducerFencedError`, `TransactionStateError`.
+    """
+    before = read(transaction, name)
+    done = core.step(before, event)
+    appends = [] if done.ended is None else _outcome(engine, transaction, done.ended, event.now_ms)
+    if done.after != before:
+        appends.append(Append(TRANSACTION_LOG, internal.batch_of([_record(done.after)])))
+    return done.after, appends
+
+
+def _outcome(engine: Engine, transaction: lmdb.Transaction, ended: Ended, now_ms: int) -> list[Append]:
+    """The markers of a transaction, and its offsets if it is committed. Deleted partitions are left out."""
+    topics = Topics(transaction, read_positions(transaction).catalogue)
+    marker = control.encode(
+        control.COMMIT if ended.is_commit else control.ABORT,
+        producer_id=ended.producer_id, producer_epoch=ended.epoch, coordinator_epoch=COORDINATOR_EPOCH,
+        timestamp_ms=now_ms,
+    )  # fmt: skip
+    appends = []
+    for name, number in ended.partitions:
+        topic = topics.named(name)
+        if topic is not None and number < topic.partition_count and not topic.settings["key_index"]:
+            appends.append(Append(topic.log_id(number), marker, topic))
+    records = []
+    for group_id, offsets in ended.offsets.items() if ended.is_commit else ():
+        known = {place: one for place, one in offsets.items() if topics.named(place.topic) is not None}
+        _refuse_embedded(engine, transaction, topics, group_id, known)
+        records += offset_records(transaction, group_id, known)
+    return [*appends, Append(OFFSETS_LOG, internal.batch_of(records))] if records else appends
+
+
+def _refuse_embedded(
+    engine: Engine, transaction: lmdb.Transaction, topics: Topics, group_id: str, places: Iterable[TopicPartition]
+) -> None:
+    """Raise `TransactionStateError` if an embedded member owns one of these partitions by now.
+
+    It began at the group's old offset. A Kafka client waits for the end of the transaction.
+    """
+    group, _ = living_group(engine, transaction, topics.epoch, group_id)
+    owned = {log_id for one in group.members.values() if not one.is_client for log_id in one.owned}
+    for name, number in places:
+        topic = topics.named(name)
+        if topic is not None and topic.log_id(number) in owned:
+            raise TransactionStateError(
+                f"the transaction commits an offset of {name!r}, partition {number}, which an embedded member of group "
+                f"{group_id!r} owns by now: abort it"
+            )
+
+
+def abort_abandoned(engine: Engine) -> bool:
+    """Abort the transactions past their timeouts; return whether there were any. After an error, try again later."""
+    now_ms = clock.now_ms()
+    if engine.is_read_only:
+        return False
+    with engine.reading, engine.snapshot() as transaction:
+        deadlines = {one.name: one.next_deadline() for one in transactional_ids(transaction)}
+    names = [name for name, deadline_ms in deadlines.items() if deadline_ms is not None and deadline_ms <= now_ms]
+
+    def expire(name: str) -> None:
+        engine.decide(lambda transaction: step(engine, transaction, name, Expire(now_ms))[1], ABORT_TIMEOUT)
+
+    try:
+        for name in names:
+            expire(name)
+    except KafkaliteError:
+        return False
+    return bool(names)
+
+
+def transactional_ids(transaction: lmdb.Transaction) -> Iterator[TransactionalId]:
+    """All transactional ids, by name."""
+    for key, value in internal.states(transaction, TRANSACTION_LOG, b""):
+        yield decoded(key, value)
+
+
+def read(transaction: lmdb.Transaction, name: str) -> TransactionalId:
+    """A transactional id as the index has it; a new one if there is none."""
+    key = TransactionLog.key_of(transactional_id=name)
+    raw = internal.state(transaction, TRANSACTION_LOG, key)
+    return TransactionalId(name) if raw is None else decoded(key, raw)
+
+
+def decoded(key: bytes, value: bytes) -> TransactionalId:
+    """A record as the state machine has it."""
+    record = decode(TRANSACTION_LOG, key, value)
+    if not isinstance(record, TransactionLog) or record.status not in set(State):
+        raise CorruptRecordError(
+            f"the state of a transactional id was not written by this version: {record}; end its transaction with the "
+            "version that began it"
+        )
+    places = [TopicPartition(name, number) for name, numbers in (record.partitions or {}).items() for number in numbers]
+    return TransactionalId(
+        record.transactional_id, record.producer_id, record.producer_epoch, State(record.status),
+        record.transaction_timeout_ms, record.last_update_timestamp_ms, record.start_timestamp_ms,
+        dict(zip(places, record.begins, strict=True)), _offsets(record), record.previous_producer_id, record.is_renewed,
+    )  # fmt: skip
+
+
+def _offsets(record: TransactionLog) -> Offsets:
+    found: dict[str, dict[TopicPartition, Committed]] = {group_id: {} for group_id in record.groups}
+    for one in record.offsets:
+        found[one.group_id][TopicPartition(one.topic, one.partition)] = Committed(
+            one.offset, one.metadata, one.leader_epoch
+        )
+    return found
+
+
+def _record(state: TransactionalId) -> internal.KeyedRecord:
+    places = sorted(state.partitions)
+    record = TransactionLog(
+        transactional_id=state.name,
+        producer_id=state.producer_id,
+        previous_producer_id=state.previous_producer_id,
+        producer_epoch=state.epoch,
+        transaction_timeout_ms=state.timeout_ms,
+        status=state.state,
+        partitions={name: [one.partition for one in found] for name, found in groupby(places, itemgetter(0))} or None,
+        last_update_timestamp_ms=state.updated_ms,
+        start_timestamp_ms=state.started_ms,
+        begins=[state.partitions[place] for place in places],
+        groups=list(state.offsets),
+        offsets=[
+            TransactionOffset(
+                group_id=group_id,
+                topic=topic,
+                partition=number,
+                offset=one.offset,
+                leader_epoch=one.leader_epoch,
+                metadata=one.metadata,
+            )
+            for group_id, offsets in state.offsets.items()
+            for (topic, number), one in offsets.items()
+        ],
+        is_renewed=state.is_renewed,
+    )
+    return record.key(), record.value()

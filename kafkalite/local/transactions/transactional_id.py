@@ -1,0 +1,84 @@
+"""Claims of a transactional id: the newest claimant may commit under that id, and all others are fenced.
+
+A store handle claims an id with a new epoch, and records the claim in `__transaction_state` (`state_machine` has the
+rules). Each commit under that id appends such a record too. This happens under WRITE, where an older epoch is refused.
+"""
+
+import threading
+from typing import Any, Final
+
+from kafkalite.errors import ConfigError
+from kafkalite.formats.schemas.internal_records import MAX_KEY_SIZE
+from kafkalite.local.transactions.state_machine import NO_PRODUCER, Claim, TransactionalId, Whole
+from kafkalite.local.transactions.transaction_log import read, step
+from kafkalite.storage.commit import Append, new_producer_id
+from kafkalite.storage.engine import Engine
+from kafkalite.system import clock
+
+MAX_ID_SIZE: Final = MAX_KEY_SIZE - 4
+"""Bytes of UTF-8 of a transactional id: a version and a length come before it in the record's key."""
+TIMEOUT_MS: Final = 60_000
+"""Recorded with a claim, as Kafka's producers do. An embedded transaction is one commit and cannot time out."""
+
+
+class Identity:
+    """A store handle's claim of a transactional id. A forked child is another handle, and must claim the id again."""
+
+    def __init__(self, engine: Engine, name: str) -> None:
+        self.name = name
+        self._engine = engine
+        self._incarnation = -1
+        self._lock = threading.Lock()
+        self.producer_id = self.epoch = -1
+        engine.after_fork(self._begin)
+
+    def _begin(self) -> None:
+        self._lock = threading.Lock()
+
+    def claim(self, timeout: float) -> None:
+        """Claim the id, unless this handle has claimed it already.
+
+        Raises `StoreBusyError` when the store is not free within `timeout` seconds.
+        """
+        with self._lock:
+            if self._incarnation == self._engine.incarnation:
+                return
+            found: list[TransactionalId] = []
+
+            def decide(transaction: Any) -> list[Append]:
+                event = Claim(new_producer_id(), TIMEOUT_MS, clock.now_ms())
+                after, appends = step(self._engine, transaction, self.name, event)
+                found[:] = [after]
+                return appends
+
+            self._engine.decide(decide, timeout)
+            self.producer_id, self.epoch = found[0].producer_id, found[0].epoch
+            self._incarnation = self._engine.incarnation
+
+    def is_fenced(self) -> bool:
+        """Whether another producer has claimed the id since."""
+        if self._incarnation != self._engine.incarnation:
+            return False
+        with self._engine.reading, self._engine.snapshot() as transaction:
+            now = read(transaction, self.name)
+        return now.producer_id != NO_PRODUCER and (now.producer_id, now.epoch) != (self.producer_id, self.epoch)
+
+    def committed(self, transaction: Any) -> list[Append]:
+        """What a whole transaction appends; raises `ProducerFencedError` when another producer has claimed the id."""
+        event = Whole(self.producer_id, self.epoch, clock.now_ms())
+        return step(self._engine, transaction, self.name, event)[1]
+
+
+def identity_of(engine: Engine, name: Any, known: dict[str, Identity]) -> Identity:
+    """The known identity of this name, or a new one if there is none or it was fenced. Raises `ConfigError`."""
+    check_transactional_id(name)
+    found = known.get(name)
+    if found is None or found.is_fenced():
+        found = known[name] = Identity(engine, name)
+    return found
+
+
+def check_transactional_id(name: Any) -> None:
+    """Raise `ConfigError` unless it is a name that a record's key can hold."""
+    if not isinstance(name, str) or not 1 <= len(name.encode(errors="surrogatepass")) <= MAX_ID_SIZE:
+        raise ConfigError(f"transactional_id={name!r} is not valid: give a str of 1 to {MAX_ID_SIZE} bytes of UTF-8")

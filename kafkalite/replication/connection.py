@@ -1,0 +1,155 @@
+"""Messages between the hosts of a cluster. The leader connects to each of the others, and speaks first.
+
+    HELLO      leader    its name, its epoch, and whether it is damaged; the answer is REFUSED with a higher epoch,
+                         BUSY, or TAIL
+    BUSY       follower  it is still reading the store that it was sent
+    TAIL       follower  its copy, the epoch of its last segment, and the boundaries at which it can be cut
+    AHEAD      leader    "you have published commits that I lack: stop, and keep them"
+    START      leader    "cut your journal at this position"; the answer is ACK
+    NEW        leader    "your disk lost what it had acknowledged: take part as a new copy"
+    COPY       leader    "your store must be replaced"; if the follower has closed it, a tar archive follows
+    DATA       leader    commits from a position on; the answer is ACK, once they are on disk
+    PING       leader    nothing new; the answer is ACK
+    BLOCKED    leader    as PING, but it cannot reach etcd: this does not count as being heard
+    ACK        follower  where its journal ends
+    STATUS     anyone    asks a host what it knows; the answer is STATUS
+    FORWARD    follower  who sent a client's request; DATA follows with the request, and the answer is DATA
+
+Each message has an epoch, the position up to which the journal is published, a position, and a body. A connection
+belongs to one epoch. With a `Secret` both hosts prove with TLS that they have it, and all is encrypted.
+Without one, hosts on the same machine must run as the same user, or as root: these can read the store's files anyway.
+"""
+
+import contextlib
+import json
+import os
+import socket
+import sys
+from ipaddress import ip_address
+from pathlib import Path
+from struct import Struct
+from typing import Any, Final, NamedTuple
+
+from kafkalite.replication.secret import Secret
+
+HELLO, REFUSED, TAIL, START, NEW, COPY = b"H", b"R", b"T", b"S", b"N", b"C"
+DATA, PING, BLOCKED, ACK, STATUS = b"D", b"P", b"B", b"A", b"Q"
+BUSY, AHEAD, FORWARD = b"W", b"X", b"F"
+
+HEAD: Final = Struct(">4scQQQI")
+MAGIC: Final = b"klrp"
+MOST_BYTES: Final = 1 << 31
+"""Most bytes of a message: commits are smaller."""
+MOST_GREETING_BYTES: Final = 1 << 12
+"""Most bytes of the first message, which may come from anybody."""
+ESTABLISHED, LISTENING = "01", "0A"
+"""States of a socket in Linux's table of TCP sockets."""
+
+
+class Message(NamedTuple):
+    """One message; see the module."""
+
+    kind: bytes
+    epoch: int = 0
+    published: int = 0
+    position: int = 0
+    body: bytes = b""
+
+    @property
+    def facts(self) -> Any:
+        """The body, as JSON; raises `ValueError` for any other."""
+        try:
+            return json.loads(self.body)
+        except RecursionError as error:
+            raise ValueError("a message is nested too deeply") from error
+
+
+def facts(**given: object) -> bytes:
+    """A body of JSON."""
+    return json.dumps(given).encode()
+
+
+class Connection:
+    """A connection between two hosts. Raises `OSError`, also for a message that is none."""
+
+    def __init__(self, connected: socket.socket, timeout: float) -> None:
+        self.socket = connected
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connected.settimeout(timeout)
+
+    def send(self, message: Message) -> None:
+        """Send a message."""
+        head = HEAD.pack(MAGIC, *message[:4], len(message.body))
+        self.socket.sendall(head + message.body)
+
+    def receive(self, most: int = MOST_BYTES) -> Message:
+        """Wait for the next message, which has a body of at most `most` bytes."""
+        magic, kind, epoch, published, position, size = HEAD.unpack(self._read(HEAD.size))
+        if magic != MAGIC or size > most:
+            raise ConnectionError("the peer is no host of a cluster")
+        return Message(kind, epoch, published, position, self._read(size))
+
+    def _read(self, size: int) -> bytes:
+        data = bytearray(size)
+        view, at = memoryview(data), 0
+        while at < size:
+            count = self.socket.recv_into(view[at:])
+            if not count:
+                raise ConnectionError("the peer closed the connection")
+            at += count
+        return bytes(data)
+
+    def hang_up(self) -> None:
+        """End it; the thread that uses it then closes it."""
+        with contextlib.suppress(OSError):  # that of TLS would first stop to encrypt, under a thread that still sends
+            socket.socket.shutdown(self.socket, socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """Close the socket."""
+        self.socket.close()
+
+
+def connect(address: tuple[str, int], timeout: float, secret: Secret | None = None) -> Connection:
+    """Connect to a host; each call on the connection then takes at most `timeout` seconds."""
+    connected = socket.create_connection(address, timeout)
+    return Connection(connected if secret is None else secret.connecting.wrap_socket(connected), timeout)
+
+
+def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Connection:
+    """The other side of `connect`."""
+    accepted.settimeout(timeout)
+    if secret is None:
+        _refuse_other_user(accepted, ESTABLISHED)
+    else:
+        accepted = secret.accepting.wrap_socket(accepted, server_side=True)
+    return Connection(accepted, timeout)
+
+
+def connect_to_trusted(address: tuple[str, int], timeout: float, secret: Secret | None) -> Connection:
+    """As `connect`, for a connection that will carry the store's data: not to another user who has taken the port."""
+    connection = connect(address, timeout, secret)
+    try:
+        if secret is None:
+            _refuse_other_user(connection.socket, LISTENING)
+    except OSError:
+        connection.close()
+        raise
+    return connection
+
+
+def _refuse_other_user(connected: socket.socket, state: str) -> None:
+    """Raise `PermissionError` if the peer is on loopback, and its socket in that state is neither ours nor root's."""
+    host, port = connected.getpeername()[:2]
+    peer = ip_address(host)
+    if not peer.is_loopback:
+        return
+    words = [peer.packed[at : at + 4] for at in range(0, len(peer.packed), 4)]
+    name = "".join(f"{int.from_bytes(word, sys.byteorder):08X}" for word in words)
+    names = {f"{one}:{port:04X}" for one in (name, "0" * len(name))}
+    table = Path("/proc/self/net", "tcp" if peer.version == 4 else "tcp6")
+    for _ in range(3):  # the kernel may skip a row while other sockets come and go
+        rows = map(str.split, table.read_text(encoding="ascii").splitlines())
+        if users := {int(row[7]) for row in rows if row[1] in names and row[3] == state}:
+            break
+    if not users or users - {0, os.geteuid()}:
+        raise PermissionError(f"the peer at {host}, port {port} is another user's process, and there is no secret")

@@ -1,0 +1,142 @@
+"""Copying: a whole store, from the leader to a host that has none, or one that does not fit.
+
+The leader sends its journal as a tar archive, straight from the segments in use. So even a large store begins to arrive
+at once, and takes no more space on the leader's disk. No segment is freed meanwhile. The host unpacks the archive
+beside its store, makes it a copy of its own, reads it from end to end, and only then removes what it had.
+If that was too damaged to compare it with the leader's journal, it is kept as NAME-damaged.
+"""
+
+import io
+import shutil
+import socket
+import tarfile
+from pathlib import Path
+from typing import IO, Any, Final
+
+from kafkalite.api.store import connect
+from kafkalite.log import log
+from kafkalite.storage import opening, segment, superblock
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.journal import Journal
+from kafkalite.storage.maintenance.backup import parts_of, superblock_of
+from kafkalite.storage.place import SUPERBLOCK_NAME, resolve
+from kafkalite.storage.superblock import State
+from kafkalite.system import disk, permissions
+from kafkalite.system.locks import CleanerLock
+
+TIMEOUT: Final = 60.0
+"""Seconds without progress after which a copy is given up."""
+CHUNK_BYTES: Final = 1 << 20
+
+
+def send(engine: Engine, connected: socket.socket) -> None:
+    """Send a copy of the store as of now."""
+    connected.settimeout(TIMEOUT)
+    with (
+        CleanerLock(engine.here().file, shared=True, timeout=DEFAULT_TIMEOUT),
+        connected.makefile("wb") as stream,
+        tarfile.open(fileobj=stream, mode="w|", bufsize=CHUNK_BYTES) as archive,
+    ):
+        now = engine.index.positions()
+        sealed = superblock_of(engine)._replace(
+            state=State.SEALED, generation=0, tail=now.tail, tail_chain=now.chain, copy=0, epoch=0
+        )
+        _add(archive, SUPERBLOCK_NAME, superblock.SLOT_SIZE, io.BytesIO(superblock.encode(sealed)))
+        for header, end in parts_of(engine.journal, now):
+            _add(archive, segment.file_name(header.number), end, _Frames(engine.journal, header.number))
+
+
+def _add(archive: tarfile.TarFile, name: str, size: int, source: Any) -> None:
+    member = tarfile.TarInfo(name)
+    member.size = size
+    archive.addfile(member, source)
+
+
+class _Frames:
+    """A segment's bytes, as a file."""
+
+    def __init__(self, journal: Journal, number: int) -> None:
+        self._journal = journal
+        self._at = segment.position_of(number, 0)
+
+    def read(self, size: int) -> bytes:
+        data = self._journal.read(self._at, size)
+        self._at += size
+        return data
+
+
+def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool = False) -> None:
+    """Receive a copy, and put it in the place of the store at `path`, which no process has open here."""
+    connected.settimeout(TIMEOUT)
+    new, old = _beside(path, "received"), _beside(path, "damaged" if keeps_old else "replaced")
+    shutil.rmtree(new, ignore_errors=True)
+    disk.make_directory(new, 0o700)
+    try:
+        _unpack(connected, new)
+        if path.is_dir():  # otherwise it stays private
+            permissions.correct(new, disk.Access.of(path))
+            resolve(new).correct_access(resolve(path).access())
+        opening.adopt(resolve(new), epoch)
+        connect(new, create=False).close()  # derives the index, which reads the whole journal: a damaged copy raises
+    except BaseException:
+        shutil.rmtree(new, ignore_errors=True)  # it takes as much space as the store, and may not be needed again
+        raise
+    shutil.rmtree(old, ignore_errors=True)
+    if path.exists():
+        disk.rename(path, old)
+    disk.rename(new, path)
+    disk.flush_directory(path.parent)
+    if keeps_old:
+        log().warning("the damaged store was moved to %s: delete it if you miss no records", old)
+    else:
+        shutil.rmtree(old, ignore_errors=True)
+
+
+def _unpack(connected: socket.socket, new: Path) -> None:
+    """Write the files of an archive durably; raises `ConnectionError` if it ends early."""
+    try:
+        with connected.makefile("rb") as stream, tarfile.open(fileobj=stream, mode="r|") as archive:
+            for member in archive:
+                source = archive.extractfile(member)
+                if source is not None:
+                    _write(source, new / Path(member.name).name)
+    except tarfile.TarError as error:
+        raise ConnectionError(f"the copy is incomplete: {error}") from error
+    segments = sorted(new.glob("*.segment"))
+    for one in segments:
+        _extend(one, is_last=one is segments[-1])
+    disk.flush_directory(new)
+
+
+def _write(source: IO[bytes], path: Path) -> None:
+    """Write a file, durably."""
+    fd, at = disk.open_file(path, write=True, create=True), 0
+    try:
+        with disk.translated(f"cannot write the copy {path}"):
+            while data := source.read(CHUNK_BYTES):
+                disk.write(fd, [data], at, len(data))
+                at += len(data)
+            disk.flush(fd)
+    finally:
+        disk.close(fd)
+
+
+def _extend(path: Path, *, is_last: bool) -> None:
+    """Give a segment its whole size. This copy will append to the last one, so that has zeros there, and no hole."""
+    fd = disk.open_file(path, write=True)
+    try:
+        header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, 0), None)
+        if header is None:
+            raise ConnectionError(f"the copy is incomplete: {path.name} has no header")
+        with disk.translated(f"cannot write the copy {path}"):
+            if is_last:
+                disk.fill_with_zeros(fd, disk.file_size(fd), header.size)
+            else:
+                disk.truncate(fd, header.size)
+            disk.flush(fd)
+    finally:
+        disk.close(fd)
+
+
+def _beside(path: Path, what: str) -> Path:
+    return path.with_name(f"{path.name}-{what}")

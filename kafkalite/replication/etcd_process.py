@@ -1,0 +1,233 @@
+"""Starts an `etcd` on this host, if none is given with `--etcd`. Each host of the cluster runs one.
+
+It listens only at the host's own address, and beyond loopback only with TLS client certificates. Its warnings and
+errors go to `etcd.log` in its directory.
+"""
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+from kafkalite.errors import ConfigError
+from kafkalite.log import log
+from kafkalite.replication.etcd import Etcd, Unanswered
+from kafkalite.replication.member import Member
+from kafkalite.replication.secret import Secret
+from kafkalite.system import disk
+
+END_SECONDS: Final = 5.0
+PAUSE: Final = 0.5
+MAX_LOG_BYTES: Final = 4 << 20
+"""A larger log is moved to `etcd.log.1`."""
+LOG_TAIL_BYTES: Final = 1 << 13
+SKIP_ADDRESS_CHECK: Final = "peer-skip-client-san-verification"
+
+
+class EtcdProcess:
+    """An etcd whose data lies in `directory`. One that a killed process left behind is used until it ends."""
+
+    def __init__(
+        self, directory: Path, name: str, members: Mapping[str, Member], is_new: Callable[[Member], bool]
+    ) -> None:
+        """`is_new` asks another host whether its etcd has no data either."""
+        self._ending = threading.Event()
+        self._process: subprocess.Popen[bytes] | None = None
+        self._directory = directory
+        self._me = me = members[name]
+        self._others = [one for one in members.values() if one is not me]
+        self._is_new = is_new
+        self._thread = threading.Thread(target=self._keep, name="kafkalite-etcd", daemon=True)
+        self.log_path = directory / "etcd.log"
+        self.ports = f"{me.port + 2} and {me.port + 3}"
+        self._failure = ""
+        """Why etcd last exited by itself."""
+        listening = me.resolved()  # etcd accepts no names here
+        _check_is_protected(listening, members)
+        program = shutil.which("etcd")
+        if program is None:
+            raise ConfigError(
+                "there is no program `etcd`, with which the hosts agree on their leader: install it (Debian, Ubuntu: "
+                "apt install etcd-server; macOS: brew install etcd), or name a running one with --etcd URL"
+            )
+        self.has_data = self._finds_data() or _answers(me)
+        disk.make_directory(directory)
+        tls = [] if me.secret is None else _tls(program, me.secret, directory / "certificate.pem")
+        self._command = [
+            program, "--name", name, "--data-dir", str(directory / "data"), "--pre-vote",
+            "--logger", "zap", "--log-level", "warn", "--log-outputs", "stderr",
+            "--listen-client-urls", listening.etcd_client,
+            "--advertise-client-urls", me.etcd_client,
+            "--listen-peer-urls", listening.etcd_peer,
+            "--initial-advertise-peer-urls", me.etcd_peer,
+            "--initial-cluster", ",".join(f"{one.name}={one.etcd_peer}" for one in members.values()),
+            "--auto-compaction-retention", "1h", *tls, "--initial-cluster-state",
+        ]  # fmt: skip
+        self._thread.start()
+
+    def _finds_data(self) -> bool:
+        """The directory alone proves nothing: a disk may belong there."""
+        return (self._directory / "data" / "member" / "wal").exists()
+
+    def _keep(self) -> None:
+        """Start it, and again when it ends by itself."""
+        while _answers(self._me) and not self._ending.wait(END_SECONDS):
+            pass
+        while (state := self._state()) is not None:
+            try:
+                failure = f"etcd exited with status {self._run(state)}: {self.last_message()}"
+            except OSError as error:
+                failure = f"etcd could not be started: {error}"
+            previous, self._failure = self._failure, failure
+            if not self._ending.wait(PAUSE) and failure != previous:
+                log().error("%s. It is restarted; its log is %s", failure, self.log_path)
+
+    def _run(self, state: str) -> int:
+        """Run etcd until it exits, and return its exit status."""
+        with self.log_path.open("ab") as output:
+            self._process = subprocess.Popen(  # noqa: S603  (its arguments are the user's own)
+                [*self._command, state], stdout=output, stderr=output, start_new_session=True
+            )
+            if self._ending.is_set():  # `close` did not see it
+                self._process.kill()
+            while True:
+                with contextlib.suppress(OSError):  # a full disk must not start a second etcd
+                    if disk.file_size(output.fileno()) > MAX_LOG_BYTES:
+                        shutil.copyfile(self.log_path, self.log_path.with_suffix(".log.1"))
+                        output.truncate(0)
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    return self._process.wait(END_SECONDS)
+                self._failure = ""
+
+    def problem(self) -> str:
+        """Why this host's etcd is not running; empty if it is."""
+        if self._failure or _answers(self._me):
+            return self._failure
+        return "its etcd is not running"
+
+    def last_message(self) -> str:
+        """The last entry of etcd's log, without its time; empty if there is none."""
+        try:
+            with self.log_path.open("rb") as file:
+                file.seek(max(0, disk.file_size(file.fileno()) - LOG_TAIL_BYTES))
+                lines = file.read().decode(errors="replace").splitlines()
+        except OSError:
+            return ""
+        for line in reversed(lines):
+            with contextlib.suppress(ValueError, LookupError, TypeError):
+                entry = json.loads(line)
+                return f"{entry['msg']}: {entry['error']}" if "error" in entry else str(entry["msg"])
+        return lines[-1] if lines else ""
+
+    def _state(self) -> str | None:
+        """How it begins: in a new cluster, or in an existing one if this host lost its disk. None if the host ends.
+
+        A cluster is new if no host has data. One without data must not begin as long as another one may have some: with
+        a member that has missed the last changes, it would be a majority that does not know them.
+        """
+        is_told = False
+        while not self._ending.is_set():
+            if self._finds_data():
+                return "new"  # which then has no meaning
+            state = _joined(self._me, self._others)
+            if state is not None:
+                return state
+            if all(map(self._is_new, self._others)):
+                return "new"
+            if not is_told:
+                is_told = True
+                log().warning(
+                    "host %s has no data of etcd, and waits until all hosts run, or most of an earlier cluster",
+                    self._me.name,
+                )
+            self._ending.wait(PAUSE)
+        return None
+
+    def close(self) -> None:
+        """End it."""
+        self._ending.set()
+        if self._process is not None:
+            self._process.terminate()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self._process.wait(END_SECONDS)
+            self._process.kill()
+        else:
+            self._end_left_behind()
+        self._thread.join()
+
+    def _end_left_behind(self) -> None:
+        """End the etcd that a killed process left running on this directory."""
+        for pid, command in disk.processes_with(self._directory / "data" / "member" / "snap" / "db"):
+            if f"--advertise-client-urls {self._me.etcd_client} " in command:
+                with contextlib.suppress(OSError):
+                    os.kill(pid, signal.SIGTERM)
+
+
+def own_etcd(members: Sequence[Member]) -> Etcd:
+    """A client of the etcd that these hosts run."""
+    secret = members[0].secret
+    return Etcd([one.etcd_client for one in members], None if secret is None else secret.connecting)
+
+
+def _check_is_protected(listening: Member, members: Mapping[str, Member]) -> None:
+    """Raise `ConfigError` if etcd would be open to the network, or its members could not verify each other."""
+    secret = listening.secret
+    if secret is None and not ip_address(listening.host).is_loopback:
+        raise ConfigError(
+            f"etcd would listen at {listening.host} without authentication, which not even --insecure allows: create a "
+            "secret with `kafkalite cluster secret` and start all hosts with --secret FILE, or use --etcd URL"
+        )
+    unnamed = sorted({one.host for one in members.values() if secret and not secret.is_valid_for(one.host)})
+    if secret and unnamed:
+        raise ConfigError(
+            f"{secret.path} was not created for {', '.join(unnamed)}: run `kafkalite cluster secret` with the same "
+            "--peers as the hosts, and copy the new file to all of them"
+        )
+
+
+def _tls(program: str, secret: Secret, certificate: Path) -> list[str]:
+    """Options with which etcd answers only those who have the secret. It wants the certificate in a file of its own.
+
+    The key proves who connects, so the source address is not checked: NAT or a second interface changes it. That option
+    has the prefix `experimental` before etcd 3.6.
+    """
+    usage = subprocess.run([program, "--help"], capture_output=True, text=True, check=False)  # noqa: S603  (as above)
+    prefix = "--" if f"--{SKIP_ADDRESS_CHECK}" in usage.stdout + usage.stderr else "--experimental-"
+    certificate.write_text(secret.certificate, encoding="ascii")
+    files = ("cert-file", secret.path), ("key-file", secret.path), ("trusted-ca-file", certificate)
+    options = [f"--{kind}{name}={path}" for kind in ("", "peer-") for name, path in files]
+    return [*options, "--client-cert-auth", "--peer-client-cert-auth", prefix + SKIP_ADDRESS_CHECK]
+
+
+def _joined(me: Member, others: Sequence[Member]) -> str | None:
+    """How an etcd without data begins, if a cluster answers that knows this host; None if none does.
+
+    An existing cluster takes a member back only as another one. It refuses that until its members have seen each other
+    for some seconds. A member that has never run has a name, and no address for clients.
+    """
+    with contextlib.closing(own_etcd(others)) as etcd, contextlib.suppress(Unanswered):
+        members = etcd.call("cluster/member/list", {})["members"]
+        known = next((one for one in members if me.etcd_peer in one["peerURLs"]), None)
+        if known is not None and not known.get("clientURLs"):
+            return "new" if known.get("name") else "existing"
+        if known is not None:
+            etcd.call("cluster/member/remove", {"ID": known["ID"]})
+        etcd.call("cluster/member/add", {"peerURLs": [me.etcd_peer]})
+        return "existing"
+    return None
+
+
+def _answers(me: Member) -> bool:
+    try:
+        socket.create_connection((me.host, me.port + 2), timeout=1).close()
+    except OSError:
+        return False
+    return True

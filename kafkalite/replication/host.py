@@ -1,0 +1,502 @@
+"""Host: what `kafkalite cluster run` runs. A node, and a server for Kafka's clients, around one store.
+
+A host without a store, or with one that is damaged or too old, waits for the leader to send a copy. Whenever this host
+starts or stops leading, its server restarts: clients reconnect, and learn who leads.
+"""
+
+import contextlib
+import errno
+import os
+import socket
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kafkalite import config as settings_table
+from kafkalite.api.store import Store
+from kafkalite.api.store import connect as open_store
+from kafkalite.config import ConfigMapping
+from kafkalite.errors import (
+    ConfigError,
+    CorruptRecordError,
+    KafkaliteError,
+    NotAStoreError,
+    StoreNotFoundError,
+    UnsupportedError,
+)
+from kafkalite.formats.records.checksum import crc32c
+from kafkalite.log import log
+from kafkalite.replication import copying
+from kafkalite.replication.connection import (
+    AHEAD,
+    BUSY,
+    COPY,
+    HELLO,
+    MOST_GREETING_BYTES,
+    STATUS,
+    TAIL,
+    Connection,
+    Message,
+    accept,
+    facts,
+)
+from kafkalite.replication.etcd import Etcd, Unanswered, existing_etcd
+from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
+from kafkalite.replication.leader import LATE
+from kafkalite.replication.member import Member, addresses, parse_peers
+from kafkalite.replication.node import LOOK_SECONDS, MANAGE_SECONDS, Node
+from kafkalite.replication.record import RECORD, ClusterRecord, host_of
+from kafkalite.replication.secret import Secret
+from kafkalite.replication.status import ask, ask_host, peer_problems
+from kafkalite.server.brokers import Brokers, Cluster
+from kafkalite.server.server import Server
+from kafkalite.storage import superblock
+from kafkalite.storage.opening import new_copy
+from kafkalite.storage.place import resolve
+from kafkalite.storage.recovery import End
+from kafkalite.system import disk
+from kafkalite.system.clock import Deadline
+
+__all__ = ["NEW_HOST", "Host", "ask", "ask_host"]
+
+LEAST_HOSTS: Final = 3
+NEW_HOST: Final = "waits for all hosts"
+"""What a host says whose etcd has no data, until etcd answers: see `EtcdProcess`."""
+COPY_SECONDS: Final = 30.0
+"""Seconds that a host waits for a copy before it looks at its own store again."""
+REPORT_SECONDS: Final = 5.0
+"""A host that has to wait says why after this time, and whenever the reason has changed since."""
+
+
+class _Published(NamedTuple):
+    """The published end of a store that is to be replaced, and the era of the segment there."""
+
+    end: End
+    era: int
+
+
+class Host:
+    """One host of a cluster. `run` returns after `stop`, which any thread or signal handler may call."""
+
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        name: str,
+        peers: str,
+        etcd: Sequence[str] = (),
+        secret: Secret | None = None,
+        *,
+        insecure: bool = False,
+        config: ConfigMapping | None = None,
+    ) -> None:
+        crc32c(b"", b"")  # report a missing `wire` extra now, not after the cluster has formed
+        self.members = parse_peers(peers, secret)
+        if name not in self.members:
+            raise ConfigError(f"--name={name!r} is not in --peers={peers!r}: give all hosts the same --peers")
+        if len(self.members) < LEAST_HOSTS:
+            raise ConfigError(f"--peers={peers!r} has {len(self.members)} hosts: give at least {LEAST_HOSTS}")
+        place = resolve(path)
+        if not place.is_directory:
+            raise UnsupportedError(
+                f"{place.path} is a single file, and only a directory can be replicated: copy its topics"
+            )
+        self._settings = settings_table.resolved("server", {}, config)
+        if self._settings["advertised_listeners"] is not None:
+            raise ConfigError("advertised.listeners has no meaning in a cluster: clients connect to the --peers")
+        self.name = name
+        self._secret = secret
+        self._is_insecure = insecure
+        self._is_reached = False
+        """Whether other machines reach this host's address."""
+        self.path: Path = place.path
+        self._urls = list(etcd)
+        self._ending = threading.Event()
+        self._node: Node | None = None
+        self._leader: Connection | None = None
+        """The connection over which a copy comes."""
+        self._own_etcd: EtcdProcess | None = None
+        self._problem = ""
+        """What this host waits for, for `kafkalite cluster status`."""
+        self._published: _Published | None = None
+        """Of the store that is to be replaced; None if there is none, or it cannot be opened."""
+        self._got_damage = False
+        """Whether the last copy from a leader failed verification."""
+
+    def stop(self) -> None:
+        """End this host's part in the cluster."""
+        self._ending.set()
+        if self._node is not None:
+            self._node.changed.set()
+        if self._leader is not None:
+            self._leader.hang_up()
+
+    def run(self) -> None:
+        """Take part until `stop`. Raises `ConfigError` if this host cannot, or its store must not be replaced."""
+        self._listening().close()  # raises what stands in the way, before anything runs
+        if self._urls:
+            etcd = existing_etcd(self._urls)
+        else:
+            directory = self.path.with_name(f"{self.path.name}-etcd")
+            self._own_etcd = EtcdProcess(directory, self.name, self.members, _is_new)
+            etcd = own_etcd(sorted(self.members.values(), key=lambda member: member.name != self.name))
+        try:
+            role = NEW_HOST if self._own_etcd is not None and not self._own_etcd.has_data else "waits for etcd"
+            with self._listening() as listening, self._answering(listening, role):
+                self._record(etcd)
+            while not self._ending.is_set():
+                if self._run_store(etcd) and not self._ending.is_set():
+                    self._receive_copy(etcd)
+        finally:
+            etcd.close()
+            if self._own_etcd is not None:
+                self._own_etcd.close()
+
+    def _run_store(self, etcd: Etcd) -> bool:
+        """Take part with this host's store; return whether it needs a copy of the leader's instead."""
+        self._published, self._problem = None, ""
+        with self._listening() as listening:
+            with self._answering(listening, "waits for the cluster"):
+                record = self._record_or_founding(etcd)
+            if self._ending.is_set():
+                return False
+            with self._answering(listening, "opens its store"):
+                store = self._open(record)
+        if store is None:
+            return True
+        with store:
+            try:
+                return self._take_part(store, etcd)
+            except CorruptRecordError as error:
+                self._report_damage(error, record)
+                return True
+            finally:
+                now = store._engine.index.positions()
+                self._published = _Published(End(now.tail, now.chain), now.era)
+
+    # Waiting
+
+    @contextlib.contextmanager
+    def _answering(self, listening: socket.socket, role: str, *, is_copying: bool = False) -> Iterator[None]:
+        """A block in which a thread tells whoever asks what this host is doing."""
+        is_over = threading.Event()
+
+        def answer() -> None:
+            while not is_over.is_set():
+                with contextlib.suppress(OSError, ValueError):
+                    accepted, _ = listening.accept()
+                    with accepted, contextlib.closing(accept(accepted, LATE, self._secret)) as connection:
+                        kind = connection.receive(MOST_GREETING_BYTES).kind
+                        if kind == STATUS:
+                            self._send_status(connection, role)
+                        elif kind == HELLO and is_copying:
+                            connection.send(Message(BUSY))
+                is_over.wait(0.01)  # `accept` fails at once while no descriptor is free
+
+        listening.settimeout(MANAGE_SECONDS)
+        thread = threading.Thread(target=answer, name=f"kafkalite-host-{self.name}", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            is_over.set()
+            thread.join()
+
+    def _send_status(self, connection: Connection, role: str) -> None:
+        status = facts(role=role, members=addresses(self.members), epoch=self._stored_epoch(), problem=self._problem)
+        connection.send(Message(STATUS, body=status))
+
+    def _stored_epoch(self) -> int | None:
+        """The highest epoch in which this host's store took part: 0 if there is none, None if it cannot be read."""
+        found = None
+        with contextlib.suppress(KafkaliteError, OSError):
+            file = disk.OpenFile(disk.open_file(resolve(self.path).file, write=False))
+            found = superblock.read(file.fd, str(self.path))
+        return found.epoch if found is not None else None if self._has_segments() else 0
+
+    def _has_segments(self) -> bool:
+        return any(self.path.glob("*.segment"))
+
+    def _wait(self, obstacle: Callable[[], str], details: Callable[[], Sequence[str]] = tuple) -> None:
+        """Return when `obstacle` returns an empty text, or this host stops. Meanwhile log why it waits."""
+        report, logged, before = Deadline(REPORT_SECONDS), "", self._problem
+        while not self._ending.is_set() and (found := obstacle()):
+            if report.passed():
+                report, self._problem = Deadline(REPORT_SECONDS), "; ".join([found, *details()])
+                if self._problem != logged:
+                    log().warning("host %s cannot start yet: %s", self.name, logged := self._problem)
+            elif not logged:
+                self._problem = found
+            self._ending.wait(LOOK_SECONDS)
+        self._problem = before
+
+    def _record(self, etcd: Etcd) -> ClusterRecord | None:
+        """The cluster's record, once etcd answers; None for a new cluster, or if this host stops."""
+        value = None
+
+        def obstacle() -> str:
+            nonlocal value
+            try:
+                value = etcd.get(RECORD)[0].value
+            except Unanswered as error:
+                return str(error)
+            return ""
+
+        self._wait(obstacle, self._etcd_problems)
+        return ClusterRecord(**value) if value else None
+
+    def _etcd_problems(self) -> list[str]:
+        """What may keep etcd from answering."""
+        own = self._own_etcd
+        if own is None:
+            return [f"check --etcd {', '.join(self._urls)} and the ETCDCTL_ variables"]
+        found = [*peer_problems(self.members, self.name), own.problem() or own.last_message()]
+        return [*filter(None, found), f"etcd uses ports {own.ports}, and its log is {own.log_path}"]
+
+    def _record_or_founding(self, etcd: Etcd) -> ClusterRecord | None:
+        """As `_record`. A host that would found a cluster first waits until every peer confirms that it was in none.
+
+        Otherwise an empty directory or an old backup would take the place of the real store once etcd lost its data.
+        """
+        record = None
+
+        def obstacle() -> str:
+            nonlocal record
+            record = self._record(etcd)
+            if record is not None or not self._is_first or self._stored_epoch():
+                return ""
+            epochs = {name: ask_host(one).get("epoch") for name, one in self.members.items() if name != self.name}
+            if older := [name for name, epoch in epochs.items() if epoch]:
+                return (
+                    f"etcd has no record of a cluster, but the stores of {', '.join(older)} belong to one. If --etcd "
+                    "is right, its data was lost: run `kafkalite cluster recover`"
+                )
+            unknown = [name for name, epoch in epochs.items() if epoch is None]
+            return f"{', '.join(unknown)} must first confirm that they have no replica yet" if unknown else ""
+
+        self._wait(obstacle, lambda: peer_problems(self.members, self.name))
+        return record
+
+    # The store
+
+    @property
+    def _is_first(self) -> bool:
+        return self.name == next(iter(self.members))
+
+    def _open(self, record: ClusterRecord | None) -> Store | None:
+        """Open this host's copy; None if it needs one from the leader. The first host of `--peers` begins a cluster."""
+        is_first = record is None and self._is_first
+        try:
+            store = open_store(self.path, create=is_first)
+        except StoreNotFoundError:
+            return None
+        except (CorruptRecordError, NotAStoreError) as error:
+            if isinstance(error, NotAStoreError) and not self._has_segments():
+                raise
+            self._report_damage(error, record)
+            return None
+        try:
+            self._check(store, record, is_first=is_first)
+        except BaseException:
+            store.close()
+            raise
+        return store
+
+    def _report_damage(self, error: KafkaliteError, record: ClusterRecord | None) -> None:
+        """Raise the error unless there is a cluster that can replace the store."""
+        if record is None:
+            raise error
+        self._problem = f"its store is damaged: {error}"
+        log().error("%s is damaged, and is replaced by a copy of the leader's: %s", self.path, str(error))
+
+    def _check(self, store: Store, record: ClusterRecord | None, *, is_first: bool) -> None:
+        """Refuse a store that is not a copy of this cluster's; make the first host's store one."""
+        engine = store._engine
+        if record is not None and record.store != engine.journal.store_id.hex():
+            raise ConfigError(
+                f"{self.path} is a copy of another store than the cluster's: start this host with an empty directory, "
+                "or with the --peers and --etcd of its own cluster"
+            )
+        known = () if record is None else map(host_of, (record.leader, *record.in_sync))
+        missing = sorted(set(known) - self.members.keys())
+        if missing:
+            raise ConfigError(
+                f"--peers lacks {', '.join(missing)}, which the cluster's record in etcd names: give all hosts "
+                "the same --peers"
+            )
+        if engine.replica[0]:
+            return
+        if not is_first:
+            raise ConfigError(
+                f"{self.path} is a store that is in no cluster: only the first host of --peers can bring one into a "
+                "new cluster. Start this host with an empty directory"
+            )
+        durability = engine.settings()["durability"]
+        if durability != "commit":
+            raise ConfigError(
+                f"{self.path} has durability={durability!r}, and a replicated store needs 'commit': "
+                "store.alter(durability='commit') changes it"
+            )
+        if self._is_reached and not self._is_insecure and not store.users():
+            raise ConfigError(
+                f"other machines reach this host, and {self.path} has no user who could log in. Add one before the "
+                f"cluster begins, with `kafkalite user add {self.path} NAME`, or let everybody read and write "
+                "everything with --insecure"
+            )
+        engine.note_replica(new_copy(), 0)
+
+    # Without a store
+
+    def _receive_copy(self, etcd: Etcd) -> None:
+        """Wait until a leader connects, and receive its store.
+
+        If none comes, return: this host's own store may be one of those that may lead.
+        """
+        deadline, report = Deadline(COPY_SECONDS), Deadline(REPORT_SECONDS)
+        log().warning("%s waits for a copy of the leader's store", self.path)
+        with self._listening() as listening:
+            listening.settimeout(LOOK_SECONDS)
+            while not self._ending.is_set() and not deadline.passed():
+                try:
+                    accepted, _ = listening.accept()
+                except TimeoutError:
+                    if report.passed():
+                        report = Deadline(None)
+                        self._report_no_leader(listening)
+                    continue
+                try:
+                    with contextlib.closing(accept(accepted, 2 * LATE, self._secret)) as connection:
+                        if self._is_copied(connection, etcd, listening):
+                            return
+                except ConfigError:
+                    raise
+                except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:  # also a bad message
+                    log().warning("%s has not got a copy yet: %s", self.path, str(error))
+                    self._got_damage = self._got_damage or isinstance(error, CorruptRecordError)
+                    accepted.close()
+
+    def _report_no_leader(self, listening: socket.socket) -> None:
+        with self._answering(listening, "waits for a copy"):
+            found = peer_problems(self.members, self.name) or ["`kafkalite cluster status` shows the other hosts"]
+        log().warning("host %s cannot start yet: no leader has sent it a copy; %s", self.name, "; ".join(found))
+
+    def _is_copied(self, connection: Connection, etcd: Etcd, listening: socket.socket) -> bool:
+        """Answer one connection; return whether this host should open its store again."""
+        hello, published = connection.receive(MOST_GREETING_BYTES), self._published
+        if hello.kind == STATUS:
+            self._send_status(connection, "waits for a copy")
+        if hello.kind != HELLO:
+            return False
+        record = self._record(etcd)
+        if record is None or (record.epoch, record.store) != (hello.epoch, hello.facts["store"]):
+            return False  # etcd knows no such leader
+        if hello.facts.get("is_damaged"):  # the leader cannot help, and may need this copy to commit
+            return published is not None
+        boundaries, era = ([], 0) if published is None else ([published.end], published.era)
+        tail = facts(copy="", boundaries=boundaries, published_era=era, got_damage=self._got_damage)
+        self._got_damage = False
+        connection.send(Message(TAIL, hello.epoch, body=tail))
+        connection.socket.settimeout(copying.TIMEOUT)  # the leader waits for its cleaner first
+        self._leader = connection
+        try:
+            kind = b"" if self._ending.is_set() else connection.receive().kind
+            if kind == AHEAD:
+                raise self._ahead()
+            if kind == COPY:
+                with self._answering(listening, "receives a copy", is_copying=True):
+                    keeps_old = published is None and self._has_segments()
+                    copying.receive(connection.socket, self.path, hello.epoch, keeps_old=keeps_old)
+        finally:
+            self._leader = None
+        return kind == COPY
+
+    def _ahead(self) -> ConfigError:
+        return ConfigError(
+            f"{self.path} has acknowledged records that the cluster's leader lacks, so it is not replaced, and host "
+            f"{self.name} stops. The leader may have been restored from a backup, or chosen with `recover --force`. "
+            "Save the records that you need (`kafkalite consume`), move the directory away, and start this host again"
+        )
+
+    def _listening(self) -> socket.socket:
+        """The port for the other hosts. Raises `ConfigError` if this host cannot be the one that `--peers` names."""
+        host, port = self.members[self.name].replication
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        try:
+            listening = socket.create_server((host, port), family=family)
+        except OSError as error:
+            raise self._misplaced(host, port, error) from None
+        self._is_reached = not ip_address(listening.getsockname()[0]).is_loopback
+        if not self._is_reached or self._secret is not None or self._is_insecure:
+            return listening
+        listening.close()
+        raise ConfigError(
+            f"other machines reach {host}, and could read and change this store: make a secret with `kafkalite cluster "
+            "secret`, copy it to all hosts, and start them with --secret FILE. If nobody in that network can do harm, "
+            "--insecure with an existing --etcd works too"
+        )
+
+    def _misplaced(self, host: str, port: int, error: OSError) -> ConfigError:
+        if error.errno == errno.EADDRINUSE:
+            hint = (
+                f"another process has that port. If host {self.name} runs already, end it first; if this is another "
+                "host, give --name its own name"
+            )
+        else:
+            hint = f"that is where --peers has host {self.name}: give --name the name of this machine, or mend --peers"
+        return ConfigError(f"cannot listen at {host}, port {port} ({error.strerror or error}): {hint}")
+
+    # With a store
+
+    def _take_part(self, store: Store, etcd: Etcd) -> bool:
+        """Run the node and the server, until this host ends or needs another copy; return whether it needs one."""
+        with self._listening() as listening:
+            own = self._own_etcd
+            self._node = node = Node(
+                store._engine, self.name, self.members, etcd, listening, str if own is None else own.problem
+            )
+            try:
+                while True:
+                    node.changed.clear()  # before the look, so that no signal is missed
+                    if self._ending.is_set() or node.ended.is_set():
+                        break
+                    self._serve(store, node)
+            finally:
+                self._node = None
+                node.close()
+        if node.is_ahead:
+            raise self._ahead()
+        if node.scrubber.damage:
+            self._problem = f"its store is damaged: {node.scrubber.damage}"
+        return node.needs_copy
+
+    def _serve(self, store: Store, node: Node) -> None:
+        """Serve Kafka clients until this host's role changes."""
+        me = self.members[self.name]
+        cluster = Cluster(node.is_leading, lambda: _brokers(node), node.forward)
+        tls = None if self._secret is None else self._secret.for_clients
+        try:
+            server = Server(store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster)
+        except OSError as error:
+            raise self._misplaced(me.host, me.port, error) from None
+        with server:
+            node.answer = server._answer if cluster.is_leading else None
+            node.changed.wait()
+            node.answer = None
+
+
+def _brokers(node: Node) -> Brokers:
+    """The cluster as Kafka's clients see it. A host names itself as the leader only while it accepts appends."""
+    ids = {name: number for number, name in enumerate(sorted(node.members), 1)}
+    record, is_isolated = node.record, node.is_isolated
+    addresses = {ids[one.name]: (one.host, one.port) for one in node.members.values()}
+    if record is None or is_isolated:
+        return Brokers(addresses, -1, (), node.epoch, is_isolated)
+    leader = host_of(record.leader)
+    is_absent = leader == node.name and not node.is_leading
+    in_sync = sorted({ids[host_of(copy)] for copy in record.in_sync})
+    return Brokers(addresses, -1 if is_absent else ids[leader], in_sync, record.epoch)
+
+
+def _is_new(member: Member) -> bool:
+    return ask_host(member).get("role") == NEW_HOST

@@ -1,0 +1,477 @@
+"""Leader: one copy leads the cluster for one epoch.
+
+Each commit is flushed here, while a thread for each of the other hosts sends it. It is published when all copies in
+sync have it on disk. Who is in sync changes in this order:
+
+- A copy that has caught up is first waited for, then added in etcd; and not before it has all that the leader found
+  when it took over.
+- A copy that is late is first removed in etcd, and only then no longer waited for.
+
+If anything fails, or it reaches neither etcd nor a follower, the leader ends its epoch. What it has sent by then has
+an unknown outcome: the next leader decides.
+"""
+
+import contextlib
+import ssl
+import threading
+from collections.abc import Callable, Mapping
+from itertools import pairwise
+from typing import Any, Final
+
+from kafkalite.errors import (
+    CorruptRecordError,
+    KafkaliteError,
+    NotEnoughReplicasError,
+    NotLeaderError,
+    OutcomeUnknownError,
+    StoreBusyError,
+)
+from kafkalite.log import log
+from kafkalite.replication import copying
+from kafkalite.replication.connection import (
+    ACK,
+    AHEAD,
+    BLOCKED,
+    BUSY,
+    COPY,
+    DATA,
+    HELLO,
+    NEW,
+    PING,
+    REFUSED,
+    START,
+    Connection,
+    Message,
+    connect_to_trusted,
+    facts,
+)
+from kafkalite.replication.etcd import Etcd, Found, Unanswered
+from kafkalite.replication.member import Member
+from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, ClusterRecord
+from kafkalite.replication.scrubber import Scrubber, verify
+from kafkalite.storage import segment
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.recovery import End, whole_path
+from kafkalite.system import clock, disk
+from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import CleanerLock
+
+LATE: Final = 2.0
+"""Seconds after which a copy in sync is removed, if it has not acknowledged what there was."""
+ISOLATION_SECONDS: Final = 4.0
+"""A host that has reached neither etcd nor the other end of replication for this long is isolated."""
+RETAIN_SECONDS: Final = 60.0
+"""How long segments are retained for a replica that is behind and gets no closer."""
+MAX_COPY_PAUSE: Final = 30.0
+"""After a failed copy the leader pauses, twice as long each time, so that its cleaner can run."""
+CONFIRM_TIMEOUT: Final = 10.0
+"""Seconds that a commit waits for the other hosts."""
+IDLE: Final = 0.25
+"""Seconds between two messages when there is nothing to send."""
+ANNOUNCE: Final = 0.002
+"""Seconds that the news of a published commit waits for the next commit."""
+PAUSE: Final = 0.05
+FLOOR_SECONDS: Final = 1.0
+PIECE_BYTES: Final = 1 << 20
+
+
+class Leader:
+    """The `Leadership` of the engine, for one epoch. `end` is where the journal ends, with this epoch's segment."""
+
+    def __init__(
+        self, engine: Engine, me: str, others: Mapping[str, Member], found: Found, end: End, published: End,
+        look: Callable[[], object], scrubber: Scrubber,
+    ) -> None:  # fmt: skip
+        self.engine = engine
+        self.me = me
+        self.record = ClusterRecord(**found.value)
+        self._written = found
+        self.end = end
+        self.found = end
+        """What this leader has to make sure before it accepts appends."""
+        self.published = published
+        self.is_open = False
+        self.is_blocked = False
+        """Whether etcd does not answer while a copy is late: a follower that reaches etcd may take over."""
+        self.ended = ""
+        """Why it ended; empty while it leads."""
+        self.scrubber = scrubber
+        self.token = disk.random_bytes(16).hex()
+        """Only followers learn it. They present it when they forward a request in the name of a client."""
+        self.reached = clock.monotonic()
+        """When a follower last answered."""
+        self._waits_for = set(self.record.in_sync)
+        self._floor = (0.0, 0)
+        self.look = look
+        """Makes the node look at once."""
+        self.changed = threading.Condition()
+        self.peers = [_Peer(self, member) for member in others.values()]
+        for peer in self.peers:
+            threading.Thread(target=peer.run, name=f"kafkalite-to-{peer.member.name}", daemon=True).start()
+
+    # Appending
+
+    def check(self) -> None:
+        """See `Leadership`."""
+        if self.ended:
+            raise NotLeaderError(f"this host no longer leads the cluster: {self.ended}")
+        late = [name for name in self.record.in_sync if self._is_late(name)]
+        if not self.is_open or len(self.record.in_sync) - len(late) < MIN_IN_SYNC:
+            raise NotEnoughReplicasError(
+                f"in sync are {', '.join(self.record.in_sync)}, of which this leader does not reach "
+                f"{', '.join(late) or 'all'}: at least {MIN_IN_SYNC} copies must have a commit"
+            )
+
+    def confirm(self, end: int, chain: int) -> None:
+        """See `Leadership`."""
+        deadline = Deadline(CONFIRM_TIMEOUT)
+        try:
+            start = self.end.position
+            with self.changed:
+                self.end = End(end, chain)
+                self.changed.notify_all()
+            self.engine.journal.flush(start, end)
+            with self.changed:
+                while not self._is_confirmed(self.end):
+                    if self.ended or deadline.passed():
+                        missing = [name for name in self._waits_for if self._acknowledged(name) < end]
+                        raise OutcomeUnknownError(
+                            f"the commit was appended, and {', '.join(missing) or 'etcd'} did not confirm it"
+                            f"{': ' + self.ended if self.ended else ''}; the next leader decides whether it counts"
+                        )
+                    self.changed.wait(deadline.left())
+                self.published = self.end
+                self.changed.notify_all()
+        except BaseException as error:
+            self.stop(str(error) or type(error).__name__)
+            if isinstance(error, OutcomeUnknownError):
+                raise
+            raise OutcomeUnknownError(f"the commit was appended, and not confirmed: {error}") from error
+
+    def fail(self, error: BaseException) -> OutcomeUnknownError:
+        """See `Leadership`."""
+        self.stop(f"a commit is not in the index: {error}")
+        return OutcomeUnknownError(
+            f"the commit was appended, and will be visible soon; this host could not write it into its index: {error}"
+        )
+
+    def _is_confirmed(self, end: End) -> bool:
+        """Whether all that must have the journal up to `end` have it. Under `changed`."""
+        return (
+            not self.ended
+            and len(self.record.in_sync) >= MIN_IN_SYNC
+            and all(self._acknowledged(name) >= end.position for name in self._waits_for)
+        )
+
+    def _acknowledged(self, name: str) -> int:
+        if name == self.me:
+            return self.end.position
+        return max((peer.acknowledged for peer in self.peers if peer.copy == name), default=0)
+
+    def _is_late(self, name: str) -> bool:
+        """Whether a copy has not acknowledged for some time what there was."""
+        seen = max((peer.seen for peer in self.peers if peer.copy == name), default=self.peers[0].begun)
+        return name != self.me and clock.monotonic() - seen > LATE
+
+    def stop(self, why: str) -> None:
+        """End the epoch here. Idempotent."""
+        with self.changed:
+            if not self.ended:
+                self.ended = why
+                log().warning("%s ends epoch %d: %s", self.me, self.record.epoch, why)
+            self.changed.notify_all()
+        for peer in self.peers:
+            if peer.connection is not None:
+                peer.connection.hang_up()
+        self.look()
+
+    # Who is in sync
+
+    def in_sync_now(self) -> list[str]:
+        """The members of `in_sync` that are connected and not late. etcd's record keeps two even if one is dead."""
+        live = {self.me, *(peer.copy for peer in self.peers if peer.is_live)}
+        return [name for name in self.record.in_sync if name in live and not self._is_late(name)]
+
+    def has_intact_successor(self) -> bool:
+        """Whether a replica without known damage could take over."""
+        in_sync = self.in_sync_now()
+        return any(peer.copy in in_sync and not peer.is_damaged for peer in self.peers)
+
+    def open_if_confirmed(self) -> bool:
+        """Return True once: when all in sync have what this leader found."""
+        with self.changed:
+            if self.is_open or not self._is_confirmed(self.found):
+                return False
+            self.published = self.found
+            return True
+
+    def manage(self, etcd: Etcd) -> None:
+        """Bring etcd's record up to date. It asks etcd at least once a second. Raises `Unanswered`."""
+        wanted = list(self.record.in_sync)
+        with self.changed:
+            for peer in self.peers:
+                if peer.copy not in wanted and peer.is_live and self._has_caught_up(peer):
+                    self._waits_for.add(peer.copy)
+                    if peer.acknowledged >= max(self.published.position, self.found.position):
+                        wanted.append(peer.copy)
+            for name in [name for name in wanted if self._is_late(name)]:
+                if len(wanted) > MIN_IN_SYNC:
+                    wanted.remove(name)
+            is_late_waited_for = any(self._is_late(name) for name in self._waits_for - set(wanted))
+        if wanted == list(self.record.in_sync) and not is_late_waited_for:
+            self.is_blocked = False
+            self._compare(etcd)
+            return
+        try:
+            is_written, found = etcd.replace(RECORD, self._written, self.record._replace(in_sync=wanted).to_write())
+        except Unanswered:  # it may be carried out later: go on waiting for both
+            self.is_blocked = any(map(self._is_late, self.record.in_sync))
+            raise
+        self.is_blocked = False
+        record = ClusterRecord(**found.value) if found.value else None
+        if record is None or record.term != self.record.term:
+            self.stop(f"etcd names another leader: {record}")
+            return
+        with self.changed:
+            self.record, self._written = record, found
+            if is_written:
+                self._waits_for = set(wanted)
+            else:  # an earlier request of ours came through: wait for those as well
+                self._waits_for |= set(record.in_sync)
+            self.changed.notify_all()
+        log().info("in sync are %s", ", ".join(record.in_sync))
+
+    def _has_caught_up(self, peer: "_Peer") -> bool:
+        return not self._is_late(peer.copy) and peer.acknowledged + PIECE_BYTES >= self.end.position
+
+    def _compare(self, etcd: Etcd) -> None:
+        """Learn now and then whether another host leads by now, and note what is published: a copy that was set back
+        to an earlier state must not lead.
+        """
+        now, published = clock.monotonic(), self.published
+        noted_at, position = self._floor
+        if now - noted_at > FLOOR_SECONDS:
+            (found,) = etcd.get(RECORD)
+            if found.value and found.value["epoch"] > self.record.epoch:
+                self.stop(f"etcd names another leader: {found.value['leader']}")
+            elif self.is_open and position != published.position:
+                etcd.put(FLOOR, list(published))
+                position = published.position
+            self._floor = now, position
+
+
+class _Retention:
+    """Locks the cleaner out while a replica catches up, so that the segments that it needs next are not freed."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._lock = contextlib.ExitStack()
+        self._deadline: Deadline | None = None
+        self._min_lag: int | None = None
+
+    def begin(self, timeout: float) -> None:
+        """Raises `StoreBusyError` if the cleaner is still running after `timeout` seconds."""
+        if self._deadline is None:
+            self._lock.enter_context(CleanerLock(self._engine.here().file, shared=True, timeout=timeout))
+            self._deadline, self._min_lag = Deadline(RETAIN_SECONDS), None
+
+    def extend(self) -> None:
+        if self._deadline is not None:
+            self._deadline = Deadline(RETAIN_SECONDS)
+
+    def update(self, lag: int | None) -> None:
+        """Release the lock if the replica has caught up, or gets no closer. `lag` is None while it reads a copy."""
+        if self._deadline is None:
+            return
+        if lag and (self._min_lag is None or lag < self._min_lag):
+            self._min_lag = lag
+            self.extend()
+        elif lag == 0 or self._deadline.passed():
+            self.release()
+
+    def release(self) -> None:
+        self._deadline = None
+        self._lock.close()
+
+
+class _Peer:
+    """The connection to one of the other hosts."""
+
+    def __init__(self, leader: Leader, member: Member) -> None:
+        self._leader = leader
+        self.member = member
+        self.connection: Connection | None = None
+        self.copy = ""
+        """Its copy, once it is known: `host:copy`."""
+        self.acknowledged = 0
+        self.begun = self.seen = clock.monotonic()
+        """When it last had all that there was at some moment."""
+        self.is_live = False
+        self.is_damaged = False
+        self._retention = _Retention(leader.engine)
+        self._is_copying = False
+        """Whether the host was sent a copy, and has not followed since."""
+        self._copy_pause = 1.0
+        self._is_stranger = False
+        """Whether it was logged that this host has another secret."""
+        self._told = 0
+
+    def run(self) -> None:
+        try:
+            while not self._leader.ended:
+                self._connect()
+                self._retention.update(None if self._is_copying else 0)
+                clock.sleep(PAUSE)
+        finally:
+            self._retention.release()
+
+    def _connect(self) -> None:
+        try:
+            self.connection = connect_to_trusted(self.member.replication, LATE, self.member.secret)
+            self._speak(self.connection)
+        except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:
+            if isinstance(error, CorruptRecordError):  # the next commits were freed, or this journal is damaged
+                self._leader.scrubber.suspect()
+            if self.is_live:
+                log().info("the connection to %s ended: %s", self.member.name, str(error))
+            elif isinstance(error, ssl.SSLCertVerificationError) and not self._is_stranger:
+                self._is_stranger = True
+                log().error("%s has another secret: copy this host's --secret to it", self.member.name)
+        finally:
+            self.is_live = False
+            if self.connection is not None:
+                self.connection.close()
+
+    def _speak(self, connection: Connection) -> None:
+        leader = self._leader
+        epoch, is_damaged = leader.record.epoch, bool(leader.scrubber.damage)
+        greeting = facts(leader=leader.me, store=leader.record.store, token=leader.token, is_damaged=is_damaged)
+        connection.send(Message(HELLO, epoch, body=greeting))
+        answer = connection.receive()
+        if answer.kind == REFUSED:
+            if answer.epoch > epoch:
+                leader.stop(f"{self.member.name} knows epoch {answer.epoch}")
+        elif answer.kind == BUSY:
+            self._retention.extend()
+        elif self._start(connection, answer.facts):
+            while not leader.ended and is_damaged == bool(leader.scrubber.damage):
+                self._send_next(connection)
+
+    def _start(self, connection: Connection, tail: Mapping[str, Any]) -> bool:
+        """Answer TAIL; return whether the replica can follow from here on."""
+        leader = self._leader
+        epoch, copy, boundaries = leader.record.epoch, tail["copy"], [End(*one) for one in tail["boundaries"]]
+        if tail.get("got_damage"):
+            leader.scrubber.suspect()
+        with leader.changed:
+            end, published = leader.end, leader.published
+        common = next((one for one in boundaries[::-1] if self._has(one, end)), None)
+        if common is None and boundaries and self._lacks(boundaries[0], tail["published_era"], end):
+            connection.send(Message(AHEAD, epoch))
+            return False
+        if common is None or not copy or not self._can_continue(common, published):
+            self._replace(connection, is_ready=not copy)
+            return False
+        if copy in leader.record.in_sync and common.position < published.position:
+            connection.send(Message(NEW, epoch))
+            return False
+        if copy not in leader.record.in_sync and not leader.scrubber.damage:
+            with contextlib.suppress(StoreBusyError):
+                self._retention.begin(0)
+        connection.send(Message(START, epoch, published.position, common.position))
+        self._take(connection.receive(), common.position)
+        with leader.changed:
+            self.copy, self.acknowledged, self._told = copy, common.position, 0
+            self.is_live, self.is_damaged = True, bool(tail.get("is_damaged"))
+        self._is_copying, self._copy_pause = False, 1.0
+        return True
+
+    def _replace(self, connection: Connection, *, is_ready: bool) -> None:
+        """Have the host close its store, or send it this one if it `is_ready`. A damaged leader has none to give."""
+        leader = self._leader
+        if leader.scrubber.damage:
+            return
+        if not is_ready:
+            connection.send(Message(COPY, leader.record.epoch))
+        elif self._is_copying:  # the last copy failed, as on a full disk
+            self._is_copying = False
+            self._retention.release()
+            connection.hang_up()
+            with leader.changed:
+                leader.changed.wait_for(lambda: leader.ended, self._copy_pause)
+            self._copy_pause = min(2 * self._copy_pause, MAX_COPY_PAUSE)
+        else:
+            log().info("%s gets a whole copy", self.member.name)
+            self._retention.begin(DEFAULT_TIMEOUT)
+            self._is_copying = True
+            connection.send(Message(COPY, leader.record.epoch))
+            copying.send(leader.engine, connection.socket)
+            self._retention.extend()
+
+    def _has(self, boundary: End, end: End) -> bool:
+        try:
+            return self._leader.engine.journal.chain_at(boundary.position, *end) == boundary.chain
+        except CorruptRecordError:  # the segment was removed
+            return False
+
+    def _can_continue(self, boundary: End, published: End) -> bool:
+        """Whether the cleaner has freed nothing after a boundary. A freed segment's first frames may still verify."""
+        if segment.number_of(boundary.position) >= segment.number_of(published.position):
+            return True
+        journal = self._leader.engine.journal
+        return not any(
+            journal.mark(header, following.predecessor, following.predecessor_chain)
+            for header, following in pairwise(whole_path(journal, published.position).headers)
+            if following.predecessor > max(boundary.position, header.start)
+        )
+
+    def _lacks(self, boundary: End, era: int, end: End) -> bool:
+        """Whether this journal never had a boundary that it does not have now. `era` is that of the boundary's segment.
+
+        If the cleaner has freed the segment, the remaining headers decide: an era has only one leader, and so only one
+        history. Raises `CorruptRecordError` if the boundary is missing because this journal is damaged.
+        """
+        engine, number = self._leader.engine, segment.number_of(boundary.position)
+        headers = whole_path(engine.journal, end.position).headers
+        if number < headers[0].number:
+            return era > headers[0].era
+        for header, following in pairwise(headers):
+            last = End(following.predecessor, following.predecessor_chain)
+            if header.number == number and engine.journal.mark(header, *last):
+                return era != header.era or boundary.position > last.position
+        sum(verify(engine, number))
+        return True
+
+    def _send_next(self, connection: Connection) -> None:
+        """Send the next commits, or the news that others are published, or show that this leader lives."""
+        leader = self._leader
+        with leader.changed:
+            pause = ANNOUNCE if self._told < leader.published.position else IDLE
+            leader.changed.wait_for(lambda: leader.ended or self.acknowledged < leader.end.position, pause)
+            end, published = leader.end.position, leader.published.position
+        epoch, at = leader.record.epoch, self.acknowledged
+        if at < end:
+            start, data, at = leader.engine.journal.commits(at, end, PIECE_BYTES)
+            connection.send(Message(DATA, epoch, published, start, data))
+        else:
+            connection.send(Message(BLOCKED if leader.is_blocked else PING, epoch, published))
+        self._told = published
+        self._take(connection.receive(), at)
+        with leader.changed:
+            self.acknowledged = at
+            leader.reached = clock.monotonic()
+            if at >= end:
+                self.seen = leader.reached
+            leader.changed.notify_all()
+        self._retention.update(end - at)
+        if not leader.is_open:
+            leader.look()
+
+    def _take(self, answer: Message, position: int) -> None:
+        if (answer.kind, answer.epoch, answer.position) != (ACK, self._leader.record.epoch, position):
+            raise ConnectionError(f"{self.member.name} answered {answer[:4]}, and {position:#x} was expected")
+
+
+def new_term() -> str:
+    """A name for the time of one leader."""
+    return disk.random_bytes(8).hex()

@@ -1,0 +1,529 @@
+"""Node: this host's part in the cluster. It follows a leader, or leads.
+
+One thread looks at etcd's record. As a follower, it takes over when the leader is silent: a time decides when that is
+tried, and etcd's compare-and-set whether it happens. Another thread accepts connections of leaders. `_turn` is held for
+each step of the follower, and for each change of roles.
+"""
+
+import contextlib
+import hmac
+import socket
+import threading
+from collections.abc import Callable, Mapping
+from concurrent.futures import CancelledError, Future
+from typing import Any, Final
+
+from kafkalite.errors import CorruptRecordError, KafkaliteError
+from kafkalite.log import log
+from kafkalite.replication.connection import (
+    ACK,
+    AHEAD,
+    BLOCKED,
+    COPY,
+    DATA,
+    FORWARD,
+    HELLO,
+    MOST_GREETING_BYTES,
+    NEW,
+    REFUSED,
+    START,
+    STATUS,
+    TAIL,
+    Connection,
+    Message,
+    accept,
+    connect,
+    connect_to_trusted,
+    facts,
+)
+from kafkalite.replication.etcd import Etcd, Found, Unanswered
+from kafkalite.replication.leader import ISOLATION_SECONDS, LATE, Leader, new_term
+from kafkalite.replication.member import Member, addresses
+from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, ClusterRecord, host_of
+from kafkalite.replication.scrubber import Scrubber
+from kafkalite.server.brokers import Envelope
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.follower import Follower
+from kafkalite.storage.leadership import write_leader
+from kafkalite.storage.opening import new_copy
+from kafkalite.system import clock
+
+SILENCE: Final = 3.0
+"""Seconds without a word from the leader, after which a copy in sync takes over. A leader that lives removes a copy
+from `in_sync` before.
+"""
+REST: Final = 3 * SILENCE
+"""Seconds for which a copy does not take over again after it failed to, as with a full disk."""
+TAKEOVER_TIMEOUT: Final = 3.0
+LOOK_SECONDS: Final = 0.2
+MANAGE_SECONDS: Final = 0.05
+TRIES: Final = 10
+"""Connections to the host of a lost leader: its process may still be closing its port."""
+REFUSALS: Final = 3
+"""Refused connections in a row after which the leader's process counts as dead. One refusal may have other causes."""
+VERIFY_SECONDS: Final = 5.0
+"""How long a node waits for the scrubber's first pass before it takes part. A large store is verified afterwards."""
+MAX_FORWARDED_BYTES: Final = 1 << 20
+
+
+class Node:
+    """The store is open, and is a copy of a replicated one."""
+
+    def __init__(
+        self, engine: Engine, name: str, members: Mapping[str, Member], etcd: Etcd, listening: socket.socket,
+        etcd_problem: Callable[[], str] = str,
+    ) -> None:  # fmt: skip
+        self.engine = engine
+        self.name = name
+        self.members = members
+        self.others = {other: member for other, member in members.items() if other != name}
+        self.leader: Leader | None = None
+        self.record: ClusterRecord | None = None
+        """The last record seen in etcd."""
+        self.needs_copy = False
+        """Whether it ended because this store has to be replaced by a copy of the leader's."""
+        self.is_ahead = False
+        """Whether it ended because this store has published commits that the leader lacks."""
+        self.answer: Callable[[Envelope], Future[bytes]] | None = None
+        """While this host leads: handles a request that a follower forwarded."""
+        self.ended = threading.Event()
+        self.changed = threading.Event()
+        """Set when this host begins or ends to lead."""
+        self._etcd = etcd
+        self._etcd_problem = etcd_problem
+        self._etcd_error = ""
+        """Why etcd's last request failed; empty if it succeeded."""
+        self._reached = clock.monotonic()
+        """When etcd or a leader was last heard."""
+        self._listening = listening
+        self._token = ""
+        """See `Leader.token`."""
+        self._got_damage = False
+        """Whether the last bytes from a leader failed verification."""
+        self._turn = threading.RLock()
+        self._session: Connection | None = None
+        self._look_now = threading.Event()
+        self._heard = (0, clock.monotonic())
+        """The epoch whose leader was heard, and when."""
+        self._suspected = 0
+        """The epoch whose leader's process is known to be dead."""
+        self._rests_until = 0.0
+        self._is_lost = False
+        """Whether it was logged that etcd does not know this cluster."""
+        self._follower = Follower(engine)
+        self.scrubber = Scrubber(engine, self._leave_session)
+        self.scrubber.has_verified.wait(VERIFY_SECONDS)
+        engine.on_damage = self.scrubber.suspect
+        self._threads = [
+            threading.Thread(target=work, name=f"kafkalite-node-{name}", daemon=True)
+            for work in (self._listen, self._watch)
+        ]
+        for thread in self._threads:
+            thread.start()
+
+    @property
+    def copy(self) -> str:
+        """This copy of the store: a host whose disk was lost comes back as another copy."""
+        return f"{self.name}:{self.engine.replica[0]:x}"
+
+    @property
+    def epoch(self) -> int:
+        """The highest epoch that this copy took part in. It refuses lower ones."""
+        return self.engine.replica[1]
+
+    def _promise(self, epoch: int) -> None:
+        if epoch > self.epoch:
+            self.engine.note_replica(self.engine.replica[0], epoch)
+
+    def close(self) -> None:
+        """End this host's part. The next leader takes over at once. No thread uses etcd's client afterwards."""
+        self.ended.set()
+        self._look_now.set()
+        with contextlib.suppress(OSError):
+            self._listening.shutdown(socket.SHUT_RDWR)  # `close` alone would not end a call of `accept`
+        self._listening.close()
+        with self._turn:
+            with contextlib.suppress(KafkaliteError, OSError):  # such as a damaged journal, which is replaced next
+                self._step_down("the host ends")
+            self._leave_session()
+        for thread in self._threads:
+            thread.join()
+        self.engine.on_damage = bool
+        self.scrubber.close()
+
+    def _leave_session(self) -> None:
+        """Acknowledge nothing more on the present connection. Its leader may connect again."""
+        with self._turn:
+            if self._session is not None:
+                self._session.hang_up()
+                self._session = None
+
+    def _end(self, why: str, *, needs_copy: bool) -> None:
+        log().warning("%s: %s", self.copy, why)
+        self.needs_copy = needs_copy
+        self.ended.set()
+        self.changed.set()
+
+    # Following
+
+    def _listen(self) -> None:
+        while not self.ended.is_set():
+            try:
+                accepted, _ = self._listening.accept()
+            except OSError:  # closed, or no descriptor is free for now
+                self.ended.wait(LOOK_SECONDS)
+                continue
+            try:
+                threading.Thread(target=self._serve, args=(accepted,), name="kafkalite-follower", daemon=True).start()
+            except RuntimeError:  # a limit of the system
+                accepted.close()
+
+    def _serve(self, accepted: socket.socket) -> None:
+        """Answer one leader, until another one connects."""
+        leader, epoch = "", 0
+        try:
+            connection = accept(accepted, 2 * LATE, self.members[self.name].secret)
+        except OSError as error:
+            log().info("%s refused a connection: %s", self.copy, str(error))
+            accepted.close()
+            return
+        try:
+            hello = connection.receive(MOST_GREETING_BYTES)
+            if hello.kind == STATUS:
+                connection.send(Message(STATUS, body=facts(**self.status())))
+                return
+            if hello.kind == FORWARD:
+                self._answer_forwarded(connection, hello)
+            if hello.kind != HELLO:
+                return
+            leader, epoch = host_of(hello.facts["leader"]), hello.epoch
+            if self._accepts(connection, hello):
+                self._follow(connection, hello.epoch)
+        except (OSError, ValueError, LookupError, TypeError):  # a lost connection, or a message that is none
+            if self._session is connection:
+                self._look_for_life(leader, epoch)
+        except CorruptRecordError as error:
+            self._end(f"the journal does not fit the leader's: {error}", needs_copy=True)
+        except KafkaliteError as error:
+            log().warning("%s cannot follow %s: %s", self.copy, leader, str(error))
+            clock.sleep(LOOK_SECONDS)
+        finally:
+            connection.close()
+
+    def _accepts(self, connection: Connection, hello: Message) -> bool:
+        """Answer a greeting. From then on this copy answers no earlier epoch."""
+        store = self.engine.journal.store_id.hex()
+        with self._turn:
+            if hello.facts["store"] != store:
+                log().error(
+                    "%s is a copy of store %s, and %s leads store %s: start this host with an empty directory, or with "
+                    "the right --peers", self.engine.place.path, store, hello.facts["leader"], hello.facts["store"],
+                )  # fmt: skip
+                return False
+            if not self._may_be(hello.epoch):
+                log().info("%s leads epoch %d, of which etcd has not told yet", hello.facts["leader"], hello.epoch)
+                self._look_now.set()
+                return False
+            is_old = hello.epoch < self.epoch or (self.leader is not None and hello.epoch == self.epoch)
+            if is_old or self.ended.is_set():
+                connection.send(Message(REFUSED, self.epoch))
+                return False
+            if self.leader is not None:
+                self._step_down(f"{hello.facts['leader']} leads epoch {hello.epoch}")
+            self._promise(hello.epoch)
+            self._leave_session()
+            self._learn_leader(hello)
+            if self.scrubber.damage and not hello.facts.get("is_damaged", True):
+                self._end("this copy is damaged, and is replaced", needs_copy=True)
+                return False
+            self._session = connection
+            tail = facts(
+                copy=self.copy, boundaries=self._follower.boundaries(), era=self._follower.era,
+                published_era=self.engine.index.positions().era, is_damaged=bool(self.scrubber.damage),
+                got_damage=self._got_damage,
+            )  # fmt: skip
+            self._got_damage = False
+            connection.send(Message(TAIL, hello.epoch, body=tail))
+        return True
+
+    def _learn_leader(self, hello: Message) -> None:
+        """Clients must be told of a new leader even if this host cannot reach etcd."""
+        record, leader = self.record, hello.facts["leader"]
+        self._token = hello.facts.get("token", "")
+        if record is not None and record.epoch < hello.epoch and host_of(leader) in self.others:
+            self.record = record._replace(epoch=hello.epoch, leader=leader, in_sync=sorted({*record.in_sync, leader}))
+
+    def _may_be(self, epoch: int) -> bool:
+        """Whether there can be such an epoch. A copy follows the next one without etcd, and no arbitrary one: if none
+        could come after it, nobody could ever lead again.
+        """
+        record = self.record
+        return epoch <= max(self.epoch, 0 if record is None else record.epoch) + 1
+
+    def _follow(self, connection: Connection, epoch: int) -> None:
+        while True:
+            message = connection.receive()
+            self._reached = clock.monotonic()
+            if message.kind != BLOCKED:
+                self._heard = epoch, self._reached
+            with self._turn:
+                if self._session is not connection or self.ended.is_set():
+                    return
+                if message.kind == AHEAD:
+                    self.is_ahead = True
+                    self._end("the leader lacks commits that this copy has published", needs_copy=False)
+                    return
+                if message.kind == COPY:
+                    self._end("this copy does not fit the leader's, and is replaced", needs_copy=True)
+                    return
+                if message.kind == NEW:
+                    self.engine.note_replica(new_copy(), self.epoch)
+                    return
+                if message.kind == START:
+                    self._follower.cut(message.position)
+                elif message.kind == DATA and not self._append(message):
+                    return
+                connection.send(Message(ACK, epoch, position=self._follower.end.position))
+                self._follower.publish(message.published)
+
+    def _append(self, data: Message) -> bool:
+        """Return False if the bytes fail verification. The damage may be the leader's, so this copy stays."""
+        try:
+            self._follower.append(data.position, data.body)
+        except CorruptRecordError as error:
+            log().warning("%s refuses what the leader sent: %s", self.copy, str(error))
+            self._got_damage = True
+            self.scrubber.suspect()
+        return not self._got_damage
+
+    def _look_for_life(self, leader: str, epoch: int) -> None:
+        """After a lost connection: if the leader's host goes on refusing new ones, its process is dead."""
+        refusals = 0
+        for _ in range(TRIES if leader in self.others else 0):
+            try:
+                connect(self.others[leader].replication, LATE).close()
+            except ConnectionRefusedError:
+                refusals += 1
+            except OSError:
+                return
+            else:
+                refusals = 0
+            if refusals == REFUSALS:
+                self._suspected = epoch
+                self._look_now.set()
+            if refusals == REFUSALS or self.ended.wait(MANAGE_SECONDS):
+                return
+
+    # Leading
+
+    def _watch(self) -> None:
+        while not self.ended.is_set():
+            leader = self.leader
+            try:
+                if leader is None:
+                    self._look()
+                elif leader.ended:
+                    with self._turn:
+                        self._step_down(leader.ended)
+                else:
+                    if leader.open_if_confirmed():
+                        self._open(leader)
+                    if self.scrubber.damage and leader.has_intact_successor():
+                        leader.stop(f"its journal is damaged: {self.scrubber.damage}")
+                        continue
+                    leader.manage(self._etcd)
+                    self.record = leader.record
+                    self._etcd_answered()
+            except Unanswered as error:
+                log().info("%s: %s", self.copy, str(error))
+                self._etcd_error = str(error)
+                if leader is not None and self.is_isolated:
+                    leader.stop(f"it has reached neither etcd nor a follower for {ISOLATION_SECONDS:g} seconds")
+            except CorruptRecordError as error:
+                self._end(f"the journal is damaged: {error}", needs_copy=True)
+            except (KafkaliteError, OSError) as error:
+                log().warning("%s leaves the lead to others for a while: %s", self.copy, str(error))
+                self._rests_until = clock.monotonic() + REST
+                if leader is not None and not leader.ended:
+                    leader.stop(str(error))
+                self.ended.wait(LOOK_SECONDS)
+            self._look_now.wait(LOOK_SECONDS if self.leader is None else MANAGE_SECONDS)
+            self._look_now.clear()
+
+    def _etcd_answered(self) -> None:
+        self._reached, self._etcd_error = clock.monotonic(), ""
+
+    def _look(self) -> None:
+        """As a follower: learn who leads, and take over if that is this copy's turn."""
+        found, floor = self._etcd.get(RECORD, FLOOR)
+        self._etcd_answered()
+        if found.value is None:
+            self._found_cluster(found)
+            return
+        record, self._is_lost = ClusterRecord(**found.value), False
+        if record != self.record:
+            self.record = record
+            run = self.engine.run_directory
+            if run is not None:
+                write_leader(run, self.members[host_of(record.leader)].bootstrap)
+        if record.epoch != self._heard[0]:
+            self._heard = record.epoch, clock.monotonic()
+        silence = clock.monotonic() - self._heard[1]
+        is_gone = silence > SILENCE or self._suspected == record.epoch or record.leader == self.copy
+        if self.scrubber.damage:  # it leads only if no intact copy does: most of its records are still readable
+            is_gone = silence > REST
+        is_able = clock.monotonic() >= self._rests_until
+        if is_gone and is_able and self.copy in record.in_sync and record.epoch >= self.epoch:
+            self._take_over(record, found, floor)
+
+    def _found_cluster(self, found: Found) -> None:
+        """The first host of `--peers` founds a cluster with its store. `Host` has made sure that no peer has one."""
+        if self.epoch or self.record is not None:
+            if self._is_lost:
+                return
+            self._is_lost = True
+            log().error(
+                "%s took part in epoch %d, and etcd knows no such cluster. If --etcd is right, its data was lost: run "
+                "`kafkalite cluster recover`",
+                self.engine.place.path, self.epoch,
+            )  # fmt: skip
+        elif self.name == next(iter(self.members)):
+            store, era = self.engine.journal.store_id.hex(), self._follower.era
+            self._take_over(ClusterRecord(era, "", [self.copy], "", store), found, Found(None, 0))
+
+    def _take_over(self, record: ClusterRecord, found: Found, floor: Found) -> None:
+        with self._turn:  # this copy acknowledges nothing from here on
+            if self.ended.is_set() or self.leader is not None or record.epoch < self.epoch:
+                return
+            self._leave_session()
+            if floor.value and not self._has(*floor.value):
+                log().error("%s lacks %#x, which was published: it goes on as a new copy", self.copy, floor.value[0])
+                self.engine.note_replica(new_copy(), self.epoch)
+                return
+            rest = [name for name in record.in_sync if name != record.leader or name == self.copy]
+            in_sync = rest if len(rest) >= MIN_IN_SYNC else record.in_sync
+            wanted = record._replace(epoch=record.epoch + 1, leader=self.copy, in_sync=in_sync, term=new_term())
+            won = self._replace(found, wanted)
+            if won is None:
+                return
+            self._promise(wanted.epoch)
+            published = self._follower.published
+            self._follower.begin(wanted.epoch)
+            self.leader = Leader(
+                self.engine, self.copy, self.others, won, self._follower.end, published, self._look_now.set,
+                self.scrubber,
+            )  # fmt: skip
+            self.record = self.leader.record
+            self.engine.committer.leadership = self.leader  # it refuses appends until it is open
+        log().warning("%s takes over in epoch %d", self.copy, wanted.epoch)
+
+    def _replace(self, found: Found, wanted: ClusterRecord) -> Found | None:
+        """Write the record; None if another host was faster, or etcd does not answer in time. In that case the record
+        may still be written later: then this copy leads by name only, and takes over once more.
+        """
+        value, deadline = wanted.to_write(), clock.Deadline(TAKEOVER_TIMEOUT)
+        while not deadline.passed():
+            with contextlib.suppress(Unanswered):
+                is_written, now = self._etcd.replace(RECORD, found, value)
+                return now if is_written else None
+        return None
+
+    def _has(self, position: int, chain: int) -> bool:
+        """Whether this copy has, or had, what was published up to a position."""
+        if position <= self._follower.published.position:  # the cleaner may have removed it since
+            return True
+        try:
+            return self.engine.journal.chain_at(position, *self._follower.end) == chain
+        except CorruptRecordError:
+            return False
+
+    def _open(self, leader: Leader) -> None:
+        """All in sync have what this leader found: it counts, and appends begin."""
+        with self._turn:
+            if leader.ended:
+                return
+            self._follower.publish(leader.found.position)
+            leader.is_open = True
+        log().warning("%s leads epoch %d, in sync are %s", self.copy, leader.record.epoch, leader.record.in_sync)
+        run = self.engine.run_directory
+        if run is not None:
+            write_leader(run, self.members[self.name].bootstrap)
+        self.changed.set()
+
+    def _step_down(self, why: str) -> None:
+        """Follow again. Under `_turn`."""
+        leader = self.leader
+        if leader is None:
+            return
+        leader.stop(why)
+        self.engine.locks.write.holding(DEFAULT_TIMEOUT, self.engine.follow)  # a commit in progress ends first
+        self._follower = Follower(
+            self.engine
+        )  # if this fails, it is tried again: the old one lacks this epoch's commits
+        self.leader = None
+        self._heard = leader.record.epoch, clock.monotonic()
+        if leader.is_open:
+            self.changed.set()
+
+    # Forwarding
+
+    def forward(self, envelope: Envelope) -> bytes | None:
+        """Send a client's request to the leader; see `Cluster.forward`."""
+        record, is_heard = self.record, clock.monotonic() - self._heard[1] < LATE
+        leader = None if record is None else self.others.get(host_of(record.leader))
+        if leader is None or not is_heard or len(envelope.body) > MAX_FORWARDED_BYTES:
+            return None
+        try:
+            with contextlib.closing(connect_to_trusted(leader.replication, 2 * LATE, leader.secret)) as connection:
+                connection.send(Message(FORWARD, body=facts(token=self._token)))
+                connection.send(Message(DATA, body=facts(sender=envelope[:-1])))
+                connection.send(Message(DATA, body=envelope.body))
+                return connection.receive().body
+        except OSError as error:
+            log().info("%s could not forward a request to %s: %s", self.copy, leader.name, str(error))
+            return None
+
+    def _answer_forwarded(self, connection: Connection, greeting: Message) -> None:
+        leader, answer = self.leader, self.answer
+        if leader is None or answer is None or not hmac.compare_digest(greeting.facts["token"], leader.token):
+            return
+        api_key, version, client_id, principal, host = connection.receive(MAX_FORWARDED_BYTES).facts["sender"]
+        envelope = Envelope(api_key, version, client_id, principal, host, connection.receive(MAX_FORWARDED_BYTES).body)
+        with contextlib.suppress(RuntimeError, CancelledError, KafkaliteError):  # the server is closing
+            connection.send(Message(DATA, body=answer(envelope).result(2 * LATE)))
+
+    # What others ask
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether this host has lost contact with etcd and with the other hosts, so that any of them may lead now."""
+        leader = self.leader
+        reached = self._reached if leader is None else max(self._reached, leader.reached)
+        return bool(self._etcd_error) and clock.monotonic() - reached > ISOLATION_SECONDS
+
+    @property
+    def is_leading(self) -> bool:
+        """Whether this host accepts appends."""
+        leader = self.leader
+        return leader is not None and leader.is_open and not leader.ended
+
+    def status(self) -> dict[str, Any]:
+        """What this host knows."""
+        record, leader, positions = self.record, self.leader, self.engine.index.positions()
+        in_sync = leader.in_sync_now() if leader is not None else () if record is None else record.in_sync
+        damage = self.scrubber.damage
+        lost = "etcd has no record of this cluster: run `kafkalite cluster recover`" if self._is_lost else ""
+        return {
+            "members": addresses(self.members),
+            "copy": self.copy,
+            "store": self.engine.journal.store_id.hex(),
+            "role": "leader" if self.is_leading else "follower" if leader is None else "taking over",
+            "epoch": self.epoch,
+            "published": positions.published,
+            "chain": positions.chain,
+            "leader": "" if record is None else host_of(record.leader),
+            "in_sync": list(map(host_of, in_sync)),
+            "copies_in_sync": list(in_sync),
+            "is_damaged": bool(damage),
+            "problem": damage or lost or self._etcd_problem() or self._etcd_error,
+        }

@@ -1,0 +1,141 @@
+"""Scrubber: reads a replica's journal from the disk again and again, and verifies every frame.
+
+A follower never reads what it has written, so damage would otherwise stay unnoticed until that replica leads. The first
+pass runs at full speed, and so does one after `suspect`. All others are throttled.
+"""
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from kafkalite.errors import CorruptRecordError, KafkaliteError, StoreFailedError
+from kafkalite.log import log
+from kafkalite.storage import frame, segment
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.journal import Journal
+from kafkalite.storage.maintenance.backup import Part, parts_of
+from kafkalite.system import disk
+from kafkalite.system.locks import CleanerLock
+
+BYTES_PER_SECOND: Final = 4 << 20
+CHUNK_BYTES: Final = 1 << 18
+PAUSE_SECONDS: Final = 5.0
+"""Time between two passes."""
+LOCK_TIMEOUT: Final = 1.0
+
+
+class Scrubber:
+    """A thread that verifies one store until `close`. It calls `on_damage` when a pass finds new damage."""
+
+    def __init__(self, engine: Engine, on_damage: Callable[[], object]) -> None:
+        self.damage = ""
+        """What the last pass found; empty if the journal is intact."""
+        self.has_verified = threading.Event()
+        """Set after the first pass."""
+        self._engine = engine
+        self._on_damage = on_damage
+        self._is_closed = False
+        self._hurry = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="kafkalite-scrubber", daemon=True)
+        self._thread.start()
+
+    def suspect(self) -> None:
+        """Verify the journal now, because some of its bytes were refused."""
+        if not self.damage:
+            self._hurry.set()
+
+    def close(self) -> None:
+        """Stop the thread, and wait for it."""
+        self._is_closed = True
+        self._hurry.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        is_urgent = True
+        while not self._is_closed:
+            try:
+                self._scrub(is_urgent=is_urgent)
+            except (KafkaliteError, OSError) as error:  # such as a busy cleaner, or no free descriptor
+                log().info("%s could not be verified: %s", self._engine.place.path, str(error))
+            self.has_verified.set()
+            if not self._is_closed:
+                is_urgent = self._hurry.wait(PAUSE_SECONDS)
+                self._hurry.clear()
+
+    def _scrub(self, *, is_urgent: bool) -> None:
+        try:
+            for size in verify(self._engine):
+                if self._is_closed:
+                    return
+                if not is_urgent:
+                    self._hurry.wait(size / BYTES_PER_SECOND)
+        except CorruptRecordError as error:
+            is_new, self.damage = not self.damage, str(error)
+            if is_new:
+                log().error("%s is damaged: %s", self._engine.place.path, self.damage)
+                self._on_damage()
+        else:
+            self.damage = ""  # the cleaner may have freed the damaged segment
+
+
+def verify(engine: Engine, only: int | None = None) -> Iterator[int]:
+    """Verify the published journal, or `only` one segment of it, and yield the size of each chunk that is read.
+
+    The cleaner may free segments meanwhile, so a failure counts only if it recurs while the cleaner is locked out.
+
+    Raises:
+        CorruptRecordError: The journal is damaged.
+        StoreBusyError: The cleaner is running, so a failure could not be confirmed.
+    """
+    store_id = engine.journal.store_id
+    with contextlib.closing(Journal(engine.here().segments(store_id), store_id)) as journal:  # no file is cached
+
+        def parts(number: int | None) -> list[Part]:
+            return [one for one in parts_of(journal, engine.index.positions()) if number in (None, one.header.number)]
+
+        def without_cleaner() -> CleanerLock:
+            return CleanerLock(engine.here().file, shared=True, timeout=LOCK_TIMEOUT)
+
+        try:
+            found = parts(only)
+        except CorruptRecordError:
+            with without_cleaner():
+                found = parts(only)
+        for part in found:
+            try:
+                yield from _verify_segment(journal, part)
+            except CorruptRecordError:
+                with without_cleaner():
+                    for again in parts(part.header.number):
+                        sum(_verify_segment(journal, again))
+
+
+def _verify_segment(journal: Journal, part: Part) -> Iterator[int]:
+    """Follow the chain of a segment's frames. It uses no memory map, where a read error would kill the process."""
+    header = part.header
+    at, chain, data, start = segment.HEADER_SIZE, header.checksum, b"", 0
+    try:
+        fd, _, _held = journal.segments.open(header.number, write=False)
+    except FileNotFoundError:
+        raise CorruptRecordError(f"segment {header.number} is missing") from None
+    while at < part.end:
+        position = segment.position_of(header.number, at)
+        found = frame.decode(data, at - start, position)
+        if found is None:
+            data, start = _read_frames(fd, at, part.end), at
+            found = frame.decode(data, 0, position)
+            yield len(data)
+        if found is None or found.previous != chain:
+            raise CorruptRecordError(f"the frame at byte {at} of segment {header.number} cannot be read or verified")
+        at, chain = at + found.end - position, found.chain
+
+
+def _read_frames(fd: int, at: int, end: int) -> bytes:
+    """A chunk that includes the whole frame at byte `at`; empty if the disk cannot read it."""
+    try:
+        data = disk.read(fd, min(CHUNK_BYTES, end - at), at)
+        size = frame.padded_size(frame.HEAD.unpack_from(data)[5]) if len(data) >= frame.HEAD.size else 0
+        return disk.read(fd, size, at) if len(data) < size <= end - at else data
+    except StoreFailedError:
+        return b""

@@ -1,0 +1,83 @@
+"""Status: asks the hosts of a cluster what they know, and combines their answers."""
+
+import contextlib
+import ssl
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from kafkalite.errors import KafkaTimeoutError
+from kafkalite.replication.connection import STATUS, Message, connect
+from kafkalite.replication.leader import LATE
+from kafkalite.replication.member import Member, parse_peers
+from kafkalite.replication.secret import Secret
+
+
+class HostStatus(NamedTuple):
+    """A row of `kafkalite cluster status`. The cluster is healthy if no row has a problem."""
+
+    host: str
+    role: str
+    in_sync: bool
+    epoch: int | None
+    published: int | None
+    problem: str
+
+
+def ask(address: str, secret: Secret | None = None) -> dict[str, dict[str, Any]]:
+    """What each host of a cluster says about itself, given the address of one; an empty answer if it says nothing."""
+    (given,) = parse_peers(f"given={address}", secret).values()
+    first = ask_host(given)
+    if not first:
+        raise KafkaTimeoutError(
+            f"no host of a cluster answers at {given.bootstrap}: give the address of another one, and the --secret "
+            "with which the hosts run"
+        )
+    return {name: ask_host(Member(name, host, port, secret)) for name, (host, port) in first["members"].items()}
+
+
+def ask_host(member: Member) -> dict[str, Any]:
+    """What a host says about itself; empty if it does not answer."""
+    try:
+        return _ask(member)
+    except (OSError, ValueError):
+        return {}
+
+
+def _ask(member: Member) -> dict[str, Any]:
+    with contextlib.closing(connect(member.replication, LATE, member.secret)) as asked:
+        asked.send(Message(STATUS))
+        return dict(asked.receive().facts)
+
+
+def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
+    """A host is in sync only if it answers, is intact, and is connected to the leader of the latest epoch."""
+    epoch = max((answer.get("epoch") or 0 for answer in answers.values()), default=0)
+    leader = next((one for one in answers.values() if one.get("role") == "leader" and one["epoch"] == epoch), None)
+    copies = () if leader is None else leader["copies_in_sync"]
+    rows = []
+    for name, answer in answers.items():
+        role = answer.get("role", "does not answer")
+        if role == "leader" and answer is not leader:
+            role = "former leader"
+        in_sync = answer.get("copy") in copies and not answer["is_damaged"]
+        lag = "" if in_sync else "no host leads" if leader is None else "not in sync"
+        problem = answer.get("problem") or lag if answer else "unreachable"
+        rows.append(HostStatus(name, role, in_sync, answer.get("epoch"), answer.get("published"), problem))
+    return rows
+
+
+def peer_problems(members: Mapping[str, Member], me: str) -> list[str]:
+    """For each other host that this one cannot work with, the reason."""
+    found = []
+    expected = [[name, [one.host, one.port]] for name, one in members.items()]
+    for name, member in members.items():
+        try:
+            if name != me and [list(one) for one in _ask(member).get("members", {}).items()] != expected:
+                found.append(f"{name} runs with other --peers")
+        except (OSError, ValueError) as error:
+            is_connected = isinstance(error, (ssl.SSLError, ConnectionError, ValueError))
+            if is_connected and not isinstance(error, ConnectionRefusedError):
+                found.append(f"{name} refuses this host: start both with the same --secret")
+            else:
+                found.append(f"{name} does not answer at {member.host}, port {member.replication[1]} ({error})")
+    return found

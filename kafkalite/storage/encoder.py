@@ -1,0 +1,483 @@
+"""Turns users' records into sealed batches: serdes, partitions, sizes, timestamps, columns.
+
+`Topic.append`, `Topic.append_many` and `Producer` share it, so one module decides which records are valid. One C call
+checks a whole column; only if that fails, a loop looks for the record at fault.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice, repeat
+from typing import Any, Final, Generic, TypeVar
+
+from kafkalite.config import MIB
+from kafkalite.errors import (
+    ConfigError,
+    InvalidRecordError,
+    RecordTooLargeError,
+    SerializationError,
+    UnknownPartitionError,
+)
+from kafkalite.formats.records import compression, native
+from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORDS, SealedBatch
+from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
+from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.formats.serde import BatchSerde
+from kafkalite.model import Headers
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.key_index import NO_RECORD, Expectation
+from kafkalite.system import clock
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+BATCH_BYTES: Final = MIB
+JOINED_VALUES: Final = 4096
+"""Up to this many values, joining them counts their bytes in half the time, at the price of a copy."""
+INT64_LIMIT: Final = 2**63
+
+_wall_ns = clock.wall_ns
+_Plan = tuple[dict[str, Any], int, int, int | None]
+"""The settings that the plan is for, `max_message_bytes`, a batch's attributes, and its codec if the topic has one."""
+
+
+def header_tuple(headers: Headers) -> HeaderTuple:
+    """Headers as stored; raises `SerializationError` unless they are pairs of str and bytes or None."""
+    if not headers:
+        return NO_HEADERS
+    pairs = headers.items() if isinstance(headers, Mapping) else headers
+    try:
+        result = tuple([(name, value) for name, value in pairs])
+    except (TypeError, ValueError) as error:
+        raise SerializationError(
+            f"headers={headers!r} are not pairs: give (str, bytes | None) each, or a mapping"
+        ) from error
+    for name, value in result:
+        if type(name) is not str or not (value is None or type(value) is bytes) or _has_lone_surrogate(name):
+            raise SerializationError(f"the header ({name!r}, {value!r}) is not valid: give (str, bytes | None)")
+    return result
+
+
+def _has_lone_surrogate(text: str) -> bool:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        return True
+    return False
+
+
+def header_size(headers: HeaderTuple) -> int:
+    """The size of a record's headers, as limits count it."""
+    return sum(len(name) + (len(value) if value else 0) for name, value in headers)
+
+
+def check_timestamp(timestamp_ms: Any) -> int:
+    """Check a record's timestamp: milliseconds since 1970 UTC, not negative. Raises `ConfigError`."""
+    if type(timestamp_ms) is not int or not 0 <= timestamp_ms < INT64_LIMIT:
+        raise ConfigError(
+            f"timestamp_ms={timestamp_ms!r} is not valid: give milliseconds since 1970 UTC as an int, 0 or more"
+        )
+    return timestamp_ms
+
+
+def too_large(state: TopicState, size: int) -> RecordTooLargeError:
+    """The error for a record of that size."""
+    return RecordTooLargeError(
+        f"a record of {size} bytes exceeds max_message_bytes={state.settings['max_message_bytes']} of topic "
+        f"{state.name!r}: "
+        "raise the limit with topic.alter(max_message_bytes=…), or split the value"
+    )
+
+
+def missing_key(state: TopicState) -> InvalidRecordError:
+    """The error for a record without a key in a compacted topic."""
+    return InvalidRecordError(
+        f"topic {state.name!r} is compacted, which keeps the latest record of each key, and a record has none: give a "
+        "key, or keep all records with topic.alter(cleanup_policy='delete')"
+    )
+
+
+class TopicEncoder(Generic[K, V]):
+    """Turns keys and values of one topic into batches. Threads may share it.
+
+    `current` updates the topic's state: another process may have added partitions.
+    """
+
+    def __init__(
+        self,
+        state: TopicState,
+        key: BatchSerde[K],
+        value: BatchSerde[V],
+        current: Callable[[TopicState], TopicState],
+    ) -> None:
+        self.state = state
+        self._current = current
+        self.serialize_key = key.serialize
+        self.serialize_value = value.serialize
+        self.takes_bytes_as_key = key.is_identity
+        self.takes_bytes = value.is_identity
+        self._key = key
+        self._value = value
+        self.partitions = KeyPartitions(state.partition_count)
+        self._turn = 0
+        self._is_unused = True
+        self._plan: _Plan = self._planned()
+
+    def _planned(self) -> _Plan:
+        """Derive the plan for batches from the topic's settings. It is valid until they change."""
+        settings = self.state.settings
+        attributes = LOG_APPEND_TIME if settings["message_timestamp_type"] == "LogAppendTime" else 0
+        codec = None if settings["compression_type"] == "producer" else compression.CODECS[settings["compression_type"]]
+        self._plan = (settings, settings["max_message_bytes"], attributes, codec)
+        return self._plan
+
+    def check_partition(self, partition: int) -> None:
+        """Raise `UnknownPartitionError` unless the topic has this partition now."""
+        try:
+            self.state.log_id(partition)
+        except UnknownPartitionError:
+            self._now().log_id(partition)
+
+    def check_size(self, size: int) -> None:
+        """Raise `RecordTooLargeError` unless the topic allows a record of this size now."""
+        if size > self.state.settings["max_message_bytes"] and size > self._now().settings["max_message_bytes"]:
+            raise too_large(self.state, size)
+
+    def refuse_missing_key(self) -> None:
+        """Raise `InvalidRecordError` if records need a key now."""
+        if self.state.is_compacted and self._now().is_compacted:
+            raise missing_key(self.state)
+
+    def _learn_partitions(self) -> None:
+        """Before the first record: while the topic is empty, another process may choose the number of partitions."""
+        self._now()
+        self._is_unused = False
+
+    def _now(self) -> TopicState:
+        """The topic's state, updated: before a record is refused, as another process may have changed a setting."""
+        return self._current(self.state)
+
+    def partition_of(self, key: bytes) -> int:
+        """The partition that Kafka's default partitioner gives the key."""
+        if self.partitions.partition_count != self.state.partition_count:
+            self.partitions = KeyPartitions(self.state.partition_count)
+        return self.partitions[key]
+
+    def key_partitions(self) -> KeyPartitions:
+        """The partitions of keys, for the current number of partitions."""
+        self.partition_of(b"")
+        return self.partitions
+
+    def next_turn(self) -> int:
+        """The partition for records without a key: the next one for each batch."""
+        count = self.state.partition_count
+        if count == 1:
+            return 0
+        self._turn = turn = (self._turn + 1) % count
+        return turn
+
+    def one(
+        self,
+        value: V,
+        key: K | None,
+        partition: int | None,
+        headers: Headers,
+        timestamp_ms: int | None,
+        expected: int | None,
+    ) -> tuple[int, SealedBatch]:
+        """A batch of one record, and its partition."""
+        state = self.state
+        settings, most, attributes, codec = self._plan
+        if settings is not state.settings:
+            settings, most, attributes, codec = self._planned()
+        if expected is not None:
+            self._check_expected(expected, partition)
+        is_plain = value.__class__ is bytes and self.takes_bytes
+        raw: Any = value if is_plain else self.serialize_value(value)
+        size = len(raw) if raw else 0
+        raw_key = pairs = None
+        if key is not None:
+            raw_key = self.serialize_key(key)
+            size += len(raw_key) if raw_key else 0
+        if raw_key is None and state.is_compacted:
+            self.refuse_missing_key()
+        if headers:
+            pairs = header_tuple(headers)
+            size += header_size(pairs)
+        if size > most:
+            self.check_size(size)
+        if partition is not None:
+            try:
+                state.log_id(partition)
+            except UnknownPartitionError:
+                self.check_partition(partition)
+        elif raw_key is not None:
+            if self._is_unused:
+                self._learn_partitions()
+            partition = self.partition_of(raw_key)
+        else:
+            partition = self.next_turn()
+        if timestamp_ms is None:
+            timestamp_ms = _wall_ns() // 1_000_000
+        else:
+            check_timestamp(timestamp_ms)
+            if attributes:
+                timestamp_ms = clock.now_ms()
+        return partition, native.encode_one(raw, raw_key, timestamp_ms, pairs, attributes, codec or compression.NONE)
+
+    def _check_expected(self, expected: Any, partition: int | None) -> None:
+        if type(expected) is not int or expected < 0:
+            raise ConfigError(f"expected_end_offset={expected!r} is not valid: give an offset, 0 or more")
+        if partition is None and self.state.partition_count > 1:
+            raise ConfigError("expected_end_offset= applies to one partition: give partition= as well")
+
+    def raw_key(self, key: K) -> bytes:
+        """A key as bytes; raises `SerializationError`, and `ConfigError` for null."""
+        raw = None if key is None else self.serialize_key(key)
+        if raw is None:
+            raise ConfigError(f"key={key!r} is null, which is the key of no record: give a key")
+        return raw
+
+    def expectation(self, log_id: int, keys: Iterable[K | None] | None, offset: int) -> Expectation:
+        """What a commit expects of the one key that its records have; raises `ConfigError`."""
+        if type(offset) is not int or offset < NO_RECORD:
+            raise ConfigError(
+                f"expected_key_offset={offset!r} is not valid: give the offset of the key's last record, -1 for none"
+            )
+        raw = {None if key is None else self.serialize_key(key) for key in keys or (None,)}
+        key = raw.pop()
+        if raw or key is None:
+            raise ConfigError("expected_key_offset= is about one key: give key=, or keys= that are all the same")
+        return Expectation(self.state, log_id, key, offset)
+
+    def seal(
+        self,
+        values: Sequence[bytes | None],
+        keys: Sequence[bytes | None] | None,
+        base_timestamp: int,
+        deltas: Sequence[int] | None,
+        headers: Sequence[HeaderTuple | None] | None,
+        *,
+        codec: int = compression.NONE,
+        producer_id: int = -1,
+        producer_epoch: int = -1,
+        base_sequence: int = -1,
+    ) -> SealedBatch:
+        """Seal columns with the compression and the kind of timestamp that the topic's settings ask for."""
+        settings, _, attributes, forced = self._plan
+        if settings is not self.state.settings:
+            _, _, attributes, forced = self._planned()
+        if attributes:
+            base_timestamp, deltas = clock.now_ms(), None
+        return native.encode(
+            values,
+            keys=keys,
+            base_timestamp=base_timestamp,
+            timestamp_deltas=deltas,
+            headers=headers,
+            codec=codec if forced is None else forced,
+            attributes=attributes,
+            producer_id=producer_id,
+            producer_epoch=producer_epoch,
+            base_sequence=base_sequence,
+            append_time_ms=clock.now_ms() if base_timestamp < 0 else None,
+        )
+
+    def many(
+        self,
+        values: Iterable[V],
+        keys: Iterable[K | None] | None,
+        partition: int | None,
+        headers: Iterable[Headers] | None,
+        timestamps_ms: Iterable[int] | None,
+        expected: int | None,
+    ) -> list[tuple[int, SealedBatch]]:
+        """Batches of at most about 1 MiB, with their partitions, in the order of the records."""
+        if expected is not None:
+            self._check_expected(expected, partition)
+        if self._is_unused:
+            self._learn_partitions()
+        if partition is not None:
+            self.check_partition(partition)
+        elif self.state.partition_count == 1:
+            partition = 0
+        is_plain = keys is None and headers is None and timestamps_ms is None
+        if is_plain and partition is not None and not self.state.is_compacted:
+            values = values if isinstance(values, list | tuple) else list(values)
+            batch = self._plain_bytes(values)
+            if batch is not None:
+                return [(partition, batch)]
+        columns = self.columns(values, keys, headers, timestamps_ms)
+        if not columns.values:
+            return []
+        return [
+            (number, self.seal(*some.sealable()))
+            for number, part in self.by_partition(columns, partition)
+            for some in part.split(BATCH_BYTES)
+        ]
+
+    def _plain_bytes(self, values: Sequence[Any]) -> SealedBatch | None:
+        """Seal values if all of them are bytes and fit into one batch; None for any others.
+
+        The calls that copy the column also check it, without a look at each type: `join` takes only buffers, and of
+        these msgpack takes only bytes, bytearray and memoryview.
+        """
+        count = len(values)
+        if not (self.takes_bytes and 0 < count <= JOINED_VALUES and type(values[0]) is bytes):
+            return None
+        most = min(self.state.settings["max_message_bytes"], BATCH_BYTES)
+        if len(values[0]) * count > most:  # probably too many; copying them to find out would be slow
+            return None
+        try:
+            return self.seal(values, None, clock.now_ms(), None, None) if len(b"".join(values)) <= most else None
+        except TypeError:
+            return None
+
+    def columns(
+        self,
+        values: Iterable[V],
+        keys: Iterable[K | None] | None = None,
+        headers: Iterable[Headers] | None = None,
+        timestamps_ms: Iterable[int] | None = None,
+    ) -> "RawColumns":
+        """Serialize and check whole columns; raises the error of the first record at fault."""
+        given = values if isinstance(values, list | tuple) else list(values)
+        count = len(given)
+        raw = self._value.serialize_many(given)
+        raw_keys = None if keys is None else self._key.serialize_many(_as_long(keys, count, "keys"))
+        if count and self.state.is_compacted and (raw_keys is None or None in raw_keys):
+            self.refuse_missing_key()
+        pairs = None if headers is None else [header_tuple(one) for one in _as_long(headers, count, "headers")]
+        stamps = None if timestamps_ms is None else _as_long(timestamps_ms, count, "timestamps_ms")
+        if (
+            stamps is not None
+            and count
+            and (set(map(type, stamps)) != {int} or min(stamps) < 0 or max(stamps) >= INT64_LIMIT)
+        ):
+            for stamp in stamps:
+                check_timestamp(stamp)
+        columns = RawColumns(raw, raw_keys, pairs, stamps)
+        for size in columns.sizes_over(self.state.settings["max_message_bytes"]):
+            self.check_size(size)
+        return columns
+
+    def by_partition(self, columns: "RawColumns", partition: int | None) -> "list[tuple[int, RawColumns]]":
+        """Split columns by partition; records keep their order."""
+        count = self.state.partition_count
+        if partition is not None:
+            return [(partition, columns)]
+        if count == 1:
+            return [(0, columns)]
+        if columns.keys is None:
+            return [(self.next_turn(), part) for part in columns.split(max(1, min(BATCH_BYTES, columns.size // count)))]
+        keyless = self.next_turn()
+        partitions = self.key_partitions()
+        places: dict[int, list[int]] = {}
+        for number, key in enumerate(columns.keys):
+            places.setdefault(keyless if key is None else partitions[key], []).append(number)
+        return [(number, columns.pick(chosen)) for number, chosen in places.items()]
+
+
+class RawColumns:
+    """Records as columns of bytes, not yet batched."""
+
+    __slots__ = ("_size", "headers", "keys", "stamps", "values")
+
+    def __init__(
+        self,
+        values: Sequence[bytes | None],
+        keys: Sequence[bytes | None] | None = None,
+        headers: Sequence[HeaderTuple] | None = None,
+        stamps: Sequence[int] | None = None,
+    ) -> None:
+        self.values = values
+        self.keys = keys
+        self.headers = headers if headers and any(headers) else None
+        self.stamps = stamps
+        self._size = -1
+
+    @property
+    def size(self) -> int:
+        """The size of all keys and values, counted on first use."""
+        if self._size < 0:
+            self._size = _bytes_of(self.values) + (_bytes_of(self.keys) if self.keys else 0)
+        return self._size
+
+    def sizes_over(self, most: int) -> Iterator[int]:
+        """The sizes of the records that have more than `most` bytes."""
+        if self.headers is None and self.size <= most:
+            return
+        for number, value in enumerate(self.values):
+            key = self.keys[number] if self.keys else None
+            pairs = self.headers[number] if self.headers else NO_HEADERS
+            size = len(value or b"") + len(key or b"") + header_size(pairs)
+            if size > most:
+                yield size
+
+    def rows(self) -> Iterator[tuple[int, bytes | None, bytes | None, HeaderTuple]]:
+        """Timestamp (0 if the batch is to get one), key, value and headers of each record."""
+        return zip(
+            self.stamps or repeat(0), self.keys or repeat(None), self.values, self.headers or repeat(NO_HEADERS),
+            strict=False,
+        )  # fmt: skip
+
+    def pick(self, chosen: Sequence[int]) -> "RawColumns":
+        """The records at these places."""
+        return RawColumns(
+            [self.values[number] for number in chosen],
+            [self.keys[number] for number in chosen] if self.keys else None,
+            [self.headers[number] for number in chosen] if self.headers else None,
+            [self.stamps[number] for number in chosen] if self.stamps else None,
+        )
+
+    def split(self, batch_bytes: int) -> "list[RawColumns]":
+        """Split the columns into runs of about `batch_bytes` each, with at most `MAX_BATCH_RECORDS` records."""
+        count = len(self.values)
+        runs = max(1, -(-self.size // max(batch_bytes, 1)), -(-count // MAX_BATCH_RECORDS))
+        length = max(1, -(-count // runs))
+        if length >= count:
+            return [self]
+        return [self.slice(at, at + length) for at in range(0, count, length)]
+
+    def slice(self, start: int, end: int) -> "RawColumns":
+        """The records from one place to another."""
+        return RawColumns(
+            self.values[start:end],
+            self.keys[start:end] if self.keys else None,
+            self.headers[start:end] if self.headers else None,
+            self.stamps[start:end] if self.stamps else None,
+        )
+
+    def sealable(
+        self,
+    ) -> tuple[
+        Sequence[bytes | None],
+        Sequence[bytes | None] | None,
+        int,
+        Sequence[int] | None,
+        Sequence[HeaderTuple | None] | None,
+    ]:
+        """The arguments of `TopicEncoder.seal`."""
+        if self.stamps:
+            base = self.stamps[0]
+            if self.stamps.count(base) == len(self.stamps):
+                return self.values, self.keys, base, None, self.headers
+            return self.values, self.keys, base, [stamp - base for stamp in self.stamps], self.headers
+        return self.values, self.keys, clock.now_ms(), None, self.headers
+
+
+def _bytes_of(column: Sequence[bytes | None]) -> int:
+    """The size of a column's values; nulls count as 0."""
+    try:
+        if len(column) <= JOINED_VALUES:
+            return len(b"".join(column))  # type: ignore[arg-type]
+        return sum(map(len, column))  # type: ignore[arg-type]  # a null raises, which is rare
+    except TypeError:
+        return sum(map(len, filter(None, column)))
+
+
+def _as_long(column: Iterable[Any], count: int, name: str) -> list[Any]:
+    """A column as a list, which must have one entry for each value."""
+    found = list(islice(column, count + 1))
+    if len(found) != count:
+        more = "more" if len(found) > count else len(found)
+        raise ConfigError(f"{name}= has {more} entries for {count} values: give one for each, which may be None")
+    return found

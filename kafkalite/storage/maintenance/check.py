@@ -1,0 +1,493 @@
+"""Check: prove that a store's index matches its journal, even while the store is in use.
+
+INV-1: what lies before `published` is in the index, readable, and passes its checksums. INV-2: offsets have no gaps.
+INV-3: the derived tables are a function of the journal. The check reads the journal from end to end, derives the tables
+again into a temporary index, and compares both row by row. Offsets without records must be known as lost: a repair
+leaves the fact `["lost", log]` in log 0.
+
+Other processes may continue; only the cleaner waits. What lies before the tail never changes, so the check reads the
+journal without holding a transaction of the index. Then it reads what was appended meanwhile, until little is left. It
+reads that last part and compares the small tables in one short snapshot. The batches only grow, so it compares them a
+few thousand in a snapshot, and skips new ones. It compares the keys of topics with a key index in the same way.
+
+`check_journal` does the same for a closed store, without its index, as a rebuild would read it.
+"""
+
+import contextlib
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import lmdb
+import msgpack
+
+from kafkalite.errors import CorruptRecordError, KafkaliteError
+from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
+from kafkalite.storage import index, key_index, recovery, segment
+from kafkalite.storage.frame import BATCH, END, Frame
+from kafkalite.storage.index import Index, Positions
+from kafkalite.storage.journal import Journal
+from kafkalite.storage.maintenance import damaged_files as wreck
+from kafkalite.storage.maintenance import salvage
+from kafkalite.storage.maintenance.salvage import Lost, Owners, Progress, Salvage
+from kafkalite.storage.opening import is_trusted
+from kafkalite.storage.place import SUPERBLOCK_NAME, Place, resolve
+from kafkalite.storage.recovery import Derivation, Scan, SegmentPath
+from kafkalite.storage.recovery import End as Boundary
+from kafkalite.storage.removal import Removed
+from kafkalite.storage.segment import Header
+from kafkalite.storage.superblock import State, Superblock
+from kafkalite.system import disk
+from kafkalite.system.locks import CleanerLock
+
+MAX_PROBLEMS: Final = 100
+MAX_ROUNDS: Final = 20
+CATCH_UP_BYTES: Final = 1 << 20
+ROWS_PER_SNAPSHOT: Final = 4096
+PROGRESS_BYTES: Final = 1 << 20
+PROBE_TIMEOUT: Final = 3600.0
+CLEANER_TIMEOUT: Final = 60.0
+TABLE_NAMES: Final = {
+    index.BATCHES: "batches",
+    index.LOGS: "logs",
+    index.PRODUCERS: "producers",
+    index.TOPICS: "topics",
+    index.SEGMENTS: "segments",
+    index.CATALOGUE: "catalogue",
+    index.STATE: "state",
+    index.KEYS: "keys",
+}
+LARGE_TABLES: Final = (index.BATCHES, index.KEYS)
+SMALL_TABLES: Final = tuple(table for table in TABLE_NAMES if table not in LARGE_TABLES)
+
+Row = tuple[bytes, bytes]
+
+
+@dataclass(slots=True)
+class Report:
+    """The result of a check: what it read, and what is wrong. Nothing is wrong if it is `ok`."""
+
+    segments: int = 0
+    frames: int = 0
+    """Batches that were read."""
+    records: int = 0
+    bytes: int = 0
+    """Bytes of these batches."""
+    rows: int = 0
+    """Rows of the index."""
+    topics: int = 0
+    logs: int = 0
+    """Partitions with records, internal ones included."""
+    problems: list[str] = field(default_factory=list)
+    lost: list[Lost] = field(default_factory=list)
+    """Offsets that an earlier repair gave up; they are no longer a problem."""
+    notes: list[str] = field(default_factory=list)
+    """Things that belong to no topic: prepared segments, deleted topics, other files."""
+    cannot_open: str = ""
+    """Why the store cannot be opened; "" if it can."""
+
+    @property
+    def ok(self) -> bool:
+        return not self.problems
+
+    def __str__(self) -> str:
+        looked_at = (
+            f"{self.segments} segments, {self.frames} batches, {self.records} records, {self.bytes} bytes, "
+            f"{self.rows} index rows, {self.topics} topics, {self.logs} logs"
+        )
+        lost = [f"lost, and given up by a repair: {one}" for one in self.lost]
+        if self.ok:
+            return "\n".join([f"ok: {looked_at}", *lost])
+        return "\n".join([f"{len(self.problems)} problems in {looked_at}:", *self.problems, *lost])
+
+
+def check(environment: Index, journal: Journal, place: Place | None = None, progress: Progress | None = None) -> Report:
+    """Check an open store, while other processes append. With `place`, also check the files around the journal."""
+    report = Report()
+    with contextlib.ExitStack() as stack:
+        if place is not None:
+            stack.enter_context(CleanerLock(place.file, shared=True, timeout=CLEANER_TIMEOUT))
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-check-"))
+        derived = Index(Path(directory) / "index", create=True)
+        try:
+            _Comparison(environment, journal, derived, report, progress).run(place)
+        finally:
+            derived.close()
+    if place is not None:
+        _look_around(place, journal, report)
+    return report
+
+
+def check_journal(place: Place, found: Superblock, progress: Progress | None = None) -> Report:
+    """Check the journal of a closed store without its index, as a rebuild would read it.
+
+    Raises the errors of a rebuild: `CorruptRecordError`, `StoreVersionError`.
+    """
+    report = Report()
+    journal = Journal(place.segments(found.store_id), found.store_id)
+    try:
+        sealed_at = Boundary(found.tail, found.tail_chain) if found.state is State.SEALED else None
+        path = recovery.find_path(journal, found.era_segment, sealed_at)
+        with tempfile.TemporaryDirectory(prefix="kafkalite-check-") as directory:
+            derived = Index(Path(directory) / "index", create=True)
+            try:
+                reading = _Reading(journal, derived, report, progress)
+                reading.read(path, sealed_at)
+                reading.finish()
+            finally:
+                derived.close()
+    finally:
+        journal.close()
+    return report
+
+
+def matches_index(place: Place, found: Superblock) -> list[str]:
+    """What is wrong with the index of a closed store whose journal is undamaged.
+
+    A child process reads it: LMDB has no checksums, and a process that follows damaged pages may be killed.
+    """
+    if not place.index.exists():
+        return ["the index is missing"]
+    fd = disk.open_file(place.file, write=False)
+    try:
+        if not is_trusted(place, fd, found):
+            return ["the index belongs to another store, or to an earlier state of this one"]
+    finally:
+        disk.close(fd)
+    command = [sys.executable, "-c", f"from {__name__} import probe; probe()", str(place.path)]
+    child = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PROBE_TIMEOUT)  # noqa: S603
+    if child.returncode == 0:
+        return []
+    said = [line.removeprefix("problem: ") for line in child.stdout.splitlines() if line.startswith("problem: ")]
+    return said or [f"the index cannot be read: a process that reads it ends with status {child.returncode}"]
+
+
+def probe() -> None:
+    """The child of `matches_index`: compare the index at the path in its argument, and exit with 0 if it matches."""
+    place = resolve(sys.argv[1])
+    found, why = wreck.read_superblock(place)
+    if found is None:
+        sys.exit(f"problem: {why}")
+    journal = Journal(place.segments(found.store_id), found.store_id)
+    environment = Index(place.index, read_only=True)
+    problems = check(environment, journal).problems
+    sys.stdout.writelines(f"problem: {' '.join(line.split())}\n" for line in problems)
+    sys.exit(1 if problems else 0)
+
+
+# Reading the journal
+
+
+class _Trouble(NamedTuple):
+    """A batch whose frame is valid but that cannot be read."""
+
+    log_id: int
+    envelope: Envelope
+    position: int
+    why: str
+
+
+class _Reading:
+    """The journal, read and derived into an empty index, with its problems by topic."""
+
+    def __init__(self, journal: Journal, derived: Index, report: Report, progress: Progress | None) -> None:
+        self._journal = journal
+        self._derived = derived
+        self._derivation = Derivation(derived)
+        self._report = report
+        self._progress = progress
+        self._headers: list[Header] = []
+        self._troubles: list[_Trouble] = []
+        self._empty: list[tuple[int, int, int]] = []
+        self._done = self._said = self._total = 0
+        self.end = Boundary(0, 0)
+        self.removed: set[int] = set()
+        """Segments of the path whose frames were removed."""
+        self.first = 0
+        """The first segment of the path."""
+
+    @property
+    def ends(self) -> Mapping[int, int]:
+        """The end offset of each log."""
+        return self._derivation.ends
+
+    def read(self, path: SegmentPath, end: Boundary | None) -> None:
+        """Read everything up to `end`, or as far as a rebuild would; raises `CorruptRecordError`."""
+        starts = [segment.byte_of(header.predecessor) for header in path.headers[1:]]
+        self._total = sum(starts) + (segment.byte_of(end.position) if end else path.headers[-1].size)
+        scan = Scan(self._journal, path, end)
+        for found in scan.frames():
+            self._add(found)
+        self._headers += [header for header, _ in scan.entered]
+        self.removed = {header.number for header in scan.removed}
+        self.first = path.headers[0].number
+        self._report.segments = len(self._headers)
+        self.end = scan.end
+        self._say(self._total)
+
+    def read_on(self, end: Boundary) -> None:
+        """Read what was appended since; raises `CorruptRecordError`."""
+        while self.end != end:
+            before = self.end
+            for found in self._journal.frames(*self.end):
+                self.end = Boundary(found.end, found.chain)
+                if found.kind == BATCH:
+                    self._add(found)
+                if found.kind == END:
+                    header = self._journal.header(segment.number_of(self.end.position) + 1)
+                    if (header.predecessor, header.predecessor_chain) != self.end:
+                        raise CorruptRecordError(f"segment {header.number} does not follow {self.end.position:#x}")
+                    self._headers.append(header)
+                    self._report.segments += 1
+                    self.end = Boundary(header.start, header.checksum)
+                    break
+                if self.end == end:
+                    break
+            if self.end == before:
+                raise CorruptRecordError(f"the journal can be followed only to {before.position:#x}")
+
+    def _add(self, found: Frame) -> None:
+        report = self._report
+        envelope = self._derivation.add(found)
+        report.frames += 1
+        report.bytes += found.length
+        why = salvage.trouble(found.batch)
+        if why:
+            self._troubles.append(_Trouble(found.log_id, envelope, found.position, why))
+        else:
+            report.records += envelope.count
+        if not envelope.count and not envelope.attributes & DELETE_HORIZON:  # compaction leaves empty batches as well
+            self._empty.append((found.log_id, envelope.base_offset, envelope.last_offset))
+        self._say(found.end - found.position)
+
+    def _say(self, size: int) -> None:
+        self._done = min(self._done + size, self._total)
+        if self._progress is not None and (self._done - self._said >= PROGRESS_BYTES or self._done == self._total):
+            self._said = self._done
+            self._progress(self._done, self._total)
+
+    def finish(self) -> None:
+        """When the tables are complete: count, and report what is wrong."""
+        self._derivation.finish(self._headers)
+        report = self._report
+        with self._derived.reading, self._derived.snapshot() as transaction:
+            report.topics, owners = _topics(transaction)
+            known_lost = _known_lost(transaction)
+            removed = Removed(transaction)
+        report.logs = len(self._derivation.ends)
+        for log_id, envelope, position, why in self._troubles:
+            where = f"segment {segment.number_of(position)}, byte {segment.byte_of(position)}"
+            offsets = owners.named(Lost(log_id, envelope.base_offset, envelope.last_offset))
+            report.problems.append(f"{offsets}, {where}: {why}")
+        for log_id, first, last in self._empty:
+            is_removed = removed.is_deleted(log_id) or last < removed.starts.get(log_id, 0)
+            if not is_removed and not any(start <= first and last < end for start, end in known_lost.get(log_id, [])):
+                report.problems.append(
+                    f"{owners.named(Lost(log_id, first, last))} have no records, and nothing says that they are lost"
+                )
+        report.lost += [
+            owners.named(Lost(log_id, start, end - 1))
+            for log_id, ranges in sorted(known_lost.items())
+            for start, end in ranges
+        ]
+        ownerless = [one for one in self._derivation.ends if removed.is_deleted(one)]
+        if ownerless:
+            report.notes.append(f"{len(ownerless)} logs of deleted topics, whose space is not given back yet")
+
+
+def _topics(transaction: lmdb.Transaction) -> tuple[int, Owners]:
+    """The number of topics, and which topic each log belongs to."""
+    owners, count = Owners(), 0
+    for key, value in index.rows(transaction, index.TOPICS):
+        owners.add(key[1:].decode(errors="replace"), msgpack.unpackb(value)["logs"])
+        count += 1
+    return count, owners
+
+
+def _known_lost(transaction: lmdb.Transaction) -> dict[int, list[list[int]]]:
+    """The offsets of each log that a repair gave up: [first, end]."""
+    found = {}
+    for row, value in index.rows(transaction, index.CATALOGUE):
+        if row[1:2] >= b"\x80":  # a packed key; facts with a name in the index have text keys
+            key = msgpack.unpackb(row[1:])
+            if key[0] == "lost":
+                found[key[1]] = msgpack.unpackb(value)
+    return found
+
+
+# Comparing
+
+
+class _Comparison:
+    """Compares an index in use with the one derived from the journal."""
+
+    def __init__(
+        self, environment: Index, journal: Journal, derived: Index, report: Report, progress: Progress | None
+    ) -> None:
+        self._environment = environment
+        self._journal = journal
+        self._derived = derived
+        self._report = report
+        self._reading = _Reading(journal, derived, report, progress)
+
+    def run(self, place: Place | None) -> None:
+        """Compare everything. If the journal is damaged, locate the damage instead."""
+        end = Boundary(0, 0)
+        try:
+            with self._environment.reading, self._environment.snapshot() as transaction:
+                positions = index.read_positions(transaction)
+            _check_order(positions, self._report)
+            end = Boundary(positions.tail, positions.chain)
+            self._reading.read(recovery.whole_path(self._journal, positions.tail), end)
+            end = self._catch_up()
+        except CorruptRecordError as error:
+            self._report.problems.append(str(error))
+            if place is not None:
+                _locate(place, end, self._report)
+            return
+        self._compare(index.BATCHES, self._batches(end))
+        key_index.derive(self._derived, self._journal, {})
+        self._compare(index.KEYS, self._keys())
+
+    def _catch_up(self) -> Boundary:
+        """Read what was appended meanwhile. When little is left, compare all tables but the batches at that moment."""
+        for number in range(MAX_ROUNDS + 1):
+            with self._environment.reading, self._environment.snapshot() as transaction:
+                positions = index.read_positions(transaction)
+                end = Boundary(positions.tail, positions.chain)
+                if number == MAX_ROUNDS or end.position - self._reading.end.position < CATCH_UP_BYTES:
+                    self._reading.read_on(end)
+                    self._reading.finish()
+                    for table in SMALL_TABLES:
+                        rows = index.rows(transaction, table)
+                        self._compare(table, rows if table != index.SEGMENTS else filter(self._is_segment, rows))
+                    return end
+            self._reading.read_on(end)
+        raise AssertionError("the last round returns")
+
+    def _is_segment(self, row: Row) -> bool:
+        """Whether a segment still exists: a killed cleaner may have left the row of a freed one."""
+        number = int.from_bytes(row[0][1:], "big")
+        return number >= self._reading.first and number not in self._reading.removed
+
+    def _batches(self, end: Boundary) -> Iterator[Row]:
+        """The rows of batches, without those that were appended since."""
+        for key, value, tail in self._rows(index.BATCHES):
+            position = int.from_bytes(value[:8], "big")
+            if not end.position <= position < tail:
+                yield key, value
+
+    def _keys(self) -> Iterator[Row]:
+        """The rows of keys. If a key got a record since, its row counts as what it should have been before."""
+        ends = self._reading.ends
+        with self._derived.begin() as derived:
+            for key, value, _ in self._rows(index.KEYS):
+                is_newer = key_index.offset_of(value) >= ends.get(int.from_bytes(key[1:5], "big"), 0)
+                row = index.get(derived, key) if is_newer else value
+                if row is not None:
+                    yield key, row
+
+    def _rows(self, table: bytes) -> Iterator[tuple[bytes, bytes, int]]:
+        """The rows of a large table, each with the journal's tail at that moment, read in many short snapshots."""
+        start = table
+        while True:
+            with self._environment.reading, self._environment.snapshot() as transaction:
+                tail = index.read_positions(transaction).tail
+                rows = list(islice(index.rows(transaction, table, start), ROWS_PER_SNAPSHOT))
+            for key, value in rows:
+                yield key, value, tail
+            if len(rows) < ROWS_PER_SNAPSHOT:
+                return
+            start = rows[-1][0] + b"\0"
+
+    def _compare(self, table: bytes, actual: Iterator[Row]) -> None:
+        """Compare the rows that have an effect: the cleaner deletes those of removed batches later."""
+        problems = self._report.problems
+        with self._derived.begin() as derived:
+            removed = Removed(derived)
+            expected = _effective(index.rows(derived, table), removed)
+            differences = _differences(TABLE_NAMES[table], _effective(actual, removed), expected, self._report)
+            problems += islice(differences, max(0, MAX_PROBLEMS - len(problems)))
+
+
+def _effective(rows: Iterator[Row], removed: Removed) -> Iterator[Row]:
+    """The rows that have an effect."""
+    for key, value in rows:
+        effect = removed.effect(key, value)
+        if effect is not None:
+            yield key, effect
+
+
+def _check_order(positions: Positions, report: Report) -> None:
+    if not positions.durable <= positions.tail >= positions.published:
+        report.problems.append(f"the positions are out of order: {positions}")
+
+
+def _locate(place: Place, end: Boundary, report: Report) -> None:
+    """Report what can still be read of a damaged journal, and what cannot, by topic and offset."""
+    found = Salvage(place, end)
+    for _ in found.commits():
+        pass
+    found.closing()
+    report.segments, report.frames, report.records = len(found.path), found.batches, found.records
+    report.bytes = found.bytes
+    report.problems += [f"damaged: {one}" for one in found.damages]
+    report.problems += [f"unreadable: {one}" for one in found.lost]
+    report.problems.append(
+        "reading goes on around the damage; `kafkalite repair` gives up what is unreadable, once the store is closed"
+    )
+    del report.problems[MAX_PROBLEMS:]
+
+
+def _differences(name: str, actual: Iterator[Row], expected: Iterator[Row], report: Report) -> Iterator[str]:
+    """Compare two sorted sequences of rows."""
+    have, want = next(actual, None), next(expected, None)
+    while have or want:
+        report.rows += 1
+        if have == want:
+            have, want = next(actual, None), next(expected, None)
+        elif want is None or (have is not None and have[0] < want[0]):
+            assert have is not None
+            yield f"index, {name}: the row {have[0].hex()} is not in the journal"
+            have = next(actual, None)
+        elif have is None or want[0] < have[0]:
+            yield f"index, {name}: the row {want[0].hex()} is missing"
+            want = next(expected, None)
+        else:
+            yield f"index, {name}: the row {have[0].hex()} is {have[1].hex()}, the journal says {want[1].hex()}"
+            have, want = next(actual, None), next(expected, None)
+
+
+# The files around the journal
+
+
+def slot_problems(place: Place) -> list[str]:
+    """Damage to one slot of the superblock; the other is still readable."""
+    return [
+        f"slot {number} of the superblock is damaged; the other one counts, and the next opening writes it anew"
+        for number in wreck.damaged_slots(place)
+    ]
+
+
+def _look_around(place: Place, journal: Journal, report: Report) -> None:
+    """Check the superblock's slots, prepared segments, and files that do not belong to the store."""
+    report.problems += slot_problems(place)
+    try:
+        extents = journal.segments.extents()
+    except (KafkaliteError, OSError) as error:
+        report.problems.append(str(error))
+        return
+    for extent in extents:
+        if extent.header is None:
+            report.notes.append(f"segment {extent.number} is prepared and still empty ({extent.size} bytes)")
+    if place.is_directory:
+        ours = {SUPERBLOCK_NAME, place.index.name, place.index_lock.name, place.checkpoint.name, place.run.name}
+        strays = sorted(path.name for path in place.path.iterdir() if path.name not in ours)
+        report.notes += [
+            f"the file {name} does not belong to the store" for name in strays if not name.endswith(".segment")
+        ]

@@ -1,0 +1,240 @@
+"""Transfer: take batches from one log for a log of another store, verified but not decoded. One commit renames the new
+topics.
+
+A batch keeps its payload. Its offset, leader epoch and producer belong to the old place. The new log assigns offset and
+leader epoch. Producer id and sequence are removed, because they say what that producer may send next in *this* log. In
+the other log, a second transfer would look like a repeat, and the producer's own records like a gap.
+
+Committed batches of Kafka clients' transactions become plain ones. Aborted ones, and markers, lose their records and
+keep their offsets. A transfer waits for the end of an open transaction, up to `PATIENCE`.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+import lmdb
+
+from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, TopicSettingsError, UnsupportedError
+from kafkalite.formats.records import envelope, native
+from kafkalite.formats.records.envelope import Envelope, SealedBatch
+from kafkalite.formats.records.markers import Markers
+from kafkalite.storage import catalogue, frame, index
+from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
+from kafkalite.storage.commit import Append
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import BatchRow
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+
+LOOKUP_ROWS: Final = 1024
+PATIENCE: Final = 90.0
+"""Seconds to wait for the end of a transaction. One that was abandoned is aborted after 60, unless its producer chose
+another time.
+"""
+PAUSE: Final = 0.05
+MOST_OFFSETS: Final = 2**31 - 1
+"""The most offsets that a batch without records can take."""
+
+
+class OpenTransactionError(UnsupportedError):
+    """A transaction of a Kafka client is open."""
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """Compares when batches of different logs were appended. The position of the cleaner's copy does not tell that: its
+    timestamp does, as far as clocks are right. The order of a key's records does not depend on this: see
+    `repartition._generation`.
+    """
+
+    row: BatchRow
+
+    def __lt__(self, other: "Order") -> bool:
+        one, two = self.row, other.row
+        if one.is_copy or two.is_copy:
+            return (one.max_timestamp, not one.is_copy) < (two.max_timestamp, not two.is_copy)
+        return one.position < two.position
+
+
+class Taken(NamedTuple):
+    """A batch from a log, ready to be appended, with its append order and the offset of its first record."""
+
+    order: Order
+    base_offset: int
+    batch: SealedBatch
+
+
+def ends(engine: Engine, topics: Sequence[TopicState]) -> list[list[tuple[int, int]]]:
+    """For each partition of each topic, the first offset and the end offset for readers, all as of one moment."""
+    with engine.reading, engine.snapshot() as transaction:
+        positions = engine.positions(transaction)
+        for topic in topics:
+            catalogue.revalidate(transaction, topic, positions.catalogue)
+        return [
+            [
+                (
+                    index.log_bounds(transaction, log_id)[0],
+                    index.published_end(transaction, log_id, positions.published),
+                )
+                for log_id in topic.log_ids
+            ]
+            for topic in topics
+        ]
+
+
+def batches(
+    engine: Engine, topic: TopicState, partition: int, start: int, end: int, *, patience: float | None = None
+) -> Iterator[Taken]:
+    """The batches of a partition with the offsets from `start` to `end`, an end that `ends` returned.
+
+    Raises `CorruptRecordError`, `OffsetOutOfRangeError` if some were removed, `UnknownTopicError`, and
+    `OpenTransactionError` for a transaction that does not end within `patience` seconds (`PATIENCE`).
+    """
+    markers: Markers | None = None
+    while start < end:
+        for row in _rows(engine, topic, partition, start, end):
+            view = _read(engine, topic, partition, row) or _read_again(engine, topic, partition, row, end)
+            header = envelope.parse(view)
+            is_kept = not header.is_control
+            if is_kept and header.is_transactional:
+                markers = markers or Markers(header)
+                is_kept = _is_committed(engine, topic, partition, header, markers, end, patience)
+            taken = Taken(Order(row), header.base_offset, plain(header, view) if is_kept else emptied(header))
+            yield taken
+            start = taken.base_offset + taken.batch.last_offset_delta + 1
+
+
+def _rows(engine: Engine, topic: TopicState, partition: int, start: int, end: int) -> list[BatchRow]:
+    """The positions of the next batches. No snapshot is held while they are read."""
+    log_id = topic.log_id(partition)
+    with engine.reading, engine.snapshot() as transaction:
+        positions = engine.positions(transaction)
+        if topic.epoch != positions.catalogue:
+            catalogue.revalidate(transaction, topic, positions.catalogue)
+        found: list[BatchRow] = []
+        for row in index.batches(transaction, log_id, start):
+            if row.last_offset >= end or len(found) >= LOOKUP_ROWS:
+                break
+            found.append(row)
+        first, _ = index.log_bounds(transaction, log_id)
+    if not found or start < first:
+        raise OffsetOutOfRangeError(
+            f"offset {start} of topic {topic.name!r}, partition {partition} was removed while it was read: the first "
+            f"one left is {first}; begin again"
+        )
+    return found
+
+
+def _read(engine: Engine, topic: TopicState, partition: int, row: BatchRow) -> memoryview | None:
+    """The batch that a row names, verified; None if other bytes are there."""
+    try:
+        data = engine.journal.read(row.position, frame.HEADER_SIZE + row.length)
+    except CorruptRecordError:
+        return None
+    return frame.batch_of(data, row.position, topic.log_id(partition))
+
+
+def _read_again(engine: Engine, topic: TopicState, partition: int, row: BatchRow, end: int) -> memoryview:
+    """After a mismatch, look up the batch again, since the cleaner may have moved it."""
+    again = next((one for one in _rows(engine, topic, partition, row.last_offset, end)), row)
+    view = _read(engine, topic, partition, again)
+    if view is None:
+        raise CorruptRecordError(
+            f"topic {topic.name!r}, partition {partition}: the batch that ends with offset {row.last_offset} is "
+            f"damaged: segment {row.position >> 32}, byte {row.position & 0xFFFFFFFF}; `kafkalite check` says what "
+            "else is"
+        )
+    return view
+
+
+def _is_committed(
+    engine: Engine,
+    topic: TopicState,
+    partition: int,
+    header: Envelope,
+    markers: Markers,
+    end: int,
+    patience: float | None,
+) -> bool:
+    """Whether a transactional batch was committed. Reads ahead to the marker, each batch once, and waits for it."""
+    deadline = Deadline(PATIENCE if patience is None else patience)
+    while (is_committed := markers.verdict(header)) is None:
+        if markers.end < end:
+            for row in _rows(engine, topic, partition, markers.end, end):
+                markers.add(row.last_offset, _read(engine, topic, partition, row))
+        elif (published := ends(engine, [topic])[0][partition][1]) > end:
+            end = published
+        elif deadline.passed():
+            raise OpenTransactionError(
+                f"topic {topic.name!r}, partition {partition} has an open transaction of a Kafka client, from offset "
+                f"{header.base_offset} on: end it, or stop its producer, then try again"
+            )
+        else:
+            pause(engine)
+    return is_committed
+
+
+def pause(engine: Engine) -> None:
+    """Wait a moment for the end of a transaction; abort it if it was abandoned."""
+    if not engine.on_undecided(engine):
+        clock.sleep(PAUSE)
+
+
+def plain(header: Envelope, view: bytes | memoryview) -> SealedBatch:
+    """A batch without its producer, and without its transaction."""
+    return envelope.seal(
+        bytes(view[envelope.HEADER_SIZE :]),
+        header.count,
+        header.base_timestamp,
+        header.max_timestamp,
+        header.attributes & ~envelope.TRANSACTIONAL,
+        header.last_offset_delta,
+        magic=header.magic,
+    )
+
+
+def emptied(header: Envelope) -> SealedBatch:
+    """A batch without records, which takes the same offsets. It is marked as those that compaction leaves."""
+    return native.encode(
+        [],
+        base_timestamp=header.base_timestamp,
+        last_offset_delta=header.last_offset_delta,
+        attributes=envelope.DELETE_HORIZON,
+    )
+
+
+def without_records(first: int, end: int) -> Iterator[tuple[int, SealedBatch]]:
+    """Batches that take the offsets from `first` to `end`, as compaction leaves them, each with its first offset."""
+    while first < end:
+        delta = min(end - first, MOST_OFFSETS) - 1
+        empty = native.encode([], base_timestamp=-1, last_offset_delta=delta, attributes=envelope.DELETE_HORIZON)
+        yield first, empty
+        first += delta + 1
+
+
+def rename(engine: Engine, renames: Sequence[tuple[TopicState, str, Mapping[str, Any]]]) -> None:
+    """Give topics new names and settings, in one commit.
+
+    Raises `TopicSettingsError` if a name is taken, `UnknownTopicError` if a topic was deleted.
+    """
+
+    def decide(transaction: lmdb.Transaction) -> list[Append]:
+        facts: list[catalogue.Fact] = []
+        for topic, name, settings in renames:
+            if index.get(transaction, index.topic_key(name)) is not None:
+                raise exists(engine, [name])
+            catalogue.revalidate(transaction, topic, -1)
+            facts.append((("topic", topic.name), None))
+            facts.append(catalogue.topic_fact(name, topic.extents, settings, topic, is_unchosen=topic.is_unchosen))
+        return [Append(CATALOGUE_LOG, catalogue.batch_of(facts))] if facts else []
+
+    engine.decide(decide)
+
+
+def exists(engine: Engine, names: Sequence[str]) -> TopicSettingsError:
+    """The error for topics whose names are taken."""
+    return TopicSettingsError(
+        f"{engine.place.path} has topic {', '.join(map(repr, names))} already: leave it out (exclude), delete it, or "
+        "append to it (append), which gives new offsets"
+    )

@@ -1,0 +1,113 @@
+"""The background thread: one daemon thread of a process, which runs tasks when they are due.
+
+It commits batches whose linger time is over, flushes at the interval, prepares the next segment, sends heartbeats. A
+task has a delay and runs once; its errors are logged. No caller waits for a task. The thread ends after `IDLE_SECONDS`
+without one.
+
+`after` takes no lock, so a signal handler or a finalizer may call it while it interrupts another call. Two callers at
+once may start two threads: the second one runs nothing before the first has ended.
+"""
+
+import contextlib
+import heapq
+import itertools
+import queue
+import threading
+from collections.abc import Callable
+from typing import Final
+
+from kafkalite.log import log
+from kafkalite.system import clock
+
+IDLE_SECONDS: Final = 5.0
+MAX_WAIT_SECONDS: Final = 3600.0
+"""Longer delays are waited for in pieces: the system refuses very long timeouts."""
+
+_Task = tuple[float, int, Callable[[], object]]
+"""When it is due, its number, what to call."""
+
+
+class BackgroundThread:
+    """Runs tasks in the order in which they are due."""
+
+    def __init__(self, name: str = "kafkalite-background") -> None:
+        self._name = name
+        self._asked: queue.SimpleQueue[_Task] = queue.SimpleQueue()
+        self._numbers = itertools.count()
+        self._thread: threading.Thread | None = None
+        self._starting: threading.Thread | None = None
+        self._running = threading.Lock()
+        self._runs_in = 0
+
+    def after(self, seconds: float, task: Callable[[], object]) -> None:
+        """Run `task` once, `seconds` from now."""
+        self._asked.put((clock.monotonic() + seconds, next(self._numbers), task))
+        thread = self._thread
+        if thread is not None and thread.is_alive():
+            return
+        if thread is self._starting and thread in threading.enumerate():  # launched, and `start` waits for it
+            return
+        try:
+            self._thread = self._starting = thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+            thread.start()
+        finally:
+            self._starting = None
+
+    def finish(self, timeout: float | None) -> bool:
+        """Wait until the tasks that are due by now have run; return False after `timeout` seconds.
+
+        A task that calls this does not wait for itself.
+        """
+        if self._thread is None or self._runs_in == threading.get_ident():
+            return True
+        done = threading.Event()
+        self.after(0, done.set)
+        return done.wait(timeout)
+
+    def _run(self) -> None:
+        tasks: list[_Task] = []
+        with self._running:  # a second thread waits here until the first one ends, which keeps the order
+            self._runs_in = threading.get_ident()
+            while self._take(tasks):
+                task = heapq.heappop(tasks)[2]
+                try:
+                    task()
+                except BaseException:  # noqa: BLE001  (the thread outlives whatever its tasks raise)
+                    with contextlib.suppress(Exception):  # without a free descriptor `logging` cannot be imported
+                        log().exception("a background task failed")
+                del task  # it may be the last reference to a producer
+            self._runs_in = 0
+
+    def _take(self, tasks: list[_Task]) -> bool:
+        """Return True when the first task is due, False after `IDLE_SECONDS` without a task."""
+        while True:
+            left = max(0.0, tasks[0][0] - clock.monotonic()) if tasks else IDLE_SECONDS
+            try:
+                heapq.heappush(tasks, self._asked.get(timeout=min(left, MAX_WAIT_SECONDS)))
+            except queue.Empty:
+                if left > MAX_WAIT_SECONDS:
+                    continue
+                if tasks:
+                    return True
+                self._thread = None  # set this first: later calls of `after` then start another thread
+                if self._asked.empty():
+                    return False
+
+
+_background = BackgroundThread()
+
+
+def after(seconds: float, task: Callable[[], object]) -> None:
+    """Run `task` once in this process's background thread, `seconds` from now."""
+    _background.after(seconds, task)
+
+
+def finish(timeout: float) -> None:
+    """Wait until the tasks that are due by now have run, before the process ends."""
+    _background.finish(timeout)
+
+
+def forget() -> None:
+    """Start without a thread and tasks in a forked child, which does not run the parent's."""
+    global _background  # noqa: PLW0603  (one for a process, and this is a new process)
+    _background = BackgroundThread()

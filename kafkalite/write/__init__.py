@@ -1,1 +1,0 @@
-"""Turns users' records into sealed batches and queues them for the engine."""

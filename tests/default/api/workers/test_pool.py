@@ -1,0 +1,129 @@
+"""Pools of worker processes: what is refused before any process starts."""
+
+import functools
+import multiprocessing
+import sys
+import types
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.api.workers import pool
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[kafkalite.Store]:
+    with kafkalite.connect(tmp_path / "shop.klite") as store:
+        store.topic("dead")
+        yield store
+        assert store.check().ok
+
+
+def handle(record: object) -> None: ...
+
+
+async def asynchronous(record: object) -> None: ...
+
+
+def fill(store: kafkalite.Store, *partitions: list[bytes]) -> kafkalite.Topic[bytes, Any]:
+    topic = store.topic("jobs", partitions=len(partitions))
+    for number, given in enumerate(partitions):
+        topic.append_many(given, partition=number)
+    return topic
+
+
+def test_share_group_that_is_entered_is_refused(store: kafkalite.Store) -> None:
+    fill(store, [b"a"])
+    with store.share_group("g", "jobs") as group, pytest.raises(kafkalite.ConcurrentUseError, match="is entered"):
+        group.run(handle)
+
+
+def test_more_workers_than_partitions_are_told_the_way_out(store: kafkalite.Store) -> None:
+    fill(store, [b"a"], [b"b"])
+    with pytest.warns(RuntimeWarning, match="5 workers for 2 partitions.* 3 will have nothing to do.*a share group"):
+        pool._warn_of_idle_workers(store.consumer_group("g", "jobs"), 5)
+    pool._warn_of_idle_workers(store.consumer_group("g", "jobs"), 2)
+
+
+class AsynchronousDesk:
+    async def __call__(self, record: object) -> None: ...
+
+
+def local() -> Callable[..., object]:
+    def inner(record: object) -> None: ...
+
+    return inner
+
+
+@pytest.mark.parametrize(
+    ("handler", "why"),
+    [
+        (lambda record: None, "it is a lambda"),
+        (local(), "it is defined inside of a function"),
+        (functools.partial(local()), "cannot be imported by worker processes"),
+        (asynchronous, "is asynchronous"),
+        (AsynchronousDesk(), "is asynchronous"),
+        ("tests.handle", "give a function that takes a record"),
+    ],
+)
+def test_handler_that_no_other_process_can_import_is_refused_saying_why(
+    store: kafkalite.Store, handler: Any, why: str
+) -> None:
+    fill(store, [b"a"])
+    with pytest.raises(kafkalite.ConfigError, match=why):
+        store.consumer_group("g", "jobs").run(handler)
+
+
+def test_handler_of_an_interpreter_is_refused(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    typed = types.ModuleType("__main__")
+    typed.__spec__ = None
+    exec("def handler(record): ...", vars(typed))
+    monkeypatch.setitem(sys.modules, "__main__", typed)
+    fill(store, [b"a"])
+    with pytest.raises(kafkalite.ConfigError, match="typed into an interpreter"):
+        store.consumer_group("g", "jobs").run(typed.handler)
+
+
+def test_worker_starts_no_workers(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(multiprocessing.current_process(), "name", "kafkalite-worker-1")
+    fill(store, [b"a"])
+    with pytest.raises(kafkalite.ConfigError, match='under `if __name__ == "__main__":`'):
+        store.consumer_group("g", "jobs").run(handle, until="end")
+
+
+@pytest.mark.parametrize(
+    ("given", "error", "why"),
+    [
+        ({"workers": 0}, kafkalite.ConfigError, "workers=0"),
+        ({"workers": True}, kafkalite.ConfigError, "workers=True"),
+        ({"retries": -1}, kafkalite.ConfigError, "retries=-1"),
+        ({"until": "latest"}, kafkalite.ConfigError, "until='latest'"),
+        ({"dead_letter": "nowhere"}, kafkalite.UnknownTopicError, "nowhere"),
+        ({"dead_letter": "jobs"}, kafkalite.ConfigError, "the group itself reads"),
+        ({"on_error": "ignore"}, kafkalite.ConfigError, "give one of 'raise', 'skip', 'dead_letter'"),
+    ],
+)
+def test_what_cannot_be_is_refused_before_a_process_is_started(
+    store: kafkalite.Store, given: dict[str, Any], error: type[Exception], why: str
+) -> None:
+    fill(store, [b"a"])
+    with pytest.raises(error, match=why):
+        store.consumer_group("g", "jobs").run(handle, **given)
+
+
+def test_group_that_is_entered_or_does_not_commit_is_refused(store: kafkalite.Store) -> None:
+    fill(store, [b"a"])
+    with store.consumer_group("g", "jobs") as group, pytest.raises(kafkalite.ConcurrentUseError, match="is entered"):
+        group.run(handle)
+    with pytest.raises(kafkalite.ConfigError, match="enable_auto_commit=False"):
+        store.consumer_group("g", "jobs", enable_auto_commit=False).run(handle)
+
+
+def test_callback_that_no_other_process_can_import_is_refused(store: kafkalite.Store) -> None:
+    fill(store, [b"a"])
+    group = store.consumer_group("g", "jobs", on_assigned=lambda *_: None)
+    with pytest.raises(kafkalite.ConfigError, match="have to be importable by name"):
+        group.run(handle)

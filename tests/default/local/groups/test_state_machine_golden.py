@@ -1,0 +1,19 @@
+"""Golden scripts of groups: `golden/*.txt`, rewritten with REWRITE=1; the language is `group_script`."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.default.local.groups.script import GroupScript
+from tests.kit.golden import run
+
+SCRIPTS = sorted(Path(__file__).with_name("golden").glob("*.txt"))
+
+
+@pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
+def test_golden(path: Path) -> None:
+    run(path, GroupScript().step)
+
+
+def test_no_script_was_lost() -> None:
+    assert len(SCRIPTS) >= 13

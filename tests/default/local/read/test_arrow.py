@@ -1,0 +1,181 @@
+"""Topics as Arrow: which columns there are, and what is in them when records do not fit."""
+
+import datetime as dt
+import uuid
+from collections.abc import Callable
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+import pytest
+
+import kafkalite
+from kafkalite.local.read import arrow
+from kafkalite.local.read.chunk import ChunkIterator
+
+pa = pytest.importorskip("pyarrow")
+Open = Callable[..., kafkalite.Store]
+
+OWN = ["_key", "_partition", "_offset", "_timestamp", "_headers", "_error"]
+
+
+@dataclass
+class Order:
+    id: int
+    amount: float | None
+    at: dt.datetime
+    day: dt.date
+    price: Decimal
+    tags: list[str]
+    code: uuid.UUID | None = None
+
+
+class Paid(msgspec.Struct, tag=True):
+    id: int
+    amount: int
+
+
+class Refused(msgspec.Struct, tag=True):
+    id: int
+    amount: str
+
+
+def rows(topic: kafkalite.Topic[Any, Any], **position: Any) -> list[dict[str, Any]]:
+    return [dict(row) for row in topic.to_arrow(**position).read_all().to_pylist()]
+
+
+@pytest.fixture
+def store(open_store: Open) -> kafkalite.Store:
+    return open_store(":memory:")
+
+
+def test_fields_of_json_become_columns(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=kafkalite.JSON)
+    topic.append({"id": 1, "price": 2, "tea": True, "note": None}, key=b"alice", headers={"a": b"1"}, timestamp_ms=1500)
+    topic.append({"id": 2, "price": 2.5, "item": {"name": "pot"}, "mixed": 1, "_key": 7, "ID": 9, "big": 2**64})
+    topic.append({"id": 3, "price": None, "mixed": "one", "": 1})
+    table = topic.to_arrow().read_all()
+    assert table.schema.names == ["id", "price", "tea", "note", "item", "mixed", "big", *OWN]
+    assert [str(table.schema.field(name).type) for name in ("id", "price", "tea", "item")] == [
+        "int64", "double", "bool", "extension<arrow.json>",
+    ]  # fmt: skip
+    first, second, third = table.to_pylist()
+    assert [first[name] for name in ("id", "price", "tea", "note", "item")] == [1, 2.0, True, None, None]
+    assert [first[name] for name in OWN] == [
+        "alice", 0, 0, dt.datetime(1970, 1, 1, 0, 0, 1, 500_000, dt.UTC), [("a", "1")], None,
+    ]  # fmt: skip
+    assert [second["item"], second["mixed"], second["big"]] == ['{"name":"pot"}', "1", str(2**64)]
+    assert third["mixed"] == '"one"'
+
+
+def test_fields_of_a_type_are_columns_of_an_empty_topic_too(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=Order)
+    types = {field.name: str(field.type) for field in topic.to_arrow().schema}
+    assert [types[name] for name in ("id", "amount", "at", "day", "price", "tags", "code")] == [
+        "int64", "double", "timestamp[us, tz=UTC]", "date32[day]", "string", "extension<arrow.json>", "string",
+    ]  # fmt: skip
+    at = dt.datetime(2026, 3, 1, 12, tzinfo=dt.UTC)
+    topic.append(Order(1, None, at, at.date(), Decimal("1.10"), ["a"]))
+    (row,) = rows(topic)
+    assert [row[name] for name in ("id", "amount", "at", "day", "price", "tags")] == [
+        1, None, at, at.date(), "1.10", '["a"]',
+    ]  # fmt: skip
+
+
+def test_a_union_has_the_fields_of_all_its_classes(store: kafkalite.Store) -> None:
+    topic = store.topic("events", value=kafkalite.json(Paid | Refused))
+    topic.append(Paid(1, 5))
+    topic.append(Refused(2, "none"))
+    assert [(row["type"], row["id"], row["amount"]) for row in rows(topic)] == [
+        ("Paid", 1, "5"),
+        ("Refused", 2, '"none"'),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("value", "given", "expected"),
+    [(int, 5, 5), (str, "tea", "tea"), (None, b"\xff{", "\\xff{"), (kafkalite.MSGPACK, 1.5, "1.5")],
+)
+def test_values_without_fields_are_one_column(store: kafkalite.Store, value: Any, given: Any, expected: Any) -> None:
+    topic = store.topic("plain", key=int, value=value)
+    topic.append(given, key=7)
+    (row,) = rows(topic)
+    assert (row["_key"], row["_value"], row["_error"]) == (7, expected, None)
+    assert list(row) == [*OWN, "_value"]
+
+
+def test_other_formats_have_fields_as_well(store: kafkalite.Store) -> None:
+    topic = store.topic("packed", value=kafkalite.MSGPACK)
+    topic.append({"id": 1, "at": dt.date(2026, 3, 1)})
+    assert [(row["id"], row["at"]) for row in rows(topic)] == [(1, "2026-03-01")]
+
+
+def test_a_record_that_does_not_fit_has_nulls_and_an_error(store: kafkalite.Store) -> None:
+    raw = store.topic("orders")
+    raw.append_many([b'{"id": 1, "name": "tea"}'] * 1100)  # the sample
+    raw.append_many(
+        [b'{"id": "x", "name": "pot"}', b"{broken", None, b"5", b'{"id": 2}', b'{"id": 99999999999999999999}']
+    )
+    raw.append_many([b'{"id": 1, "name": "tea"}'] * 1100)
+    found = rows(raw, start=1100, until=1106)
+    assert [(row["id"], row["name"]) for row in found] == [
+        (None, "pot"), (None, None), (None, None), (None, None), (2, None), (None, None),
+    ]  # fmt: skip
+    errors = [row["_error"] for row in found]
+    assert [error is not None for error in errors] == [True, True, False, True, False, True]
+    assert "Expected `int | null`, got `str`" in errors[0]
+    assert sum(row["id"] == 1 for row in rows(raw)) == 2200
+
+
+def test_hostile_records_are_shown(store: kafkalite.Store) -> None:
+    topic = store.topic("hostile")
+    topic.append(
+        b'{"a\\u0000": 1, "b": 1}', key=b"\xff", headers=[("h", b"1"), ("h", b"\xfe"), ("n", None)], timestamp_ms=2**62
+    )
+    topic.append(b"[" * 100_000)
+    first, second = rows(topic)
+    assert (first["_key"], dict(first["_headers"]), first["_timestamp"].year) == (
+        "\\xff",
+        {"h": "\\xfe", "n": None},
+        9999,
+    )
+    assert list(first) == ["b", *OWN]
+    assert second["_error"]
+
+
+def test_a_stream_can_follow(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=kafkalite.JSON)
+    topic.append({"id": 1})
+    stream = topic.to_arrow(until=None)
+    assert stream.read_next_batch().to_pylist()[0]["id"] == 1
+    topic.append({"id": 2})
+    assert stream.read_next_batch().to_pylist()[0]["id"] == 2
+
+
+def test_a_large_topic_comes_in_chunks(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kafkalite.local.read.chunk.CHUNK_RECORDS", 50)
+    topic = store.topic("orders", partitions=3, value=kafkalite.JSON)
+    for start in range(0, 300, 30):
+        topic.append_many([{"id": number} for number in range(start, start + 30)])
+    batches = list(topic.to_arrow())
+    assert len(batches) > 2
+    assert sorted(row["id"] for batch in batches for row in batch.to_pylist()) == list(range(300))
+
+
+def test_without_the_extra_the_error_says_how_to_get_it(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(__import__("sys").modules, "pyarrow", None)
+    with pytest.raises(kafkalite.UnsupportedError, match=r"requires the 'sql' extra.*pip install '\.\[sql\]'"):
+        store.topic("orders").to_arrow()
+
+
+def test_only_the_fields_that_are_asked_for_are_decoded(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=kafkalite.JSON)
+    topic.append({"id": 1, "other": 2})
+    whole = topic._source(None, None, "earliest", "end")
+    columns = arrow.layout(topic._engine, whole, store)
+    (chunk,) = ChunkIterator(topic._engine, [whole], store=store)
+    assert columns.batch(chunk, ["id"]).to_pylist() == [{"id": 1}]
+    assert list(columns._decoders) == [("id",)]

@@ -1,0 +1,316 @@
+"""A host's part in the cluster, where the timing of its threads matters."""
+
+import contextlib
+import errno
+import random
+import socket
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from kafkalite.api.store import Store
+from kafkalite.errors import StoreFullError
+from kafkalite.replication import leader as leader_module
+from kafkalite.replication import node as node_module
+from kafkalite.replication.connection import (
+    COPY,
+    DATA,
+    FORWARD,
+    HEAD,
+    HELLO,
+    MAGIC,
+    MOST_BYTES,
+    STATUS,
+    TAIL,
+    Connection,
+    Message,
+    connect,
+    facts,
+)
+from kafkalite.replication.etcd import Found, Unanswered
+from kafkalite.replication.host import _brokers
+from kafkalite.replication.member import parse_peers
+from kafkalite.replication.node import Node
+from kafkalite.replication.record import ClusterRecord
+from kafkalite.storage import segment
+from kafkalite.storage.follower import Follower
+from kafkalite.storage.recovery import End
+from tests.conftest import OpenStore
+from tests.kit.manual_clock import ManualClock, until
+
+NOTHING = Found(None, 0)
+HOUR = 3600.0
+
+
+@pytest.fixture
+def store(tmp_path: Path, open_store: OpenStore) -> Store:
+    return open_store(tmp_path / "store", create=True)
+
+
+@pytest.fixture
+def etcd() -> Mock:
+    """An etcd that writes what it is told, and cannot be read."""
+    etcd = Mock()
+    etcd.get.side_effect = Unanswered("no etcd here")
+    etcd.replace.side_effect = lambda _name, found, value: (True, Found(value, found.revision + 1))
+    return etcd
+
+
+@pytest.fixture
+def listening() -> Mock:
+    """A port at which the first call of `accept` fails."""
+    real = socket.create_server(("127.0.0.1", 0))
+    listening = Mock(wraps=real)
+    errors = [OSError(errno.EMFILE, "too many open files")]
+    listening.accept = lambda: _raise(errors.pop()) if errors else real.accept()
+    return listening
+
+
+def _raise(error: OSError) -> None:
+    raise error
+
+
+@pytest.fixture
+def node(store: Store, etcd: Mock, listening: Mock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
+    monkeypatch.setattr(node_module, "ISOLATION_SECONDS", HOUR)  # its threads move the manual clock
+    members = parse_peers("a=127.0.0.1:1,b=127.0.0.1:5,c=127.0.0.1:9")
+    node = Node(store._engine, "a", members, etcd, listening)
+    yield node
+    node.close()
+
+
+@pytest.fixture
+def peer(node: Node, listening: Mock) -> Iterator[Connection]:
+    """A connection from another host, or from anybody."""
+    with contextlib.closing(connect(listening.getsockname(), 3)) as peer:
+        yield peer
+
+
+def take_over(node: Node) -> None:
+    record = ClusterRecord(1, "b:1", [node.copy, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
+    node._take_over(record, Found(record._asdict(), 1), NOTHING)
+
+
+def lead(node: Node) -> None:
+    """Take over, and wait for no other host."""
+    take_over(node)
+    assert node.leader is not None
+    node.leader._waits_for = {node.copy}
+
+
+def test_a_host_that_ends_does_not_take_over_any_more(node: Node, etcd: Mock) -> None:
+    """Its store may be closed by then, and the descriptor may belong to another file."""
+    node.close()
+    take_over(node)
+    assert not etcd.replace.called
+    assert node.leader is None
+
+
+def test_a_copy_may_lead_although_the_cleaner_removed_what_was_noted_as_published(
+    node: Node, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The note is old if etcd was away. All copies have removed it, so nobody could lead any more."""
+    monkeypatch.setattr(leader_module, "LATE", 3600.0)  # the other hosts are not there
+    lead(node)
+    until(lambda: node.is_leading)
+    topic = store.topic("t")
+    topic.append(random.randbytes(segment.FIRST_SIZE))  # begins a segment
+    noted = store._engine.index.positions()
+    topic.append(b"removed")
+    topic.append(random.randbytes(2 * segment.FIRST_SIZE))  # begins another one
+    topic.delete_records({0: 3})
+    assert node.leader is not None
+    node.leader.stop("test")
+    until(lambda: node.leader is None)
+    record = ClusterRecord(node.epoch, "b:1", [node.copy, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
+    node._take_over(record, Found(record._asdict(), 1), Found([noted.tail, noted.chain], 1))
+    assert node.leader is not None
+
+
+def test_a_host_that_ended_uses_etcd_no_more(node: Node, etcd: Mock) -> None:
+    """Its successor has the same client, which is for one thread."""
+    is_asking = threading.Event()
+    askers: list[threading.Thread] = []
+
+    def get(*_: str) -> None:
+        askers.append(threading.current_thread())
+        is_asking.set()
+        node.ended.wait(60)
+        is_asking.clear()
+        raise Unanswered("no etcd here")
+
+    etcd.get.side_effect = get
+    assert is_asking.wait(60)
+    node.close()
+    assert not is_asking.is_set()
+    assert not any(thread.is_alive() for thread in askers)
+
+
+def test_a_leader_that_fails_to_step_down_keeps_its_commits(
+    node: Node, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With the tail from before its epoch it would cut them off when it takes over again."""
+    monkeypatch.setattr(leader_module, "LATE", 3600.0)  # the other hosts are not there
+    lead(node)
+    until(lambda: node.is_leading)
+    store.topic("t").append(b"acknowledged")
+    monkeypatch.setattr(node_module, "Follower", Mock(side_effect=[OSError("the disk failed"), Follower(node.engine)]))
+    assert node.leader is not None
+    node.leader.stop("test")
+    until(lambda: node.leader is None)
+    assert node._follower.published.position == store._engine.index.positions().tail
+
+
+def test_a_leader_that_cannot_begin_leaves_the_lead_to_others(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Follower, "publish", Mock(side_effect=StoreFullError("the disk is full")))
+    lead(node)
+    until(lambda: node.leader is None)
+
+
+def test_a_cluster_begins_with_a_higher_epoch_than_its_store_had(node: Node) -> None:
+    """Clients of the store would ignore a leader of a lower one."""
+    node._follower.begin(5)
+    node._found_cluster(NOTHING)
+    assert node.leader is not None
+    assert node.leader.record.epoch == 6
+
+
+def test_a_host_goes_on_after_it_had_no_free_descriptor(peer: Connection) -> None:
+    peer.send(Message(STATUS))
+    assert peer.receive().facts["role"] == "follower"
+
+
+def test_a_host_goes_on_after_it_could_start_no_thread(
+    node: Node, listening: Mock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A limit of the system, which anybody may reach who can connect."""
+    with monkeypatch.context() as patched:
+        patched.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+        with contextlib.closing(connect(listening.getsockname(), 60)) as refused, pytest.raises(ConnectionError):
+            refused.receive()
+    with contextlib.closing(connect(listening.getsockname(), 60)) as peer:
+        peer.send(Message(STATUS))
+        assert peer.receive().facts["role"] == "follower"
+
+
+def test_a_greeting_of_gigabytes_is_not_waited_for(peer: Connection) -> None:
+    """Memory for it would be taken at once."""
+    peer.socket.sendall(HEAD.pack(MAGIC, HELLO, 1, 0, 0, MOST_BYTES))
+    with pytest.raises(ConnectionError):
+        peer.receive()
+
+
+def test_the_leader_of_another_store_is_told_no_epoch(node: Node, peer: Connection) -> None:
+    """It would end its own."""
+    node._promise(5)
+    peer.send(Message(HELLO, 1, body=facts(leader="b:1", store="another")))
+    with pytest.raises(ConnectionError):
+        peer.receive()
+
+
+def test_no_greeting_raises_the_epoch_beyond_what_etcd_has(node: Node, peer: Connection, listening: Mock) -> None:
+    """After the highest possible one, nobody could lead any more."""
+    store = node.engine.journal.store_id.hex()
+    node.record = ClusterRecord(7, "b:1", ["b:1", "c:1"], "", store)
+    peer.send(Message(HELLO, (1 << 64) - 1, body=facts(leader="b:1", store=store)))
+    with pytest.raises(ConnectionError):
+        peer.receive()
+    assert node.epoch == 0
+    with contextlib.closing(connect(listening.getsockname(), 3)) as leader:
+        leader.send(Message(HELLO, 7, body=facts(leader="nobody", store=store)))
+        assert leader.receive().kind == TAIL
+    assert node.epoch == 7
+
+
+@pytest.mark.parametrize(("refusals", "is_dead"), [(1, False), (3, True)])
+def test_one_refused_connection_does_not_prove_a_death(
+    node: Node, monkeypatch: pytest.MonkeyPatch, refusals: int, *, is_dead: bool
+) -> None:
+    answers = [ConnectionRefusedError()] * refusals + [Mock()] * node_module.TRIES
+    monkeypatch.setattr(node_module, "connect", Mock(side_effect=answers))
+    node._look_for_life("b", 4)
+    assert node._suspected == (4 if is_dead else 0)
+
+
+def test_a_deposed_leader_does_not_replace_a_copy(node: Node) -> None:
+    deposed = Mock()
+    deposed.receive.return_value = Message(COPY, 1)
+    node._session = Mock()
+    node._follow(deposed, 1)
+    assert not node.needs_copy
+
+
+def test_an_idle_leader_that_reaches_nobody_steps_down(node: Node, manual_clock: ManualClock) -> None:
+    lead(node)
+    until(lambda: node.is_leading)
+    assert _brokers(node).leader == 1
+    manual_clock.jump(HOUR)
+    until(lambda: node.leader is None)
+    assert (_brokers(node).leader, _brokers(node).is_isolated) == (-1, True)
+
+
+def test_a_leader_that_reaches_a_follower_is_not_isolated(node: Node, manual_clock: ManualClock) -> None:
+    lead(node)
+    until(lambda: node.is_leading and node._etcd_error)
+    assert node.leader is not None
+    node.leader.reached += 2 * HOUR
+    manual_clock.jump(2 * HOUR)
+    assert not node.is_isolated
+
+
+def test_a_follower_without_etcd_names_the_leader_that_it_follows(node: Node, peer: Connection) -> None:
+    store = node.engine.journal.store_id.hex()
+    node.record = ClusterRecord(1, "b:1", ["a:1", "b:1"], "", store)
+    peer.send(Message(HELLO, 2, body=facts(leader="c:1", store=store)))
+    assert peer.receive().kind == TAIL
+    assert (_brokers(node).leader, _brokers(node).epoch) == (3, 2)
+
+
+def test_damaged_bytes_from_the_leader_do_not_cost_the_follower_its_copy(node: Node, listening: Mock) -> None:
+    hello = Message(HELLO, 1, body=facts(leader="nobody", store=node.engine.journal.store_id.hex()))
+    for got_damage in (False, True):
+        with contextlib.closing(connect(listening.getsockname(), 60)) as leader:
+            leader.send(hello)
+            tail = leader.receive().facts
+            assert tail["got_damage"] == got_damage
+            leader.send(Message(DATA, 1, position=tail["boundaries"][-1][0], body=b"no frame"))
+            with pytest.raises(ConnectionError):
+                leader.receive()
+    assert not node.ended.is_set()
+
+
+def test_only_followers_may_forward_requests(node: Node, peer: Connection) -> None:
+    """Without a secret any local process reaches the port, and could name any user."""
+    lead(node)
+    node.answer = Mock()
+    peer.send(Message(FORWARD, body=facts(token="guessed")))
+    with pytest.raises(ConnectionError):
+        peer.receive()
+
+
+def test_a_leader_tells_an_old_copy_from_one_that_is_ahead(
+    node: Node, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leader_module, "LATE", 3600.0)  # the other hosts are not there
+    lead(node)
+    until(lambda: node.is_leading)
+    assert node.leader is not None
+    leader, ends = node.leader, []
+    for number, name in enumerate(("freed", "kept", "freed", "kept"), 1):
+        store.topic(name, max_message_bytes=1 << 24).append(random.randbytes(segment.FIRST_SIZE * 2**number // 3))
+        ends.append(leader.end)
+    assert len({segment.number_of(one.position) for one in ends}) == 4
+    store.topic("freed").delete_records({0: 2})
+    peer, era = leader.peers[0], leader.record.epoch
+    cases = [
+        (End(segment.position_of(1, segment.HEADER_SIZE), 1), 0, False),
+        (End(ends[2].position - 64, 1), era, False),
+        (End(ends[2].position - 64, 1), era - 1, True),
+        (End(ends[2].position + 4096, 1), era, True),
+        (End(ends[3].position, 1), era, True),
+        (End(ends[3].position + 64, 1), era, True),
+    ]
+    assert [peer._lacks(end, of_era, leader.end) for end, of_era, _ in cases] == [lacks for *_, lacks in cases]

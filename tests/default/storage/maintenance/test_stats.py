@@ -1,0 +1,140 @@
+"""Statistics: what all processes did is counted once, wherever they did it."""
+
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.storage.maintenance import stats
+from kafkalite.storage.maintenance.cleaner import cleaner_of
+from kafkalite.storage.maintenance.stats import PartitionWatch
+from kafkalite.storage.place import resolve
+from kafkalite.system.locks import CleanerLock
+from tests.default.storage import kit
+
+
+@pytest.fixture(params=["s.klite", "s"])
+def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    return tmp_path / str(request.param)
+
+
+def test_a_new_store_has_done_nothing(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        found = store.stats()
+        assert (found.commits, found.batches, found.records, found.flushes, found.appended_bytes) == (0,) * 5
+        assert (found.topics, found.partitions, found.segments) == (0, 0, 1)
+        assert (found.mean_flush_ms, found.commits_per_flush) == (0.0, 0.0)
+        assert store.check().ok
+
+
+def test_bytes_are_those_of_the_frames(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        topic = store.topic("t")
+        before, tail = store.stats(), store._engine.index.positions().tail
+        topic.append(bytes(1000))
+        topic.append_many([bytes(10)] * 9)
+        assert store.stats().appended_bytes - before.appended_bytes == store._engine.index.positions().tail - tail
+        assert store.check().ok
+
+
+def test_counters_outlive_a_close_and_begin_anew_with_the_index(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("t").append(b"x")
+        before = store.stats()
+    with kafkalite.connect(path) as store:
+        assert (store.stats().records, store.stats().commits) == (before.records, before.commits)
+    resolve(path).index.unlink()
+    with kafkalite.connect(path) as store:
+        found = store.stats()
+        assert (found.records, found.commits, found.flushes) == (0, 0, 0)
+        assert found.era == before.era + 1
+        assert [record.value for record in store.topic("t").read()] == [b"x"]
+        assert store.check().ok
+
+
+def test_what_was_not_flushed_shows_until_it_is(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        topic = store.topic("t")
+        engine = store._engine
+        engine.committer.submit([kit.append(b"x", log_id=topic._state.log_ids[0])], 10.0)
+        assert store.stats().unpublished_bytes > 0
+        store.flush()
+        assert store.stats().unpublished_bytes == 0
+        assert store.check().ok
+
+
+def test_a_failed_or_repeated_operation_is_not_counted(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        topic = store.topic("t")
+        before = store.stats()
+        with pytest.raises(kafkalite.OffsetConflictError):
+            topic.append(b"x", expected_end_offset=7)
+        assert (store.stats().commits, store.stats().records) == (before.commits, before.records)
+        assert store.check().ok
+
+
+def test_figures_by_name(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        found = store.stats()
+        assert found.as_dict()["segments"] == found.segments
+        assert set(found.as_dict()) >= {"topics", "commits", "flush_seconds", "index_bytes"}
+        assert store.check().ok
+
+
+def test_a_watch_counts_only_what_is_new_and_forgets_what_was_removed(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        topic, watch = store.topic("t", partitions=2), PartitionWatch(store)
+        assert watch.look() == [("t", 0, 0, 0, 0, 0), ("t", 1, 0, 0, 0, 0)]
+        topic.append(bytes(1000), partition=0)
+        size = watch.look()[0].size_bytes
+        assert size > 1000
+        topic.append_many([b"x"] * 9, partition=0)
+        first = watch.look()[0]
+        assert (first.start_offset, first.end_offset) == (0, 10)
+        assert first.appended_bytes == first.size_bytes > size
+        topic.delete_records({0: 1})
+        assert watch.look()[0] == ("t", 0, 1, 10, first.size_bytes - size, first.appended_bytes)
+        topic.delete_records({0: 10})
+        assert watch.look()[0] == ("t", 0, 10, 10, 0, first.appended_bytes)
+        assert PartitionWatch(store).look() == [("t", 0, 10, 10, 0, 0), ("t", 1, 0, 0, 0, 0)]
+        store.delete_topic("t")
+        assert watch.look() == []
+        assert store.check().ok
+
+
+def test_a_watch_counts_a_compacted_partition_anew(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        topic, watch = store.topic("t", cleanup_policy="compact"), PartitionWatch(store)
+        for _ in range(9):
+            topic.append(bytes(1000), key=b"k")
+        before = watch.look()[0]
+        cleaner_of(store._engine).clean()
+        after = watch.look()[0]
+        assert after == PartitionWatch(store).look()[0]._replace(appended_bytes=before.appended_bytes)
+        assert (after.end_offset, after.size_bytes < before.size_bytes / 2) == (9, True)
+        assert store.check().ok
+
+
+def test_a_watch_sees_what_readers_see_however_many_batches_there_are(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stats, "ROWS_AT_ONCE", 3)
+    with kafkalite.connect(path) as store:
+        topic = store.topic("t")
+        for number in range(10):
+            topic.append(b"%d" % number)
+        store._engine.committer.submit([kit.append(b"x", log_id=topic._state.log_ids[0])], 10.0)
+        watch = PartitionWatch(store)
+        assert watch.look()[0].end_offset == 10
+        store.flush()
+        assert watch.look()[0].end_offset == 11
+        assert store.check().ok
+
+
+def test_a_cleaning_is_seen(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        assert not store.stats().is_cleaning
+        with CleanerLock(resolve(path).file, shared=False, timeout=0):
+            assert store.stats().is_cleaning
+        assert not store.stats().is_cleaning
+        assert store.check().ok

@@ -1,0 +1,105 @@
+"""The background thread: tasks run once, when due, whatever the others do; the thread ends and starts again."""
+
+import logging
+import threading
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from kafkalite.system import background, clock
+from kafkalite.system.background import BackgroundThread
+
+pytestmark = pytest.mark.real_time  # the manual clock replaces the scheduler that these tests are about
+
+PATIENCE = 60
+
+
+def test_tasks_run_in_the_order_in_which_they_are_due(monkeypatch: pytest.MonkeyPatch) -> None:
+    ran: list[str] = []
+    tasks = BackgroundThread()
+    monkeypatch.setattr(clock, "monotonic", lambda: 0)
+    for seconds, name in ((3600, "last"), (2400, "second"), (1200, "first")):
+        tasks.after(seconds, partial(ran.append, name))
+    for now, expected in ((1199, []), (2400, ["first", "second"]), (3600, ["first", "second", "last"])):
+        monkeypatch.setattr(clock, "monotonic", lambda now=now: now)
+        assert tasks.finish(PATIENCE)
+        assert ran == expected
+
+
+def test_tasks_due_at_once_keep_their_order() -> None:
+    ran: list[int] = []
+    done = threading.Event()
+    tasks = BackgroundThread()
+    for number in range(100):
+        tasks.after(0, lambda number=number: ran.append(number))  # type: ignore[misc]
+    tasks.after(0, done.set)
+    assert done.wait(PATIENCE)
+    assert ran == sorted(ran)
+
+
+@pytest.mark.parametrize("error", [ValueError, SystemExit, KeyboardInterrupt])
+def test_a_task_that_raises_is_logged_and_the_next_one_runs(
+    caplog: pytest.LogCaptureFixture, error: type[BaseException]
+) -> None:
+    def fail() -> None:
+        raise error
+
+    done = threading.Event()
+    tasks = BackgroundThread()
+    with caplog.at_level(logging.ERROR, "kafkalite"):
+        tasks.after(0, fail)
+        tasks.after(0, done.set)
+        assert done.wait(PATIENCE)
+    assert error.__name__ in caplog.text
+
+
+def test_the_thread_goes_when_idle_and_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(background, "IDLE_SECONDS", 0)
+    tasks = BackgroundThread()
+    for _ in range(3):
+        done = threading.Event()
+        tasks.after(0, done.set)
+        assert done.wait(PATIENCE)
+        thread = tasks._thread
+        if thread is not None:
+            thread.join(PATIENCE)
+            assert not thread.is_alive()
+        assert tasks._thread is None
+
+
+def test_a_task_may_ask_for_another() -> None:
+    done = threading.Event()
+    tasks = BackgroundThread()
+    tasks.after(0, lambda: tasks.after(0, done.set))
+    assert done.wait(PATIENCE)
+
+
+def test_a_child_starts_without_the_tasks_of_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(background, "_background", BackgroundThread())
+    background.after(3600, lambda: None)
+    before = background._background
+    background.forget()
+    assert background._background is not before
+    assert background._background._thread is None
+
+
+def test_a_signal_handler_starts_no_thread_while_one_is_starting(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine each handler waited for a thread of its own, and was interrupted by the next handler."""
+    tasks, done = BackgroundThread(), threading.Event()
+    made: list[threading.Thread] = []
+
+    class Slow(threading.Thread):
+        def start(self) -> None:
+            made.append(self)
+            super().start()
+            if len(made) == 1:
+                tasks.after(0, done.set)
+
+        def is_alive(self) -> bool:
+            return False
+
+    monkeypatch.setattr(background, "threading", SimpleNamespace(**vars(threading) | {"Thread": Slow}))
+    tasks.after(0, int)
+    assert done.wait(PATIENCE)
+    assert len(made) == 1

@@ -1,0 +1,175 @@
+"""Member files: who lives, and how far each member came, as other processes see it."""
+
+import errno
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kafkalite.errors import StoreFullError, StorePermissionError
+from kafkalite.system import clock, disk
+from kafkalite.system.member_file import (
+    DEADLINE,
+    HEARTBEAT,
+    IN_FLIGHT,
+    PASSIVE,
+    TIMEOUT,
+    MemberFiles,
+    file_name,
+    new_name,
+)
+from tests.kit.faults import Injector, failing
+
+
+class Process:
+    """A process's view of one store's members: a descriptor of its own."""
+
+    def __init__(self, directory: Path) -> None:
+        self.fd = disk.open_file(directory / "superblock", write=True, create=True)
+        disk.make_directory(directory / "members")
+        self.files = MemberFiles(self.fd, directory)
+
+    def die(self) -> None:
+        """As SIGKILL does: locks are gone, the files are as they were."""
+        disk.close(self.fd)
+
+
+@pytest.fixture
+def processes(tmp_path: Path) -> Iterator[tuple[Process, Process]]:
+    one, other = Process(tmp_path), Process(tmp_path)
+    yield one, other
+    one.die()
+    other.die()
+
+
+def test_liveness_is_the_lock(processes: tuple[Process, Process]) -> None:
+    one, other = processes
+    file = one.files.create(new_name(), 1000)
+    assert one.files.is_alive(file.name)
+    assert other.files.is_alive(f"any-client-{file.name}")
+    assert other.files.dead() == set()
+    one.die()
+    assert not other.files.is_alive(file.name)
+    assert other.files.dead() == {file.name}
+
+
+def test_one_that_is_away_or_removed_is_not_dead_and_beats_no_more(processes: tuple[Process, Process]) -> None:
+    one, other = processes
+    file, beside = one.files.create(new_name(), 1000), one.files.create(new_name(), 1000)
+    seen = other.files.find(file.name)
+    assert seen is not None
+    seen.words[HEARTBEAT] = 0
+    beside.words[HEARTBEAT] = 1
+    before = clock.boot_ms()
+    one.files.beat()
+    assert file.words[HEARTBEAT] == 0
+    assert before <= beside.words[HEARTBEAT] <= clock.boot_ms()
+    one.die()
+    assert other.files.dead() == {beside.name}
+
+
+def test_one_that_ended_leaves_nothing(processes: tuple[Process, Process]) -> None:
+    one, other = processes
+    file, beside = one.files.create(new_name(), 1000), one.files.create(new_name(), 1000)
+    one.files.end(file)
+    one.files.end(file)
+    assert other.files.names() == {beside.name}
+    assert other.files.find(file.name) is None
+    assert not one.files.is_alive(file.name)
+    assert not other.files.is_alive(file.name)
+    assert other.files.is_alive(beside.name)
+    file.move(1, 2)  # it wakes up late: nobody reads that
+
+
+def test_one_that_finds_the_disk_full_leaves_nothing(processes: tuple[Process, Process]) -> None:
+    one, other = processes
+    name = new_name()
+    with Injector(failing(errno.ENOSPC, lasting=False), 2) as fault, pytest.raises(StoreFullError):
+        one.files.create(name, 1000)
+    assert fault.struck == "zeros"
+    assert other.files.names() == set()
+    assert not other.files.is_alive(name)
+
+
+def test_positions_are_seen_by_others(processes: tuple[Process, Process]) -> None:
+    one, other = processes
+    file = one.files.create(new_name(), 1234, is_passive=True)
+    seen = other.files.find(f"any-client-{file.name}")
+    assert seen is not None
+    assert seen.words[: IN_FLIGHT + 1].tolist() == [file.words[HEARTBEAT], 1234, 0, 1, 0]
+    assert seen.confirmed() == {}
+    file.keep({17: 5, 18: 2**62})
+    file.begin(18, 2**62 + 1)
+    assert seen.words[IN_FLIGHT] == 18
+    assert seen.confirmed() == {17: 5, 18: 2**62 + 1}
+    file.words[file.at] = 7
+    file.end()
+    file.move(17, 6)
+    assert (seen.words[IN_FLIGHT], seen.confirmed()) == (0, {17: 6, 18: 7})
+    file.keep({17: 3, 20: 1})  # 18 is another's, and keeps its cell
+    file.advance({17: 9, 20: 0})
+    assert seen.confirmed() == {17: 9, 18: 7, 20: 1}
+
+
+def test_a_member_without_cells_shows_that_it_goes_on(processes: tuple[Process, Process]) -> None:
+    file = processes[0].files.create(new_name(), 1000)
+    seen = [file.progress()]
+    for offset in (5, 6):
+        file.begin(17, offset)
+        seen.append(file.progress())
+    assert len(set(seen)) == 3
+    assert file.confirmed() == {}
+
+
+def test_a_file_grows_under_a_run_and_under_those_who_read_it(processes: tuple[Process, Process]) -> None:
+    one, other = processes
+    file = one.files.create(new_name(), 1000)
+    file.keep({1: 10})
+    file.begin(1, 10)
+    before, seen = file.words, other.files.find(file.name)
+    many = {log_id: log_id + 9 for log_id in range(1, 5000)}
+    file.keep(many)
+    before[file.at] = 12  # a run that began earlier
+    assert file.confirmed() == many | {1: 12}
+    assert seen is not None
+    assert seen.confirmed()[1] == 12
+    again = other.files.find(file.name)
+    assert again is not None
+    assert again.confirmed() == many | {1: 12}
+
+
+def test_a_static_member_whose_file_is_gone_gets_another_for_its_deadline(processes: tuple[Process, Process]) -> None:
+    one, other = processes
+    name = "0123456789abcde"
+    file = one.files.find_or_make(f"c-{name}", 2**62)
+    assert file is not None
+    file.words[DEADLINE] = 5
+    again = other.files.find_or_make(f"c-{name}", 7)
+    assert again is not None
+    assert (again.words[DEADLINE], again.words[PASSIVE]) == (5, 0)
+    assert 2**31 < again.words[TIMEOUT] < 2**62
+    assert other.files.dead() == set()
+
+
+@pytest.mark.parametrize(
+    "member_id", ["", "consumer-1", "a-b-c", "0123456789ABCDE", "x-" + "f" * 16, "x-../../page/abc"]
+)
+def test_the_id_of_a_kafka_client_names_a_file_all_the_same(processes: tuple[Process, Process], member_id: str) -> None:
+    one, other = processes
+    name = file_name(member_id)
+    assert not name.strip("0123456789abcdef")
+    assert (len(name), file_name(f"{member_id}.") == name) == (15, False)
+    assert other.files.find(member_id) is None
+    one.files.create(name, 7)
+    assert other.files.is_alive(member_id)
+    file = other.files.find(member_id)
+    assert file is not None
+    assert file.words[TIMEOUT] == 7
+
+
+def test_who_may_only_read_the_store_is_no_member(processes: tuple[Process, Process]) -> None:
+    files = MemberFiles(processes[0].fd, None)
+    assert files.names() == set()
+    assert files.find("0123456789abcde") is None
+    with pytest.raises(StorePermissionError):
+        files.create(new_name(), 1000)

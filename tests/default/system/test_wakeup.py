@@ -1,0 +1,201 @@
+"""Waiting for a log to grow, in one process: no wake-up is lost, and nothing is left lying about."""
+
+import errno
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.system import disk, wakeup
+from kafkalite.system.clock import Deadline
+from kafkalite.system.shared_page import SharedPage
+from kafkalite.system.wakeup import Wakeup
+from tests.kit.faults import Injector, failing
+
+PATIENCE = 60.0
+
+
+@pytest.fixture
+def wakeups(tmp_path: Path) -> Iterator[tuple[Wakeup, Wakeup]]:
+    """Of a sleeper and of who publishes, in a directory whose name is longer than a socket's may be."""
+    directory = tmp_path / ("long" * 40)
+    directory.mkdir()
+    found = Wakeup(directory, SharedPage(directory)), Wakeup(directory, SharedPage(directory))
+    yield found
+    assert list(directory.glob("*.wait")) == []
+    for one in found:
+        one.close()
+        one.close()
+
+
+class Sleeper:
+    """A thread that waits until `grow` was called, and the number of times it looked."""
+
+    def __init__(self, wakeup: Wakeup, log_ids: list[int]) -> None:
+        self.looks = 0
+        self.answers: list[bool] = []
+        self._grown = threading.Event()
+        self._asleep = threading.Event()
+        self._thread = threading.Thread(target=self._run, args=(wakeup, log_ids))
+        self._thread.start()
+        assert self._asleep.wait(PATIENCE)
+
+    def _run(self, wakeup: Wakeup, log_ids: list[int]) -> None:
+        self.answers.append(wakeup.wait(log_ids, self._ready, Deadline(PATIENCE)))
+
+    def _ready(self) -> bool:
+        self.looks += 1
+        if self.looks == 2:
+            self._asleep.set()
+        return self._grown.is_set()
+
+    def grow(self) -> None:
+        self._grown.set()
+
+    def join(self) -> None:
+        self._thread.join(PATIENCE)
+        assert self.answers == [True]
+
+
+@pytest.mark.real_time  # the manual clock ends a sleep without a poke
+def test_a_poke_wakes_who_sleeps_on_that_log(wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wakeup, "LONGEST_SLEEP", PATIENCE)
+    sleepers = [Sleeper(wakeups[0], [16, 17]) for _ in range(3)]
+    for sleeper in sleepers:
+        sleeper.grow()
+    wakeups[1].poke([17])
+    for sleeper in sleepers:
+        sleeper.join()
+
+
+@pytest.mark.real_time  # the manual clock replaces the socket's timeout
+def test_a_lost_poke_costs_a_second_and_not_for_ever(
+    wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(wakeup, "LONGEST_SLEEP", 0.01)
+    sleeper = Sleeper(wakeups[0], [16])
+    sleeper.grow()
+    sleeper.join()
+
+
+def test_who_finds_something_does_not_sleep(wakeups: tuple[Wakeup, Wakeup]) -> None:
+    assert wakeups[0].wait([16], lambda: True, Deadline(0))
+
+
+def test_the_time_allowed_runs_out(wakeups: tuple[Wakeup, Wakeup]) -> None:
+    assert not wakeups[0].wait([16], lambda: False, Deadline(0))
+    assert not wakeups[0].wait([16], lambda: False, Deadline(0.02))
+
+
+def test_a_poke_when_nobody_sleeps_is_no_harm(wakeups: tuple[Wakeup, Wakeup]) -> None:
+    wakeups[0].poke([16])
+    assert not wakeups[0].page.disarm(16)
+
+
+class Between:
+    """Armed bytes, where somebody arms in between each look at one and whatever follows it."""
+
+    def __init__(self, armed: memoryview) -> None:
+        self._armed = armed
+
+    def __getitem__(self, place: int) -> int:
+        found = self._armed[place]
+        self._armed[place] = 1
+        return found
+
+    def __setitem__(self, place: int, value: int) -> None:
+        self._armed[place] = value
+
+
+def test_who_arms_while_another_looks_in_vain_is_not_forgotten() -> None:
+    page = SharedPage(None)
+    page.armed = Between(page.armed)  # type: ignore[assignment]
+    assert not page.disarm(16)  # of nobody, so nobody is poked
+    assert page.disarm(16)
+
+
+def test_a_socket_of_a_killed_process_is_swept_away(wakeups: tuple[Wakeup, Wakeup]) -> None:
+    receiver, directory, name = wakeups[0]._bind()
+    assert receiver is not None
+    assert directory is not None
+    receiver.close()
+    wakeups[0].page.arm(16)
+    wakeups[1].poke([16])
+    assert name not in disk.names_in(directory.fd)
+
+
+def test_a_socket_that_cannot_be_swept_away_is_no_error(wakeups: tuple[Wakeup, Wakeup]) -> None:
+    """The commit that pokes is done by then."""
+    receiver, _, _ = wakeups[0]._bind()
+    assert receiver is not None
+    receiver.close()
+    for _ in range(2):
+        wakeups[0].page.arm(16)
+        with Injector(failing(errno.EIO, lasting=False), 1) as fault:
+            wakeups[1].poke([16])
+        assert fault.struck
+        with Injector(failing(errno.EIO, lasting=False), 1) as fault:
+            wakeups[0].sleeper().close()
+        assert fault.struck
+    wakeups[0].page.arm(16)
+    wakeups[1].poke([16])
+
+
+def test_a_poke_without_a_descriptor_is_no_error(
+    wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_directory: int) -> list[str]:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    wakeups[0].page.arm(16)
+    with monkeypatch.context() as patch:
+        patch.setattr(disk, "names_in", refuse)
+        wakeups[1].poke([16])
+
+
+def test_without_a_directory_it_polls() -> None:
+    alone = Wakeup(None, SharedPage(None))
+    looks = iter([False, False, False, True])
+    assert alone.wait([1], lambda: next(looks), Deadline(PATIENCE))
+    alone.close()
+
+
+@pytest.mark.parametrize("durability", ["commit", "none"])
+def test_a_follower_gets_each_record_as_it_is_committed(path: Path, durability: str) -> None:
+    with kafkalite.connect(path, durability=durability) as store:  # type: ignore[arg-type]
+        topic = store.topic("t", partitions=2)
+        seen: list[bytes | None] = []
+        changed = threading.Condition()
+
+        def follow() -> None:
+            for record in topic.read(until=None):
+                with changed:
+                    seen.append(record.value)
+                    changed.notify()
+                if record.value == b"19":
+                    return
+
+        thread = threading.Thread(target=follow)
+        thread.start()
+        for number in range(20):
+            topic.append(b"%d" % number, partition=number % 2)
+            with changed:
+                assert changed.wait_for(lambda number=number: len(seen) > number, PATIENCE)  # type: ignore[misc]
+        thread.join(PATIENCE)
+        assert seen == [b"%d" % number for number in range(20)]
+        assert store.check().ok
+
+
+def test_an_append_succeeds_although_its_process_can_import_nothing_more(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A service that drops its privileges may lose access to the standard library."""
+    with kafkalite.connect(tmp_path / "s.klite", segment_bytes=1 << 19) as store:
+        topic = store.topic("t")
+        store._engine.wakeup.page.arm(topic._state.log_id(0))
+        monkeypatch.setitem(sys.modules, "socket", None)
+        monkeypatch.setitem(sys.modules, "kafkalite.storage.maintenance", None)
+        assert [topic.append(bytes(400_000)).offset for _ in range(2)] == [0, 1]

@@ -1,8 +1,0 @@
-"""The rules of the replication model hold in many more simulated clusters."""
-
-from tests.default.cluster.test_model import harm
-from tests.kit import LONG_SECONDS
-
-
-def test_rules_hold() -> None:
-    assert harm("", round(300 * LONG_SECONDS)) == ""

@@ -1,0 +1,30 @@
+"""Soak tests that extend `tests/default/local/groups/test_state_machine_simulation.py`."""
+
+import random
+import time
+
+from tests.default.local.groups.simulation import EVERY_ENTRY, World
+from tests.default.local.groups.test_state_machine_simulation import EVENTS, SEEDS
+from tests.kit import LONG_SECONDS
+
+
+def test_storms_take_every_entry_of_the_table() -> None:
+    """The table allows nothing that cannot happen."""
+    seen, refused = set(), 0
+    for seed in SEEDS:
+        world = World(seed)
+        world.run(EVENTS)
+        seen |= world.seen
+        refused += world.refused
+    assert seen == EVERY_ENTRY, f"never taken: {sorted(map(str, EVERY_ENTRY - seen))}"
+    assert refused > len(SEEDS)
+
+
+def test_storms_for_long() -> None:
+    """KAFKALITE_LONG_SECONDS says for how long."""
+    end = time.monotonic() + LONG_SECONDS
+    seed = random.SystemRandom().randrange(2**40)
+    while time.monotonic() < end:
+        seed += 1
+        print(f"group simulation: seed {seed}")
+        World(seed).run(EVENTS * 4)

@@ -1,9 +1,0 @@
-"""Soak tests that extend `tests/default/share_groups/test_state_machine.py`."""
-
-from tests.default.share_groups.test_state_machine import simulate
-from tests.kit import LONG_SECONDS
-
-
-def test_no_record_is_lost_or_in_two_hands_or_delivered_too_often_in_many_worlds(seed: int) -> None:
-    for number in range(round(10 * LONG_SECONDS)):
-        simulate(seed + number, 400, loses_locks=bool(number % 2))

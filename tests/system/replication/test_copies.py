@@ -1,0 +1,226 @@
+"""Which replicas are replaced, how often, and which never are."""
+
+import contextlib
+import os
+import random
+import shutil
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+import kafkalite
+from kafkalite.errors import StoreBusyError, StoreFullError
+from kafkalite.replication import host as host_module
+from kafkalite.replication import node as node_module
+from kafkalite.replication import scrubber
+from kafkalite.replication.etcd import Etcd
+from kafkalite.replication.member import parse_peers
+from kafkalite.replication.record import FLOOR, RECORD
+from kafkalite.replication.recovery import recover
+from kafkalite.storage import opening, segment
+from kafkalite.storage.maintenance.cleaner import cleaner_of
+from tests.default.replication.test_scrubber import MARKS, file_with, filled, flip
+from tests.default.server.kit import produce, sent
+from tests.kit.manual_clock import until
+from tests.system.replication.kit import Hosts, needs_etcd
+from tests.system.replication.test_host import append
+
+pytestmark = needs_etcd
+
+
+@pytest.fixture
+def healthy(hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Hosts:
+    """A cluster that `a` leads, with three records in three segments."""
+    monkeypatch.setattr(scrubber, "PAUSE_SECONDS", 0.2)
+    filled(tmp_path / "a").close()
+    hosts.start("abc")
+    until(lambda: not hosts.problems() and len({hosts.node(name).status()["published"] for name in "abc"}) == 1)
+    return hosts
+
+
+def wait_until_replaced(hosts: Hosts, name: str, copy: str) -> None:
+    def is_replaced() -> bool:
+        node = hosts._running[name][0]._node
+        return node is not None and node.copy != copy and not hosts.problems()
+
+    until(is_replaced)
+
+
+@pytest.mark.parametrize("mark", [MARKS[0], pytest.param(MARKS[2], marks=pytest.mark.full)])
+@pytest.mark.parametrize("is_running", [True, False])
+@pytest.mark.parametrize("name", ["a", "c"])
+def test_a_damaged_replica_is_replaced(
+    healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, mark: bytes, *, is_running: bool
+) -> None:
+    """Its index is intact, so nothing but the scrubber reads the damaged frame."""
+    monkeypatch.setattr(node_module, "SILENCE", 3.0)
+    expected, copy = healthy.values(name), healthy.node(name).copy
+    healthy.stop("" if is_running else name)
+    flip(tmp_path / name, mark)
+    healthy.start("" if is_running else name)
+    wait_until_replaced(healthy, name, copy)
+    assert healthy.values(name) == expected
+
+
+@pytest.mark.parametrize("damage", ["last segment", "superblock", "old segment and index"])
+def test_a_replica_that_cannot_be_opened_is_replaced(healthy: Hosts, tmp_path: Path, damage: str) -> None:
+    expected, copy, path = healthy.values("c"), healthy.node("c").copy, tmp_path / "c"
+    healthy.stop("c")
+    if damage == "last segment":
+        os.truncate(max(path.glob("*.segment")), 0)
+    elif damage == "superblock":
+        (path / "superblock").write_bytes(b"?" * 8192)
+    else:
+        flip(path, MARKS[0])
+        (path / "index").unlink()
+    healthy.start("c")
+    wait_until_replaced(healthy, "c", copy)
+    assert healthy.values("c") == expected
+    assert damage == "last segment" or file_with(tmp_path / "c-damaged", MARKS[2])
+
+
+@pytest.mark.full
+def test_a_cluster_whose_replicas_are_all_damaged_keeps_committing(
+    healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """None can replace another, and most records are still readable."""
+    monkeypatch.setattr(host_module, "COPY_SECONDS", 2.0)
+    healthy.stop("c")
+    for name in "ab":
+        flip(tmp_path / name, MARKS[0])
+        healthy.node(name).scrubber.suspect()
+    until(lambda: all("cannot be read" in healthy.problems().get(name, "") for name in "ab"))
+
+    def commits() -> bool:
+        for name in "ab":
+            with contextlib.suppress(OSError), healthy.client(name) as client:
+                if not produce(client, "t", sent(b"after")).error_code:
+                    return True
+        return False
+
+    until(commits)
+    healthy.stop("ab")
+    for name in "ab":
+        shutil.rmtree(tmp_path / name)
+
+
+def test_a_new_replica_is_copied_once(healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While it reads its copy, the segment in which that ends becomes dead."""
+    adopt, copies = opening.adopt, []
+
+    def adopt_late(*arguments: Any) -> None:
+        copies.append(arguments)
+        if len(copies) == 1:
+            with kafkalite.connect(tmp_path / "a") as store:  # in this process, that is the leader's engine
+                store.topic("t").append(b"in the segment where the copy ends")
+                store.topic("t").append(random.randbytes(3 * segment.FIRST_SIZE))  # starts another segment
+                store.topic("t").delete_records({0: store.topic("t").end_offsets()[0]})
+                with contextlib.suppress(StoreBusyError):
+                    cleaner_of(store._engine).clean(timeout=0.5)
+        adopt(*arguments)
+
+    monkeypatch.setattr(opening, "adopt", adopt_late)
+    copy = healthy.node("c").copy
+    healthy.stop("c")
+    shutil.rmtree(tmp_path / "c")
+    healthy.start("c")
+    wait_until_replaced(healthy, "c", copy)
+    assert len(copies) == 1
+
+
+def test_a_replica_whose_next_commits_were_freed_is_replaced(healthy: Hosts, tmp_path: Path) -> None:
+    """The first page of a freed segment stays, so the commit that this replica needs first is still there."""
+    with kafkalite.connect(tmp_path / "a") as store:
+        topic = store.topic("t")
+        topic.append(random.randbytes(3 * segment.FIRST_SIZE))  # the next segment is twice as large
+        end = healthy.node("a").status()["published"]
+        until(lambda: healthy.node("c").status()["published"] == end)
+        copy = healthy.node("c").copy
+        healthy.stop("c")
+        until(lambda: len(healthy.node("a").status()["copies_in_sync"]) == len(healthy.node("a").record.in_sync))
+        for size in (100, 3 * segment.FIRST_SIZE, 7 * segment.FIRST_SIZE):
+            topic.append(random.randbytes(size))
+        topic.delete_records({0: topic.end_offsets()[0]})
+        cleaner_of(store._engine).clean()
+    healthy.start("c")
+    wait_until_replaced(healthy, "c", copy)
+
+
+def lose_etcd(hosts: Hosts) -> None:
+    with contextlib.closing(Etcd([hosts.etcd])) as etcd:
+        for key in (RECORD, FLOOR):
+            etcd.call("kv/deleterange", {"key": etcd._key(key)})
+
+
+def recovered(hosts: Hosts, *, force: bool) -> str:
+    with contextlib.closing(Etcd([hosts.etcd])) as etcd:
+        return recover(parse_peers(hosts.peers), etcd, force=force)
+
+
+@pytest.mark.parametrize("has_backup", [True, False])
+def test_the_first_host_founds_no_cluster_over_existing_replicas(
+    healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, has_backup: bool
+) -> None:
+    monkeypatch.setattr(host_module, "REPORT_SECONDS", 3600.0)
+    with kafkalite.connect(tmp_path / "a") as store:
+        store.backup(f"{tmp_path}/backup/")
+    with healthy.leader("a") as client:
+        append(client, b"after the backup")
+    expected = healthy.values("a")
+    healthy.stop("bca")
+    lose_etcd(healthy)
+    shutil.rmtree(tmp_path / "a")
+    if has_backup:
+        (tmp_path / "backup").rename(tmp_path / "a")
+    healthy.start("a")
+    until(lambda: "b, c must first confirm" in healthy.problems()["a"])
+    healthy.start("bc")
+    until(lambda: all("cluster recover" in problem for problem in healthy.problems().values()))
+    until(lambda: healthy.roles() == {"a": "waits for the cluster", "b": "follower", "c": "follower"})
+    name = recovered(healthy, force=False)
+    until(lambda: healthy.errors or not healthy.problems())
+    until(lambda: healthy.node(name).is_leading)
+    assert healthy.values(name) == expected
+    assert not has_backup or "empty directory" in str(healthy.errors.pop("a"))
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_replica_that_is_ahead_of_the_leader_is_never_replaced(
+    healthy: Hosts, tmp_path: Path, *, is_damaged: bool
+) -> None:
+    healthy.stop("c")
+    with healthy.leader("a") as client:
+        append(client, b"only on a and b")
+    until(lambda: len(healthy.values("b")) == 4)
+    healthy.stop("ba")
+    lose_etcd(healthy)
+    healthy.start("c")
+    until(lambda: healthy.roles().get("c") == "follower")
+    assert recovered(healthy, force=True) == "c"
+    if is_damaged:
+        flip(tmp_path / "b", MARKS[0])
+    healthy.start("b")
+    until(lambda: healthy.errors)
+    assert "records that the cluster's leader lacks" in str(healthy.errors.pop("b"))
+    assert file_with(tmp_path / "b", b"only on a and b")
+    shutil.rmtree(tmp_path / "b")
+
+
+def test_a_host_that_cannot_take_its_copy_does_not_block_the_cleaner(
+    healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_cleaned() -> bool:
+        with contextlib.suppress(StoreBusyError):
+            cleaner_of(healthy.node("a").engine).clean(timeout=0)
+            return True
+        return False
+
+    adopt = Mock(side_effect=StoreFullError("the disk is full"))
+    monkeypatch.setattr(opening, "adopt", adopt)
+    healthy.stop("c")
+    shutil.rmtree(tmp_path / "c")
+    healthy.start("c")
+    until(lambda: adopt.called)
+    until(is_cleaned)

@@ -1,0 +1,35 @@
+"""Each rule of the replication model is needed."""
+
+import pytest
+
+from tests.default.replication.test_model import harm
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        "anybody may lead",
+        "a follower cuts to what it knows as published",
+        "stops waiting before etcd knows",
+        "adds before it waits",
+        "adds without what it found",
+        "an older copy keeps its name",
+        pytest.param("hosts go on with an old leader during a recovery", marks=pytest.mark.full),  # rarely does harm
+        "recovers without two hosts",
+        "recovers the longest journal",
+    ],
+)
+def test_a_broken_rule_does_harm(rule: str) -> None:
+    assert harm(rule, 10_000, [""])
+
+
+@pytest.mark.parametrize(
+    ("rule", "scenario", "how"),
+    [
+        ("founds a cluster without asking its peers", "founding", "lacks what was published"),
+        ("replaces a copy that is ahead", "force", "a copy lost what it had published"),
+        ("an idle leader stays", "isolation", "a deposed leader keeps its clients"),
+    ],
+)
+def test_a_broken_rule_does_harm_in_its_scenario(rule: str, scenario: str, how: str) -> None:
+    assert how in harm(rule, 10_000, [scenario])

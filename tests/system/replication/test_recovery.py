@@ -1,0 +1,53 @@
+"""System tests that extend `tests/default/replication/test_recovery.py`."""
+
+import contextlib
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.errors import ConfigError, NotEnoughReplicasError
+from kafkalite.replication.etcd import Etcd
+from kafkalite.replication.member import parse_peers
+from kafkalite.replication.record import FLOOR, RECORD
+from kafkalite.replication.recovery import recover
+from tests.default.server.kit import produce, sent
+from tests.kit.manual_clock import until
+from tests.system.replication.kit import Hosts, create_topic, needs_etcd
+
+
+@needs_etcd
+@pytest.mark.parametrize("has_old_state", [False, True])
+def test_the_host_leads_that_has_all_acknowledged_records(hosts: Hosts, tmp_path: Path, *, has_old_state: bool) -> None:
+    hosts.start("abc")
+    until(lambda: sorted(map(str, hosts.roles().values())) == ["follower", "follower", "leader"])
+    members, client = parse_peers(hosts.peers), Etcd([hosts.etcd])
+    with contextlib.closing(client):
+        with hosts.leader("a") as leader:
+            create_topic(leader, "t")
+            until(lambda: len(client.get(RECORD)[0].value["in_sync"]) == 3)
+            before = client.get(RECORD)[0].value
+            with pytest.raises(ConfigError, match="nothing to recover"):
+                recover(members, client, force=False)
+            hosts.stop("c")
+            for number in range(5):
+                assert not produce(leader, "t", sent(b"%d" % number)).error_code
+        hosts.stop("a")
+        until(lambda: hosts.roles().get("b") == "taking over")  # in an epoch that the old state does not know
+        client.put(RECORD, before if has_old_state else None)
+        client.put(FLOOR, None)
+        hosts.stop("b")
+        hosts.start("c")
+        until(lambda: hosts.roles().get("c") == "follower")
+        with pytest.raises(NotEnoughReplicasError, match="a, b do not answer"):
+            recover(members, client, force=False)
+        hosts.start("b")
+        until(lambda: hosts.roles() == {"a": None, "b": "follower", "c": "follower"})
+        assert recover(members, client, force=False) == "b"
+        with hosts.leader("b") as leader:
+            assert not produce(leader, "t", sent(b"after")).error_code
+    hosts.start("a")
+    expected = [*(b"%d" % number for number in range(5)), b"after"]
+    for name in "abc":
+        with kafkalite.connect(tmp_path / name) as store:
+            until(lambda: [one.value for one in store.topic("t").read()] == expected)
