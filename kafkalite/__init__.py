@@ -74,13 +74,21 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.serde import JSON, MSGPACK, Serde, json, optional
 from kafkalite.local.read.iterators import RecordBatch
-from kafkalite.model import Acl, GroupMetadata, Record, RecordMetadata, TopicPartition
+from kafkalite.model import (
+    Acl,
+    GroupInfo,
+    GroupMember,
+    GroupMetadata,
+    GroupPartition,
+    Record,
+    RecordMetadata,
+    TopicPartition,
+)
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
-    from kafkalite.local.groups.admin import GroupInfo, GroupMember, GroupPartition
     from kafkalite.local.share_groups.records import ShareRecord
     from kafkalite.server.server import Server, serve
     from kafkalite.sql.result import QueryResult
@@ -192,9 +200,6 @@ _LATER = {
     "CompactReport": "kafkalite.storage.maintenance.cleaner",
     "ConsumerGroup": "kafkalite.api.consumer_group",
     "CopiedTopic": "kafkalite.storage.maintenance.copy_topics",
-    "GroupInfo": "kafkalite.local.groups.admin",
-    "GroupMember": "kafkalite.local.groups.admin",
-    "GroupPartition": "kafkalite.local.groups.admin",
     "QueryResult": "kafkalite.sql.result",
     "RepairReport": "kafkalite.storage.maintenance.repair",
     "VacuumReport": "kafkalite.storage.maintenance.vacuum",

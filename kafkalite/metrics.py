@@ -16,7 +16,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from kafkalite.errors import missing_extra
-from kafkalite.local.groups.admin import GroupInfo, list_groups
+from kafkalite.local.groups.admin import list_groups
+from kafkalite.model import GroupInfo
 from kafkalite.storage.handle import StoreHandle
 from kafkalite.storage.maintenance.stats import PartitionStats, PartitionWatch, Stats, gather
 

@@ -80,6 +80,64 @@ class GroupMetadata(NamedTuple):
     epoch: int = -1
 
 
+class GroupMember(NamedTuple):
+    """A member: its names, its epoch, its partitions now, and its partitions in the target assignment.
+
+    All members of a share group have all partitions.
+    """
+
+    member_id: str
+    client_id: str
+    host: str
+    instance_id: str | None
+    epoch: int
+    partitions: tuple[TopicPartition, ...]
+    target: tuple[TopicPartition, ...]
+
+
+class GroupPartition(NamedTuple):
+    """A partition that a group reads, or has an offset of. `lag` counts offsets; it is None without a committed offset,
+    and 0 if there is no record from that offset on.
+
+    `committed` is the next offset to be read, `start` is the log start offset, `end` is the end offset for readers;
+    `owner` is a member's id.
+
+    In a share group `committed` is the start offset: all records before it are done. `lag` counts the records that are
+    not done, and `in_flight` those among them that members have acquired. No member owns a partition.
+    """
+
+    topic: str
+    partition: int
+    owner: str | None
+    committed: int | None
+    end: int
+    lag: int | None
+    in_flight: int | None = None
+    start: int = 0
+
+
+class GroupInfo(NamedTuple):
+    """A group as of one moment. `state` and `type` are Kafka's words. `state` is Empty, Assigning, Reconciling or
+    Stable.
+
+    The members of a consumer group are processes that have the store open, and Kafka clients with
+    `group.protocol=consumer`; those of a classic group are Kafka clients without it.
+    """
+
+    group_id: str
+    state: str
+    epoch: int
+    assignor: str
+    members: tuple[GroupMember, ...]
+    partitions: tuple[GroupPartition, ...]
+    type: Literal["Consumer", "Classic", "Share"] = "Consumer"
+
+    @property
+    def lag(self) -> int:
+        """Number of offsets that are not confirmed yet. A partition without an offset counts with all that it has."""
+        return sum(one.end - one.start if one.lag is None else one.lag for one in self.partitions)
+
+
 class RecordMetadata(NamedTuple):
     """The place of a committed record, and its timestamp."""
 

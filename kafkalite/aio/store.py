@@ -32,11 +32,10 @@ from kafkalite.api import topic as sync_topic
 from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
-from kafkalite.local.groups.admin import GroupInfo
 from kafkalite.local.groups.subscription import given_group_settings, subscription
 from kafkalite.local.read import iterators
 from kafkalite.local.read.iterators import source
-from kafkalite.model import Acl, Durability, Position, Raw, Record, TopicPartition, Until
+from kafkalite.model import Acl, Durability, GroupInfo, Position, Raw, Record, TopicPartition, Until
 from kafkalite.storage.maintenance.backup import BackupReport, Progress
 from kafkalite.storage.maintenance.check import Report
 from kafkalite.storage.maintenance.cleaner import CompactReport

@@ -41,8 +41,8 @@ if TYPE_CHECKING:  # imported when first used, with the groups: half of what thi
     from kafkalite.api.consumer_group import Callback, ConsumerGroup
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
-    from kafkalite.local.groups.admin import GroupInfo
     from kafkalite.local.transactions.transactional_id import Identity
+    from kafkalite.model import GroupInfo
     from kafkalite.sql.result import QueryResult
     from kafkalite.storage.maintenance.backup import BackupReport
     from kafkalite.storage.maintenance.check import Report

@@ -8,7 +8,8 @@ from confluent_kafka import ConsumerGroupTopicPartitions
 from kafkalite import model
 from kafkalite.errors import UnknownTopicError
 from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.admin import GroupInfo, GroupMember, GroupPartition, not_found
+from kafkalite.local.groups.admin import not_found
+from kafkalite.model import GroupInfo, GroupMember, GroupPartition
 from kafkalite.remote.cluster import Cluster
 from kafkalite.remote.failure import failure
 from kafkalite.remote.reading import Place

@@ -11,10 +11,10 @@ from kafkalite.config import ConfigMapping
 from kafkalite.errors import UnsupportedError, missing_extra
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.local.groups.admin import GroupInfo, check_offset
+from kafkalite.local.groups.admin import check_offset
 from kafkalite.local.read.iterators import Batches, Source, check_partition
 from kafkalite.local.transactions.transactional_id import check_transactional_id
-from kafkalite.model import TopicPartition, Until
+from kafkalite.model import GroupInfo, TopicPartition, Until
 from kafkalite.remote.refusal import SQL, refused, refuses
 from kafkalite.storage.catalogue import TopicState, check_name
 

@@ -71,6 +71,12 @@ def check_name(name: str) -> None:
         raise InvalidTopicError(f"the topic name {name!r} is kafkalite's own: choose another")
 
 
+def matching(topics: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
+    """The topics whose whole name matches one of the patterns, without unfinished copies."""
+    whole = re.compile("|".join(patterns))
+    return tuple(name for name in topics if whole.fullmatch(name) and not name.startswith(UNFINISHED))
+
+
 def check_partitions(count: Any) -> int:
     """Return a valid number of partitions; raises `InvalidPartitionsError`."""
     if type(count) is not int or not 1 <= count <= MAX_PARTITIONS:

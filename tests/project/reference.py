@@ -161,7 +161,7 @@ LIMITS = (
           "`StoreBusyError` names the process"),
     Limit("segments mapped at one time by a process", "kafkalite.storage.journal:MAX_MAPS", "",
           "the oldest one is closed. An open store takes about 10 file descriptors, and one for each mapped segment"),
-    Limit("problems that a check lists", "kafkalite.storage.maintenance.check:MAX_PROBLEMS", "", "the rest is left out",),
+    Limit("problems that a check lists", "kafkalite.storage.maintenance.check:MAX_PROBLEMS", "", "the rest is omitted"),
     Limit("bytes of batches that a server sends at once to a Kafka client", "kafkalite.server.apis.fetch:MOST_BYTES",
           "bytes", "the client fetches again; one larger batch is sent whole"),
     Limit("bytes of the records in a compressed batch of a Kafka client, for each byte of `max_message_bytes`",

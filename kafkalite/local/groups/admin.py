@@ -9,7 +9,7 @@ import contextlib
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 import lmdb
 
@@ -42,7 +42,7 @@ from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import admin as share_groups
 from kafkalite.local.share_groups.membership import is_share_group, living
 from kafkalite.log import log
-from kafkalite.model import TopicPartition
+from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
 from kafkalite.storage import internal
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append
@@ -60,42 +60,6 @@ STATEMENT_GROUP: Final = re.compile(r"sql-.+-[0-9a-f]{12}")
 """The ids of the groups in which streaming SQL statements keep their progress."""
 
 
-class GroupMember(NamedTuple):
-    """A member: its names, its epoch, its partitions now, and its partitions in the target assignment.
-
-    All members of a share group have all partitions.
-    """
-
-    member_id: str
-    client_id: str
-    host: str
-    instance_id: str | None
-    epoch: int
-    partitions: tuple[TopicPartition, ...]
-    target: tuple[TopicPartition, ...]
-
-
-class GroupPartition(NamedTuple):
-    """A partition that a group reads, or has an offset of. `lag` counts offsets; it is None without a committed offset,
-    and 0 if there is no record from that offset on.
-
-    `committed` is the next offset to be read, `start` is the log start offset, `end` is the end offset for readers;
-    `owner` is a member's id.
-
-    In a share group `committed` is the start offset: all records before it are done. `lag` counts the records that are
-    not done, and `in_flight` those among them that members have acquired. No member owns a partition.
-    """
-
-    topic: str
-    partition: int
-    owner: str | None
-    committed: int | None
-    end: int
-    lag: int | None
-    in_flight: int | None = None
-    start: int = 0
-
-
 class Committed(NamedTuple):
     """A committed offset: the next one to read, the metadata committed with it, and the leader epoch of the record
     before it, which only Kafka clients give.
@@ -104,28 +68,6 @@ class Committed(NamedTuple):
     offset: int
     metadata: str = ""
     leader_epoch: int = NO_EPOCH
-
-
-class GroupInfo(NamedTuple):
-    """A group as of one moment. `state` and `type` are Kafka's words. `state` is Empty, Assigning, Reconciling or
-    Stable.
-
-    The members of a consumer group are processes that have the store open, and Kafka clients with
-    `group.protocol=consumer`; those of a classic group are Kafka clients without it.
-    """
-
-    group_id: str
-    state: str
-    epoch: int
-    assignor: str
-    members: tuple[GroupMember, ...]
-    partitions: tuple[GroupPartition, ...]
-    type: Literal["Consumer", "Classic", "Share"] = "Consumer"
-
-    @property
-    def lag(self) -> int:
-        """Number of offsets that are not confirmed yet. A partition without an offset counts with all that it has."""
-        return sum(one.end - one.start if one.lag is None else one.lag for one in self.partitions)
 
 
 def list_groups(store: StoreHandle) -> list[GroupInfo]:

@@ -40,10 +40,10 @@ from kafkalite.local.groups.state_machine import (
     Tick,
     TopicsChanged,
 )
-from kafkalite.local.groups.step import Stepped, matching, resolved, step
+from kafkalite.local.groups.step import Stepped, resolved, step
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalogue import TopicState, matching
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import read_positions

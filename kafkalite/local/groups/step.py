@@ -12,7 +12,6 @@ A step that takes a partition from a member also commits the member's confirmed 
 confirmed record is repeated, whether the member gives the partition up, leaves, or was killed.
 """
 
-import re
 import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -20,7 +19,7 @@ from dataclasses import dataclass, field
 from kafkalite.formats.schemas.internal_records import OffsetCommits
 from kafkalite.local.groups.group_log import Loaded, committed_offset, keep_deadlines
 from kafkalite.local.groups.state_machine import NONE, Event, Gone, Group, Owns, Partitions
-from kafkalite.storage.catalogue import UNFINISHED
+from kafkalite.storage.catalogue import matching
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import KeyedRecord
 from kafkalite.system import clock
@@ -139,9 +138,3 @@ def confirmed(loaded: Loaded, files: MemberFiles, member_id: str, logs: Partitio
 def resolved(engine: Engine, names: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
     """These names, and the topics that the patterns match now."""
     return tuple(sorted({*names, *matching(engine.topic_names(), patterns)})) if patterns else tuple(sorted(names))
-
-
-def matching(topics: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
-    """The topics whose whole name matches one of the patterns, without unfinished copies."""
-    whole = re.compile("|".join(patterns))
-    return tuple(name for name in topics if whole.fullmatch(name) and not name.startswith(UNFINISHED))

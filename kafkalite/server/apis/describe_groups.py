@@ -14,9 +14,10 @@ from kafkalite.formats.schemas.apis.describe_groups import (
 )
 from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.admin import GroupInfo, not_found, outline, try_remove_dead
-from kafkalite.local.groups.admin import GroupMember as Embedded
+from kafkalite.local.groups.admin import not_found, outline, try_remove_dead
 from kafkalite.local.groups.classic_group import ClassicGroup
+from kafkalite.model import GroupInfo
+from kafkalite.model import GroupMember as Embedded
 from kafkalite.server.call import Call
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.error_code import code_of

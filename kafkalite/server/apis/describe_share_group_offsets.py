@@ -13,7 +13,7 @@ from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
     ResponseTopic,
 )
 from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.local.groups.admin import GroupPartition
+from kafkalite.model import GroupPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of

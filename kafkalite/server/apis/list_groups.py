@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 from kafkalite.formats.schemas.apis.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
-from kafkalite.local.groups.admin import GroupInfo, group_ids, outline, try_remove_dead
+from kafkalite.local.groups.admin import group_ids, outline, try_remove_dead
+from kafkalite.model import GroupInfo
 from kafkalite.server.call import Call
 from kafkalite.server.classic_groups import ClassicGroups
 

@@ -12,7 +12,8 @@ from kafkalite.formats.schemas.apis.share_group_describe import (
     TopicPartitions,
 )
 from kafkalite.formats.schemas.group_records import LOCAL_HOST
-from kafkalite.local.groups.admin import GroupInfo, GroupMember, describe_group
+from kafkalite.local.groups.admin import describe_group
+from kafkalite.model import GroupInfo, GroupMember
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
 from kafkalite.server.share_member import chosen_id

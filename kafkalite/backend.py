@@ -1,0 +1,458 @@
+"""What the API needs from a store or a cluster, and the values that they exchange.
+
+`local/` implements these protocols on an engine, and `remote/` on a Kafka connection. The API validates arguments and
+serializes records, so a backend receives only valid values and bytes. What a backend cannot do, it refuses with
+`UnsupportedError` before it sends anything.
+
+A topic is a `TopicState` on both sides. In a remote backend, the log id of a partition is its number.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+
+from kafkalite.formats.records.native import Columns, HeaderTuple
+from kafkalite.formats.serde import BatchSerde
+from kafkalite.model import Acl, GroupInfo, GroupMetadata, TopicPartition
+from kafkalite.storage.catalogue import TopicState, matching
+from kafkalite.storage.commit import Operation
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.key_index import Expectation
+from kafkalite.system.clock import Deadline
+from kafkalite.system.wakeup import Wait
+
+if TYPE_CHECKING:
+    from kafkalite.storage.maintenance.stats import Stats
+
+T = TypeVar("T")
+P = TypeVar("P")
+"""A member's key for one of its partitions. Only the member interprets it."""
+
+Progress = Callable[[int, int], object]
+
+
+# Reading
+
+
+class Range(NamedTuple):
+    """The offsets to read in a partition: start <= offset < end. Without `end`, the partition is followed."""
+
+    partition: int
+    start: int
+    end: int | None
+
+
+class Source(NamedTuple):
+    """A topic to read. Backends pass the serdes back with the records, and do not use them."""
+
+    topic: TopicState
+    key: BatchSerde[Any]
+    value: BatchSerde[Any]
+    ranges: Sequence[Range] = ()
+    grows: bool = False
+    """Whether to follow partitions that are added later, from their beginning."""
+    only_key: bytes | None = None
+    """Return only the records that have this key."""
+
+
+class Fetched(NamedTuple):
+    """One or more serialized records of one partition, in order."""
+
+    source: Source
+    partition: int
+    columns: Columns
+    leader_epoch: int
+    is_log_append_time: bool
+
+    def part(self, start: int, end: int | None) -> "Fetched":
+        """Return the records between two indexes, as a slice does."""
+        columns: Any = [column[start:end] for column in self.columns]
+        return self._replace(columns=Columns(*columns))
+
+
+class Reader(Protocol):
+    """Reads sources without a group. Only the process that created it may use it."""
+
+    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+        """Return the next records, passed through `decode`. If that is interrupted, the next call repeats them.
+
+        Raises:
+            StopIteration: All ranges are finished, or a followed source had no record for `timeout` seconds.
+        """
+
+
+# Writing
+
+
+class MemberOffsets(NamedTuple):
+    """Offsets of a member's own partitions. The commit fails unless the member still owns all of them."""
+
+    member: "Member[Any]"
+    offsets: Mapping[Any, int]
+    """The next offsets, by the keys of `member.owned`."""
+
+
+class GroupOffsets(NamedTuple):
+    """Offsets from `Transaction.send_offsets`. The commit fails unless `group` names a current member, or none."""
+
+    group: GroupMetadata
+    offsets: Mapping[TopicPartition, int]
+    metadata: Mapping[TopicPartition, str]
+    topics: Mapping[str, TopicState]
+    """The topics that the offsets refer to. A new topic may take the name of one before the commit."""
+
+
+class Commit(Operation):
+    """Appends, preconditions and offsets that are committed together, and then the outcome.
+
+    A writer sets `is_done`, and either `error` or `offsets`, the base offset of each append. If a topic was
+    repartitioned first, it also sets `is_moved` and replaces `appends` with the batches that it stored instead.
+    """
+
+    expectations: Sequence[Expectation] = ()
+    member_offsets: MemberOffsets | None = None
+    group_offsets: Sequence[GroupOffsets] = ()
+    is_atomic = True
+    """False for a producer's batch, whose records Kafka may store without a transaction."""
+    record_offsets: Sequence[Sequence[int]] | None = None
+    """Set by a writer whose batches may interleave with other producers': for each append, each record's offset."""
+
+    def offsets_of(self, index: int) -> Sequence[int]:
+        """Return the offset of each record of one append, after the commit."""
+        if self.record_offsets is not None:
+            return self.record_offsets[index]
+        return range(self.offsets[index], self.offsets[index] + self.appends[index].batch.count)
+
+
+class Writer(Protocol):
+    """Commits for one producer, or for the appends and transactions of a store handle.
+
+    Threads may share it, and it works in a forked child. Creating one does not block.
+    """
+
+    @property
+    def codec(self) -> int:
+        """The compression with which the caller seals batches."""
+
+    def max_commit_bytes(self) -> int:
+        """Return the maximum size of one commit."""
+
+    def validate(self, timestamps_ms: Collection[int], headers: Iterable[HeaderTuple], is_conditional: bool) -> None:
+        """Refuse records that are valid in a store, but that this backend cannot represent. Does not block."""
+
+    def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
+        """Commit appends and their expectations, in order. Each commit gets its own outcome.
+
+        An error that is raised applies to all commits that have no `error` of their own. If it is retriable, the same
+        objects may be passed again, and each is still stored only once.
+        """
+
+    def claim(self, timeout: float) -> None:
+        """Claim the writer's transactional id, which fences earlier claimants. Later calls do nothing."""
+
+    def check_offsets(self, offsets: GroupOffsets) -> None:
+        """Raise what a commit of these offsets would raise now, as far as the backend can tell."""
+
+    def commit_transaction(self, commit: Commit, timeout: float) -> None:
+        """Commit a transaction, under the writer's transactional id if it has one.
+
+        `OutcomeUnknownError`, raised or as the `__cause__` of an interrupt, means that it may or may not be stored.
+        After another interrupt, `commit.is_done` without `commit.error` means that it is stored. Any other error means
+        that nothing was stored; after a `StoreBusyError` without `commit.is_done`, the caller may try again.
+        """
+
+    def close(self) -> None:
+        """Release the writer's connections."""
+
+
+# Consumer groups
+
+
+class Subscription(NamedTuple):
+    """Topics by name with their serdes, patterns of whole names, and the serdes for topics that the patterns match.
+
+    If there are patterns, they also match the names.
+    """
+
+    serdes: Mapping[str, tuple[BatchSerde[Any], BatchSerde[Any]]]
+    patterns: tuple[str, ...]
+    key: BatchSerde[Any]
+    value: BatchSerde[Any]
+
+    def names(self, existing: Callable[[], Sequence[str]]) -> tuple[str, ...]:
+        """Return the subscribed topics, sorted. `existing` lists all topics, and is called only for patterns."""
+        return matching(existing(), self.patterns) if self.patterns else tuple(sorted(self.serdes))
+
+    def source(self, topic: TopicState) -> Source:
+        """Return a subscribed topic with its serdes."""
+        return Source(topic, *self.serdes.get(topic.name, (self.key, self.value)))
+
+
+class Listener(Protocol):
+    """The API's side of a membership. The callbacks run inside the member's `sync` and `wait`, and may call it."""
+
+    has_callbacks: bool
+    has_on_revoked: bool
+
+    def on_assigned(self, partitions: list[TopicPartition]) -> None:
+        """Report new partitions."""
+
+    def on_revoked(self, partitions: list[TopicPartition]) -> None:
+        """Report partitions that the member is about to release."""
+
+    def on_lost(self, partitions: list[TopicPartition]) -> None:
+        """Report partitions that other members own already."""
+
+    def interrupt(self) -> None:
+        """Deliver no more of the records that were taken last. Any thread may call this."""
+
+    def is_stopping(self) -> bool:
+        """Return whether `stop` was called."""
+
+
+class MemberConfig(NamedTuple):
+    """What a member joins with."""
+
+    group_id: str
+    subscription: Subscription
+    settings: Mapping[str, Any]
+    listener: Listener
+    wait: Wait | None = None
+    """Replaces the backend's own way to sleep; asyncio passes one that raises."""
+    is_worker: bool = False
+    """Whether the member must not stop at the end while partitions are still moving between members."""
+
+
+class Member(Protocol[P]):
+    """One member of a consumer group: its partitions, their positions, and their records. For one thread.
+
+    The API decides when records count as processed. The member stores that position, and commits it if auto-commit is
+    on. `ends` limits reading, and comes from `end_offsets`.
+    """
+
+    group_id: str
+    has_forfeited: bool
+    """Whether a partition was revoked with uncommitted records delivered. The API resets it."""
+
+    @property
+    def member_id(self) -> str:
+        """The id in the group. It changes if the member is removed and joins again."""
+
+    @property
+    def epoch(self) -> int:
+        """A number that changes whenever a partition may have been another member's."""
+
+    @property
+    def owned(self) -> Mapping[P, tuple[TopicState, int]]:
+        """The topic and number of each partition."""
+
+    @property
+    def positions(self) -> Mapping[P, int]:
+        """The next offset of each partition, without the records that were taken and not settled."""
+
+    @property
+    def paused(self) -> set[P]:
+        """The partitions that `ready` skips. The API changes this set."""
+
+    def leave(self, *, is_final: bool) -> None:
+        """Leave the group. Unless that is final, a static member's partitions wait for it."""
+
+    def sync(self) -> None:
+        """Apply the group's latest assignment."""
+
+    def end_offsets(self) -> dict[P, int]:
+        """Return the current end of every subscribed partition."""
+
+    def ready(self, ends: Mapping[P, int] | None) -> P | None:
+        """Return the next partition that has records, without waiting."""
+
+    def wait(self, ends: dict[P, int] | None, deadline: Deadline) -> bool:
+        """Wait for records or a new assignment. At the ends or the deadline, auto-commit and return False instead."""
+
+    def wake(self) -> None:
+        """Make `wait` return soon. Any thread or signal handler may call this."""
+
+    def take(self, partition: P, max_records: int | None, ends: Mapping[P, int] | None) -> Fetched | None:
+        """Take the next records of a ready partition. Returns None if there are none to deliver after all."""
+
+    def shorten(self, partition: P, fetched: Fetched, count: int) -> Fetched:
+        """Keep only the first `count` of the records just taken. The others come next."""
+
+    def tracker(self, partition: P) -> Callable[[int], None]:
+        """Return a function to call with each offset before its record is delivered. That confirms earlier records."""
+
+    def settle(self, partition: P, position: int, *, is_consumed: bool) -> None:
+        """Confirm the records before `position`. Unless all that were taken are consumed, continue there."""
+
+    def seek(self, partition: P, offset: int) -> None:
+        """Continue at another offset. With auto-commit, also commit it."""
+
+    def uncommitted(self, offsets: Mapping[P, int]) -> dict[P, int]:
+        """Return those of these offsets that the member does not know to be committed."""
+
+    def commit(self, offsets: Mapping[P, int], metadata: Mapping[P, str], *, is_explicit: bool) -> None:
+        """Commit the user's explicit offsets, or the member's own positions. Raises `FencedMemberError`."""
+
+    def commit_confirmed(self) -> bool:
+        """Commit the confirmed positions. Returns False if the group has just changed, and refuses that."""
+
+    def record_commit(self, offsets: Mapping[P, int]) -> None:
+        """Record that a writer has committed these offsets."""
+
+    def hold(self, is_held: bool) -> None:
+        """Keep the partitions while a transaction is open, as far as the group's protocol allows; or stop doing so."""
+
+    def rewind(self) -> None:
+        """Return to the committed offsets, or to where a later `seek` went."""
+
+    def committed(self, partition: P) -> int | None:
+        """Return the group's committed offset."""
+
+    def bounds(self, partition: P) -> tuple[int, int]:
+        """Return the log start offset and the end offset."""
+
+    def lag(self, partition: P, position: int) -> int:
+        """Return how many offsets are left to read from a position."""
+
+    def members(self) -> dict[str, list[TopicPartition]]:
+        """Return all members of the group with their partitions."""
+
+
+# The backend
+
+
+class Topics(Protocol):
+    """The catalog of topics, and their offsets. Methods raise `UnknownTopicError` for a topic that was deleted."""
+
+    def names(self) -> list[str]:
+        """Return all topics except internal ones, sorted."""
+
+    def get(self, name: str) -> TopicState:
+        """Return a topic's current state."""
+
+    def current(self, topic: TopicState) -> TopicState:
+        """Update a topic's state in place, and return it."""
+
+    def recent(self, topic: TopicState) -> TopicState:
+        """Like `current`, but a remote backend asks only now and then, as a Kafka producer does."""
+
+    def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
+        """Create a topic, or return the one that another client has just created."""
+
+    def choose_partitions(self, topic: TopicState, partitions: int) -> None:
+        """Set the number of partitions of an empty topic that was created without one, if the backend records that."""
+
+    def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
+        """Change settings, and increase the number of partitions."""
+
+    def repartition(self, topic: TopicState, partitions: int, progress: Progress | None) -> None:
+        """Increase the number of partitions, and move each record to its key's new partition."""
+
+    def delete(self, name: str) -> None:
+        """Delete a topic."""
+
+    def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
+        """Advance the log start offset of partitions."""
+
+    def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
+        """Return the log start offset and the high watermark of partitions."""
+
+    def stable_bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
+        """Return the log start offset and the last stable offset of partitions."""
+
+    def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
+        """Return the first offset of each partition with this timestamp or a later one, or else its end."""
+
+
+class Admin(Protocol):
+    """Groups, users, ACLs and the store as a whole. Methods without a docstring are those of `Store`."""
+
+    def cluster_id(self) -> str:
+        """Return the cluster id, without blocking."""
+
+    def settings(self, *, may_block: bool = True) -> dict[str, Any]:
+        """Return the store's settings. Unless it may block, a remote backend returns the last ones that it saw."""
+
+    def renew_members(self, member_ids: Collection[str]) -> None:
+        """Send heartbeats for members in other processes of this host, if they cannot do so while they are busy."""
+
+    def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
+        """Remove members whose processes have exited, so that their partitions do not wait for a session timeout."""
+
+    def alter(self, settings: Mapping[str, Any]) -> None: ...
+    def flush(self, timeout: float | None) -> None: ...
+    def stats(self) -> "Stats": ...
+    def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]: ...
+    def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None: ...
+    def delete_group(self, group_id: str) -> None: ...
+    def users(self) -> list[str]: ...
+    def add_user(self, name: str, password: str) -> None: ...
+    def delete_user(self, name: str) -> None: ...
+    def acls(self) -> list[Acl]: ...
+    def add_acls(self, acls: Sequence[Acl]) -> None: ...
+    def delete_acls(self, acls: Sequence[Acl]) -> None: ...
+    def clear_acls(self) -> None: ...
+
+
+class Backend(Protocol):
+    """One handle on a store or a cluster. Threads may share it, and it works in a forked child."""
+
+    @property
+    def location(self) -> str:
+        """The path or URL."""
+
+    @property
+    def identity(self) -> object:
+        """An object that is the same for handles whose topics and groups may be used together."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether calls are still possible."""
+
+    @property
+    def incarnation(self) -> int:
+        """A number that changes in a forked child."""
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether calls wait for the network."""
+
+    @property
+    def topics(self) -> Topics:
+        """The catalog."""
+
+    @property
+    def admin(self) -> Admin:
+        """The administrative operations."""
+
+    def use(self) -> None:
+        """Raise `ClosedError` unless the backend is open."""
+
+    def close(self) -> None:
+        """Close the handle. Call it once."""
+
+    def opener(self) -> "Callable[[], Backend]":
+        """Return a function that can be pickled, and opens the same store in another process."""
+
+    def after_fork(self, reset: Callable[[], None]) -> None:
+        """Call a bound method in every forked child, as long as its object exists."""
+
+    def is_interrupted(self) -> bool:
+        """Return whether the caller is a signal handler that has interrupted a call that holds a lock."""
+
+    def engine(self, operation: str) -> Engine:
+        """Return the engine, for an operation on files. A remote backend refuses that operation."""
+
+    def writer(self, settings: Mapping[str, Any]) -> Writer:
+        """Return a writer with a producer's settings."""
+
+    def reader(self, sources: Sequence[Source], *, follow: bool, wait: Wait | None) -> Reader:
+        """Return a reader of these sources. `wait` is as in `MemberConfig`."""
+
+    def table_reader(self, source: Source) -> Reader:
+        """Return a reader of the latest record of each key, without tombstones."""
+
+    def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
+        """Return the latest record of a key, unless it is a tombstone. Call `partition_of` with a current topic."""
+
+    def member(self, config: MemberConfig) -> Member[Any]:
+        """Join a consumer group. The member gets its partitions in `sync`."""
