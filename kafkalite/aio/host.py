@@ -9,7 +9,6 @@ from kafkalite.aio.waiting import Watch
 from kafkalite.api import store as sync
 from kafkalite.errors import ClosedError
 from kafkalite.storage.engine import Engine
-from kafkalite.system.locks import is_free_within
 
 TURNS: Final = 3
 """How many turns of the loop a look-up waits for another thread's, before a thread waits for it. Look-ups take
@@ -51,24 +50,18 @@ class Host:
 
     def may_look(self) -> bool:
         """Whether a look-up in the index can start at once."""
-        return not self.engine._needs_reopening and is_free_within(self.engine.index.reading, 0)
+        return self.engine.can_read_now()
 
     async def until_may_look(self) -> None:
         """Wait until a look-up can start. A backup locks the index while it copies it; a forked child opens the index
         anew.
         """
-        if self.engine._needs_reopening:
-            await self.threads.call(self.engine.use)
         for _ in range(TURNS):
             if self.may_look():
                 return
             await asyncio.sleep(0)
         while not self.may_look():
-            await self.threads.call(self._wait_for_index, READS)
-
-    def _wait_for_index(self) -> None:
-        with self.engine.index.reading:
-            pass
+            await self.threads.call(self.engine.wait_until_readable, READS)
 
     def close(self) -> None:
         """Refuse new calls, and wake the tasks that wait: they raise `ClosedError`."""

@@ -307,7 +307,7 @@ class ConsumerGroup(Generic[K, V]):
             raise ConfigError(f"until={until!r} is not valid: give 'end', or None to go on for ever")
         self._engine.use()
         member = self._member
-        if member is not None and self._engine.index.positions().catalogue != member.catalogue:
+        if member is not None and self._engine.positions().catalogue != member.catalogue:
             self._is_synced = False  # topics came or went: apply that before the next read
         ends: dict[int, int] = {}
         for name in resolved(self._engine, tuple(self._subscription.serdes), self._subscription.patterns):

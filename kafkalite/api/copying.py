@@ -42,6 +42,7 @@ def copy_topics(
     records were removed, or with a transaction that stays open for 90 seconds, `OffsetConflictError` when another
     process is copying the same topics, `CorruptRecordError`, and what opening and appending raise.
     """
+    from kafkalite.local.transactions.transaction_log import abort_abandoned  # noqa: PLC0415  (rarely used)
     from kafkalite.storage.maintenance.copy_topics import compiled, copy, matching  # noqa: PLC0415  (rarely used)
 
     patterns, left_out = compiled(topics, regex=regex), compiled(exclude, regex=regex)
@@ -53,7 +54,9 @@ def copy_topics(
         if not isinstance(target, Store):
             target = stack.enter_context(_opened_or_created(target, source))
         target._use_to_write()
-        return copy(source._engine, target._engine, names, append=append, progress=progress)
+        return copy(
+            source._engine, target._engine, names, append=append, progress=progress, abort_abandoned=abort_abandoned
+        )
 
 
 def _opened_or_created(path: str | os.PathLike[str], source: Store) -> Store:

@@ -28,12 +28,13 @@ from kafkalite.errors import (
     noted_on,
 )
 from kafkalite.formats.serde import BatchSerde, Serde, resolve, resolve_key
-from kafkalite.local.cleaning import cleaner_of, keep_clean
+from kafkalite.local.cleaning import keep_clean
 from kafkalite.local.read.iterators import Batches, BatchIterator, Source, records
 from kafkalite.model import Acl, Durability, Position, Raw, Record, TopicPartition, Until
 from kafkalite.storage.catalogue import TopicState, check_name, check_partitions
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.handle import StoreHandle
+from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.system import background, disk, permissions
 from kafkalite.system.wakeup import Wait
 
@@ -114,12 +115,6 @@ def given_store_settings(
     return config.given("store", wanted, dotted)
 
 
-def _abort_abandoned(engine: Engine) -> bool:
-    from kafkalite.local.transactions.transaction_log import abort_abandoned  # noqa: PLC0415  (rarely used)
-
-    return not engine.is_following and abort_abandoned(engine)
-
-
 def _private_directory() -> Path:
     import tempfile  # noqa: PLC0415  (rarely used, and not cheap to import)
 
@@ -142,7 +137,6 @@ class Store(StoreHandle):
         """What is closed with the store: producers, transactions, groups, servers."""
         self._identities: dict[str, Identity] = {}
         super().__init__(engine, read_only=read_only)
-        engine.on_undecided = _abort_abandoned
         _open_stores.add(self)
 
     def __repr__(self) -> str:
@@ -629,11 +623,9 @@ class Store(StoreHandle):
         Others may continue to write. This thread calls `progress` with the bytes done and the bytes in all.
         """
         self._use()
-        from kafkalite.storage.maintenance.check import check  # noqa: PLC0415  (as above)
+        from kafkalite.storage.maintenance.check import check_open_store  # noqa: PLC0415  (as above)
 
-        engine = self._engine
-        engine.use()
-        return check(engine.index, engine.journal, engine.here(), progress)
+        return check_open_store(self._engine, progress)
 
     def backup(self, path: str | os.PathLike[str], *, progress: "Progress | None" = None) -> "BackupReport":
         """Copy the whole store to `path`, which must not exist, while any number of processes write.
@@ -751,3 +743,8 @@ def _close_all() -> None:
         with contextlib.suppress(Exception):
             store.close()
     background.finish(EXIT_TIMEOUT)  # the thread may be closing a store that was dropped just before
+
+
+def engine_of(store: Store) -> Engine:
+    """The engine of a local store, for the server and for replication."""
+    return store._engine

@@ -21,6 +21,8 @@ from kafkalite.storage.catalogue import TopicState, check_partitions
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.handle import StoreHandle
+from kafkalite.storage.maintenance.schedule import cleaner_of
+from kafkalite.storage.snapshot import Snapshot
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -105,10 +107,10 @@ class Topic(Generic[K, V]):
         """
         self._store._use_to_write()
         check_partitions(partitions)
-        from kafkalite.storage.maintenance.cleaner import cleaner_of  # noqa: PLC0415  (rarely used)
+        from kafkalite.local.transactions.transaction_log import abort_abandoned  # noqa: PLC0415  (rarely used)
         from kafkalite.storage.maintenance.repartition import repartition  # noqa: PLC0415  (likewise)
 
-        repartition(self._engine, self._state, partitions, progress)
+        repartition(self._engine, self._state, partitions, progress, abort_abandoned)
         cleaner_of(self._engine).free_space()
 
     # Appending
@@ -196,7 +198,7 @@ class Topic(Generic[K, V]):
         appends = operation.appends
         expectation = self._encoder.expectation(appends[0].log_id, keys, offset)
 
-        def decide(transaction: Any) -> Sequence[Append]:
+        def decide(transaction: Snapshot) -> Sequence[Append]:
             expectation.check(transaction)
             return appends
 
@@ -319,7 +321,6 @@ class Topic(Generic[K, V]):
         self._store._use_to_write()
         state = self._engine.current(self._state)
         check_deletion(self.name, before, log_reader.bounds(self._engine, state, list(before)))
-        from kafkalite.storage.maintenance.cleaner import cleaner_of  # noqa: PLC0415  (rarely used)
         from kafkalite.storage.maintenance.log_start import remove_before  # noqa: PLC0415  (as above)
 
         remove_before(self._engine, {state.log_id(partition): offset for partition, offset in before.items()}, state)

@@ -72,6 +72,7 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import MOST_OVERHEAD
 from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.key_index import Expectation
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
@@ -541,7 +542,7 @@ class Transaction:
         self._committed(operation, handed_out)
 
     def _decision(self, appends: Sequence[Append], offsets: Mapping[int, int]) -> Callable[[Any], list[Append]]:
-        def decide(transaction: Any) -> list[Append]:
+        def decide(transaction: Snapshot) -> list[Append]:
             if self._is_withdrawn:
                 raise TransactionStateError("the transaction was withdrawn because its commit took too long")
             for expectation in self._expectations:

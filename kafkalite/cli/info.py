@@ -50,7 +50,7 @@ def info(store: str, *, as_json: bool) -> None:
 def _positions(opened: kafkalite.Store) -> Positions:
     engine = open_engine(opened.path, create=False, read_only=True, durability=None, settings={})
     try:
-        return engine.index.positions()
+        return engine.positions()
     finally:
         engine.close()
 

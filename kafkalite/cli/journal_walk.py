@@ -11,12 +11,10 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-import msgpack
-
 from kafkalite import CorruptRecordError, NotAStoreError, StoreNotFoundError
 from kafkalite.formats.records import batch
 from kafkalite.model import INTERNAL_TOPICS
-from kafkalite.storage import catalogue, index, segment, superblock
+from kafkalite.storage import catalogue, segment, superblock
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import Place, resolve
@@ -161,10 +159,8 @@ class Logs:
         if found.log_id != catalogue.CATALOGUE_LOG or not found.length:
             return
         with contextlib.suppress(CorruptRecordError):  # reported when the frame is printed
-            for key, value in catalogue.rows(batch.decode(found.batch)[1]):
-                if key.startswith(index.TOPICS) and value is not None:
-                    topic = catalogue.TopicState(key[1:].decode(), msgpack.unpackb(value), 0)
-                    self._names |= {log: (topic.name, number) for number, log in enumerate(topic.log_ids)}
+            for topic in catalogue.topics_in(batch.decode(found.batch)[1]):
+                self._names |= {log: (topic.name, number) for number, log in enumerate(topic.log_ids)}
 
     def name(self, log_id: int) -> str:
         """TOPIC-PARTITION as in Kafka's folders; "log N" while the topic is unknown."""

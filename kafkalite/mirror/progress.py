@@ -20,6 +20,7 @@ from typing import Any, Final, Self
 from zlib import crc32
 
 from kafkalite import CorruptRecordError, KafkaTimeoutError, Producer, Topic, TopicPartition
+from kafkalite.local.transactions.transaction_log import abort_abandoned
 from kafkalite.mirror.destination import is_cluster
 from kafkalite.mirror.offset_map import OffsetMap, Run
 
@@ -101,7 +102,7 @@ def read_settled(topic: RawTopic, producer: Producer, stop: threading.Event) -> 
             if stop.wait(SETTLE_POLL_SECONDS):
                 return None
             if not is_cluster(topic._store):  # without a server, nothing else aborts a transaction that has timed out
-                topic._engine.on_undecided(topic._engine)
+                abort_abandoned(topic._engine)
     return read_progress(topic, ends)
 
 

@@ -37,7 +37,7 @@ def send(engine: Engine, connected: socket.socket) -> None:
         connected.makefile("wb") as stream,
         tarfile.open(fileobj=stream, mode="w|", bufsize=CHUNK_BYTES) as archive,
     ):
-        now = engine.index.positions()
+        now = engine.positions()
         sealed = superblock_of(engine)._replace(
             state=State.SEALED, generation=0, tail=now.tail, tail_chain=now.chain, copy=0, epoch=0
         )

@@ -10,12 +10,13 @@ import os
 import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from kafkalite import config as settings_table
-from kafkalite.api.store import Store
+from kafkalite.api.store import Store, engine_of
 from kafkalite.api.store import connect as open_store
 from kafkalite.config import ConfigMapping
 from kafkalite.errors import (
@@ -50,7 +51,7 @@ from kafkalite.replication.node import LOOK_SECONDS, MANAGE_SECONDS, Node
 from kafkalite.replication.record import RECORD, ClusterRecord, host_of
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import ask, ask_host, peer_problems
-from kafkalite.server.brokers import Brokers, Cluster
+from kafkalite.server.brokers import Brokers, Cluster, Envelope
 from kafkalite.server.server import Server
 from kafkalite.storage import superblock
 from kafkalite.storage.opening import new_copy
@@ -172,7 +173,7 @@ class Host:
                 self._report_damage(error, record)
                 return True
             finally:
-                now = store._engine.index.positions()
+                now = engine_of(store).positions()
                 self._published = _Published(End(now.tail, now.chain), now.era)
 
     # Waiting
@@ -312,7 +313,7 @@ class Host:
 
     def _check(self, store: Store, record: ClusterRecord | None, *, is_first: bool) -> None:
         """Refuse a store that is not a copy of this cluster's; make the first host's store one."""
-        engine = store._engine
+        engine = engine_of(store)
         if record is not None and record.store != engine.journal.store_id.hex():
             raise ConfigError(
                 f"{self.path} is a copy of another store than the cluster's: start this host with an empty directory, "
@@ -453,7 +454,7 @@ class Host:
         with self._listening() as listening:
             own = self._own_etcd
             self._node = node = Node(
-                store._engine, self.name, self.members, etcd, listening, str if own is None else own.problem
+                engine_of(store), self.name, self.members, etcd, listening, str if own is None else own.problem
             )
             try:
                 while True:
@@ -473,14 +474,18 @@ class Host:
     def _serve(self, store: Store, node: Node) -> None:
         """Serve Kafka clients until this host's role changes."""
         me = self.members[self.name]
-        cluster = Cluster(node.is_leading, lambda: _brokers(node), node.forward)
+        is_leading = node.is_leading
+
+        def on_start(answer: Callable[[Envelope], "Future[bytes]"]) -> None:
+            node.answer = answer if is_leading else None
+
+        cluster = Cluster(is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect)
         tls = None if self._secret is None else self._secret.for_clients
         try:
             server = Server(store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster)
         except OSError as error:
             raise self._misplaced(me.host, me.port, error) from None
         with server:
-            node.answer = server._answer if cluster.is_leading else None
             node.changed.wait()
             node.answer = None
 

@@ -113,7 +113,6 @@ class Node:
         self._follower = Follower(engine)
         self.scrubber = Scrubber(engine, self._leave_session)
         self.scrubber.has_verified.wait(VERIFY_SECONDS)
-        engine.on_damage = self.scrubber.suspect
         self._threads = [
             threading.Thread(target=work, name=f"kafkalite-node-{name}", daemon=True)
             for work in (self._listen, self._watch)
@@ -148,7 +147,6 @@ class Node:
             self._leave_session()
         for thread in self._threads:
             thread.join()
-        self.engine.on_damage = bool
         self.scrubber.close()
 
     def _leave_session(self) -> None:
@@ -239,7 +237,7 @@ class Node:
             self._session = connection
             tail = facts(
                 copy=self.copy, boundaries=self._follower.boundaries(), era=self._follower.era,
-                published_era=self.engine.index.positions().era, is_damaged=bool(self.scrubber.damage),
+                published_era=self.engine.positions().era, is_damaged=bool(self.scrubber.damage),
                 got_damage=self._got_damage,
             )  # fmt: skip
             self._got_damage = False
@@ -509,7 +507,7 @@ class Node:
 
     def status(self) -> dict[str, Any]:
         """What this host knows."""
-        record, leader, positions = self.record, self.leader, self.engine.index.positions()
+        record, leader, positions = self.record, self.leader, self.engine.positions()
         in_sync = leader.in_sync_now() if leader is not None else () if record is None else record.in_sync
         damage = self.scrubber.damage
         lost = "etcd has no record of this cluster: run `kafkalite cluster recover`" if self._is_lost else ""

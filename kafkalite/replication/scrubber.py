@@ -92,7 +92,7 @@ def verify(engine: Engine, only: int | None = None) -> Iterator[int]:
     with contextlib.closing(Journal(engine.here().segments(store_id), store_id)) as journal:  # no file is cached
 
         def parts(number: int | None) -> list[Part]:
-            return [one for one in parts_of(journal, engine.index.positions()) if number in (None, one.header.number)]
+            return [one for one in parts_of(journal, engine.positions()) if number in (None, one.header.number)]
 
         def without_cleaner() -> CleanerLock:
             return CleanerLock(engine.here().file, shared=True, timeout=LOCK_TIMEOUT)

@@ -140,8 +140,7 @@ def _credentials(engine: Engine, name: str) -> dict[str, Credential]:
     SCRAM shows the salt and the iterations to anybody. So an unknown name takes their form from a real user, and its
     salts come from a key in the store: like real ones, they survive a restart and are equal on all brokers.
     """
-    with engine.reading, engine.snapshot() as transaction:
-        models = users.first_credentials(transaction, MODELS)
+    models = engine.read(lambda snapshot: users.first_credentials(snapshot, MODELS))
     key = next(iter(models[0].values())).server_key if models else disk.random_bytes(32)
     seed = hmac.digest(key, b"decoy:" + name.encode(), "sha256")
     model = models[int.from_bytes(seed) % len(models)] if models else {}

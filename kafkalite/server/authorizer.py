@@ -19,6 +19,7 @@ from kafkalite.model import Acl, AclOperation, ResourceType
 from kafkalite.storage.acls import ANY, CLUSTER, address_of, has_name, read_acls, restriction
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.quotas import Quotas, read_quotas
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.storage.users import first_credentials
 
 IMPLIED_BY: Final[Mapping[AclOperation, Sequence[AclOperation]]] = {
@@ -115,19 +116,19 @@ class Authorizer:
     def rules(self, epoch: int | None = None) -> Rules:
         """The rules now. A caller that has just read the catalogue's epoch passes it on, which saves a look-up."""
         if epoch is None:
-            epoch = self._engine.index.positions().catalogue
+            epoch = self._engine.positions().catalogue
         known = self.known  # another thread may replace it meanwhile, even by an older one
         if epoch != known.epoch:
-            with self._engine.reading, self._engine.snapshot() as transaction:
-                epoch = self._engine.positions(transaction).catalogue
-                now, quotas = restriction(transaction), read_quotas(transaction)
-                if first_credentials(transaction, 1):
-                    self.had_users = True
-                if now != known.restriction:
-                    acls = None if now is None else read_acls(transaction)
-                    known = Rules(epoch, acls, self._super_users, now)
-                known = self.known = known.at(epoch, quotas)
+            known = self.known = self._engine.read(lambda snapshot: self._reload(snapshot, known))
         return known
+
+    def _reload(self, snapshot: Snapshot, known: Rules) -> Rules:
+        epoch, now = snapshot.positions.catalogue, restriction(snapshot)
+        if first_credentials(snapshot, 1):
+            self.had_users = True
+        if now != known.restriction:
+            known = Rules(epoch, None if now is None else read_acls(snapshot), self._super_users, now)
+        return known.at(epoch, read_quotas(snapshot))
 
     def requires_login(self) -> bool:
         """Whether peers must log in now: from the commit of the first user on, whichever process added it."""

@@ -29,7 +29,7 @@ class Broker:
         self.topics = Topics(store)
         self.authorizer = Authorizer(self.engine, settings["super_users"])
         self.throttle = Throttle(self.authorizer)
-        self.logs = PartitionLogs(self.engine)
+        self.logs = PartitionLogs(self.engine, None if cluster is None else cluster.on_damage)
         self.transactions = self.logs.transactions
         self.appender = Appender(self.logs, self.host.threads)
         is_leading = cluster is None or cluster.is_leading
@@ -42,7 +42,7 @@ class Broker:
         self.request_count = 0
         self.cluster = cluster
         """The other brokers, if the store is replicated."""
-        self.leader_epoch = self.engine.index.positions().era if is_leading else NOT_LEADING
+        self.leader_epoch = self.engine.positions().era if is_leading else NOT_LEADING
         """The leader epoch of all partitions; see `leader_epoch`."""
         self.cluster_id = store.cluster_id
         self.host.watch().enter()

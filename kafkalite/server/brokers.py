@@ -1,6 +1,7 @@
 """The brokers that Kafka's clients see: a served store is one, a replicated store has one for each host."""
 
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
 from typing import Final, NamedTuple
 
 NODE_ID: Final = 1
@@ -52,3 +53,7 @@ class Cluster(NamedTuple):
     brokers: Callable[[], Brokers]
     forward: Callable[[Envelope], bytes | None] = lambda _: None
     """Blocks until it has the body of the leader's response; returns None if the leader does not answer."""
+    on_start: Callable[[Callable[[Envelope], "Future[bytes]"]], object] = lambda _: None
+    """Called once the server runs, with the function that handles the requests that followers forward."""
+    on_damage: Callable[[], object] = lambda: None
+    """Called when a client fetches a damaged batch."""

@@ -9,8 +9,6 @@ full session timeout to return.
 from collections.abc import Iterable
 from functools import partial
 
-import lmdb
-
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups import admin, classic_log
@@ -39,6 +37,7 @@ from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, disk
 
 
@@ -58,8 +57,7 @@ class ClassicGroups:
         self._engine = engine
         self._guard = Guard("checking the deadlines of a classic group")
         self._initial_delay_ms = initial_delay_ms
-        with engine.reading, engine.snapshot() as transaction:
-            recorded = classic_log.classic_groups(transaction)
+        recorded = engine.read(classic_log.classic_groups)
         now = clock.boot_ms()
         self._groups = {one.group_id: ClassicGroup.load(one, now, initial_delay_ms) for one in recorded if one.members}
         self._admission = Admission(self._is_member, self._evict)
@@ -70,8 +68,7 @@ class ClassicGroups:
         known = self._groups.get(group_id)
         if known is not None:
             return known
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            record = classic_log.classic_group(transaction, group_id)
+        record = self._engine.read(lambda snapshot: classic_log.classic_group(snapshot, group_id))
         if record is None:
             return ClassicGroup(group_id, self._initial_delay_ms)
         return ClassicGroup.load(record, clock.boot_ms(), self._initial_delay_ms)
@@ -184,9 +181,9 @@ class ClassicGroups:
         """Record a group, unless another type of group has taken its id; raises `GroupNotEmptyError`."""
         record = group.record(clock.now_ms())
 
-        def decide(transaction: lmdb.Transaction) -> list[Append]:
-            self._refuse_taken(group.group_id, transaction)
-            return [Append(OFFSETS_LOG, internal.batch_of(classic_log.records_of(transaction, record)))]
+        def decide(snapshot: Snapshot) -> list[Append]:
+            self._refuse_taken(group.group_id, snapshot)
+            return [Append(OFFSETS_LOG, internal.batch_of(classic_log.records_of(snapshot, record)))]
 
         self._engine.decide(decide, waits=False)
         group.is_changed = False
@@ -194,13 +191,12 @@ class ClassicGroups:
     def _is_taken(self, group_id: str) -> bool:
         """Whether a group of another type has this id."""
         try:
-            with self._engine.reading, self._engine.snapshot() as transaction:
-                self._refuse_taken(group_id, transaction)
+            self._engine.read(lambda snapshot: self._refuse_taken(group_id, snapshot))
         except GroupNotEmptyError:
             return True
         return False
 
-    def _refuse_taken(self, group_id: str, transaction: lmdb.Transaction) -> None:
-        members = admin.consumer_members(self._engine, transaction, group_id)
-        if members or is_share_group(transaction, group_id):
+    def _refuse_taken(self, group_id: str, snapshot: Snapshot) -> None:
+        members = admin.consumer_members(self._engine, snapshot, group_id)
+        if members or is_share_group(snapshot, group_id):
             raise GroupNotEmptyError(f"group {group_id!r} is no classic group: its members are {members}")

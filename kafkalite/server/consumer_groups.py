@@ -20,8 +20,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-import lmdb
-
 from kafkalite import config
 from kafkalite.errors import ConfigError, FencedMemberError, KafkaliteError, StaleMemberEpochError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
@@ -41,7 +39,7 @@ from kafkalite.server.offsets import Offsets, Write, commit
 from kafkalite.server.patterns import matching
 from kafkalite.storage.catalogue import UNFINISHED
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import read_positions
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.member_file import HEARTBEAT, file_name
 
@@ -126,9 +124,10 @@ class ConsumerGroups:
 
     def resume(self) -> None:
         """Go on with the clients of the last server, unless other members have removed them."""
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            catalogue, files = self._engine.positions(transaction).catalogue, self._engine.member_files
-            groups = [load(transaction, catalogue, name, files).group for name in groups_with_clients(transaction)]
+        files = self._engine.member_files
+        groups = self._engine.read(
+            lambda snapshot: [load(snapshot, name, files).group for name in groups_with_clients(snapshot)]
+        )
         for group in groups:
             for one in group.members.values():
                 if one.is_client and not one.is_away:
@@ -266,7 +265,7 @@ class ConsumerGroups:
         regex = wishes.get("subscribed_topic_regex")
         epoch = client.matched_epoch
         if regex:
-            epoch = self._engine.index.positions().catalogue if access is None else access.epoch
+            epoch = self._engine.positions().catalogue if access is None else access.epoch
             if (epoch, regex) != (client.matched_epoch, client.wishes.get("subscribed_topic_regex")):
                 known = [name for name in self._engine.topic_names() if not name.startswith(UNFINISHED)]
                 wishes["matching"] = matching(regex, known if access is None else filter(access.allows, known))
@@ -375,10 +374,10 @@ class ConsumerGroups:
         code = Code.NONE if client.knows(epoch) else Code.STALE_MEMBER_EPOCH
         return commit(self._engine, group_id, offsets, code, partial(self._refuse_foreign, client, offsets), write)
 
-    def _refuse_foreign(self, client: Client, offsets: Offsets, transaction: lmdb.Transaction) -> None:
+    def _refuse_foreign(self, client: Client, offsets: Offsets, snapshot: Snapshot) -> None:
         """Raise `FencedMemberError` unless the client is a member, and no other member owns one of the partitions."""
         member = client.membership
-        owned = member.recorded(transaction)
+        owned = member.recorded(snapshot)
         if owned is None:
             raise FencedMemberError(f"{member.member_id} is no longer a member of group {member.group_id!r}")
         logs = set()
@@ -387,8 +386,7 @@ class ConsumerGroups:
                 logs.add(self._engine.topic(name).log_id(number))
         if logs <= owned:
             return
-        catalogue = read_positions(transaction).catalogue
-        group = load(transaction, catalogue, member.group_id, self._engine.member_files).group
+        group = load(snapshot, member.group_id, self._engine.member_files).group
         if others := sorted(filter(None, map(group.owner, logs - owned))):
             raise StaleMemberEpochError(f"{member.member_id} commits offsets of partitions that {others[0]} owns now")
 

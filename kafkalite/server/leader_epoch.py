@@ -11,7 +11,6 @@ from typing import Final
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.local.read.log_reader import bounds, read_batch
-from kafkalite.storage import index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
 
@@ -53,8 +52,7 @@ def end_of(engine: Engine, topic: TopicState, partition: int, epoch: int) -> int
 def _batch_at(engine: Engine, log_id: int, offset: int) -> Envelope | None:
     """The first batch that ends at or behind an offset."""
     for _ in range(TRIES):
-        with engine.reading, engine.snapshot() as transaction:
-            row = next(index.batches(transaction, log_id, offset), None)
+        row = engine.read(lambda snapshot: next(snapshot.batches(log_id, offset), None))
         view = None if row is None else read_batch(engine, log_id, row)
         if row is None or view is not None:
             return None if view is None else parse(view)

@@ -7,8 +7,6 @@ records are read again. Only a transaction waits.
 from collections.abc import Callable, Mapping
 from typing import Final
 
-import lmdb
-
 from kafkalite.errors import (
     FencedMemberError,
     GroupNotEmptyError,
@@ -27,13 +25,14 @@ from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.snapshot import Snapshot
 
 MAX_METADATA: Final = 4096
 """Most characters of the metadata of a committed offset."""
 
 Offsets = Mapping[TopicPartition, Committed]
-Write = Callable[[lmdb.Transaction, Offsets], list[Append]]
-Check = Callable[[lmdb.Transaction], None]
+Write = Callable[[Snapshot, Offsets], list[Append]]
+Check = Callable[[Snapshot], None]
 """Raises `GroupNotEmptyError` or `FencedMemberError` if the sender may not commit; called under WRITE."""
 
 
@@ -47,10 +46,10 @@ def commit(
     codes = {place: code or _refusal(engine, place, one) for place, one in offsets.items()}
     accepted = {place: one for place, one in offsets.items() if not codes[place]}
 
-    def decide(transaction: lmdb.Transaction) -> list[Append]:
-        check(transaction)
-        records = admin.offset_records(transaction, group_id, accepted)  # also refuses stale offsets of a transaction
-        return [Append(OFFSETS_LOG, internal.batch_of(records))] if write is None else write(transaction, accepted)
+    def decide(snapshot: Snapshot) -> list[Append]:
+        check(snapshot)
+        records = admin.offset_records(snapshot, group_id, accepted)  # also refuses stale offsets of a transaction
+        return [Append(OFFSETS_LOG, internal.batch_of(records))] if write is None else write(snapshot, accepted)
 
     try:
         if accepted:

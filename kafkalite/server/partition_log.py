@@ -37,12 +37,12 @@ from kafkalite.local.read.log_reader import LogReader
 from kafkalite.model import TopicPartition
 from kafkalite.server.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.transactions import ProducerOf, Transactions
-from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.encoder import missing_key
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import BatchRow
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
 LATEST: Final = -1
@@ -172,8 +172,9 @@ class _ReadAheads:
 class PartitionLogs:
     """The partitions of a store. For any number of threads."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, on_damage: Callable[[], object] | None = None) -> None:
         self._engine = engine
+        self._on_damage = on_damage
         self._converted = ConvertedBatches()
         self._read_aheads = _ReadAheads()
         self.order = ProducerOrder()
@@ -267,7 +268,8 @@ class PartitionLogs:
                 return self._fetch(wanted, room, reads_committed)  # it was removed meanwhile
             else:
                 name, number = wanted.topic.name, wanted.partition
-                self._engine.on_damage()
+                if self._on_damage is not None:
+                    self._on_damage()
                 raise CorruptRecordError(
                     f"topic {name!r}, partition {number}: the batch at offset {wanted.offset} is damaged. "
                     f"`kafkalite check` locates the damage; fetch from {row.last_offset + 1} on, or restore a backup"
@@ -307,13 +309,12 @@ class PartitionLogs:
         self, wanted: Wanted, log_id: int, room: _Room, reads_committed: bool
     ) -> tuple[Fetched, Sequence[BatchRow]]:
         """The partition's bounds, and the next batches that fit: at least one for the first partition."""
-        engine, rows, size = self._engine, list[BatchRow](), 0
-        with engine.reading, engine.snapshot() as transaction:
-            positions = engine.positions(transaction)
-            if wanted.topic.epoch != positions.catalogue:
-                catalogue.revalidate(transaction, wanted.topic, positions.catalogue)
-            start, _ = index.log_bounds(transaction, log_id)
-            end = index.published_end(transaction, log_id, positions.published)
+
+        def find(snapshot: Snapshot) -> tuple[Fetched, list[BatchRow]]:
+            rows, size = list[BatchRow](), 0
+            snapshot.refresh(wanted.topic)
+            start = snapshot.log_start_offset(log_id)
+            end = snapshot.high_watermark(log_id)
             if not start <= wanted.offset <= end:
                 raise OffsetOutOfRangeError(
                     f"topic {wanted.topic.name!r}, partition {wanted.partition} has offsets {start} to {end}, not "
@@ -322,15 +323,17 @@ class PartitionLogs:
             stable_end = end
             if reads_committed:
                 place = TopicPartition(wanted.topic.name, wanted.partition)
-                stable_end = self.transactions.stable_end(transaction, place, end)
-            for row in index.batches(transaction, log_id, wanted.offset):
+                stable_end = self.transactions.stable_end(snapshot, place, end)
+            for row in snapshot.batches(log_id, wanted.offset):
                 if len(rows) >= room.max_batches or (rows and rows[-1].last_offset + 1 >= wanted.end):
                     break
                 size += row.length
                 if row.last_offset >= stable_end or (size > room.max_bytes and (rows or not room.is_first)):
                     break
                 rows.append(row)
-        return Fetched((), start, end, stable_end), rows
+            return Fetched((), start, end, stable_end), rows
+
+        return self._engine.read(find)
 
     def list_offset(
         self, topic: TopicState, partition: int, timestamp_ms: int, *, reads_committed: bool = False
@@ -343,15 +346,15 @@ class PartitionLogs:
         engine = self._engine
         start, end = log_reader.bounds(engine, topic, [partition])[partition]
         if reads_committed:
-            with engine.reading, engine.snapshot() as transaction:
-                end = self.transactions.stable_end(transaction, TopicPartition(topic.name, partition), end)
+            end = engine.read(
+                lambda snapshot: self.transactions.stable_end(snapshot, TopicPartition(topic.name, partition), end)
+            )
         if timestamp_ms == EARLIEST:
             return ListedOffset(start)
         if timestamp_ms == LATEST:
             return ListedOffset(end)
         if timestamp_ms == GREATEST_TIMESTAMP:
-            with engine.reading, engine.snapshot() as transaction:
-                timestamp_ms = index.latest_before(transaction, topic.log_id(partition), end)
+            timestamp_ms = engine.read(lambda snapshot: snapshot.max_timestamp(topic.log_id(partition), end))
         offset, found_ms = log_reader.first_since(engine, topic, partition, timestamp_ms)
         return ListedOffset(NO_OFFSET) if found_ms is None or offset >= end else ListedOffset(offset, found_ms)
 

@@ -110,6 +110,8 @@ class Server:
             on_error.pop_all()
         store._engine.after_fork(self._abandon)
         store._made.add(self)
+        if cluster is not None:
+            cluster.on_start(self._answer)
 
     def __repr__(self) -> str:
         return f"<Server of {self._store!r} at {self.bootstrap}{', closed' if self._is_closed else ''}>"

@@ -22,7 +22,6 @@ from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acknowledgeme
 from kafkalite.model import TopicPartition
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.partition_log import Fetched, PartitionLogs, Wanted
-from kafkalite.storage import index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
@@ -183,16 +182,14 @@ class ServedMember:
     def ends(self, keys: Collection[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """The end of each partition, or the first record of an open transaction."""
         engine, transactions = self._engine, self._logs.transactions
-        with engine.reading, engine.snapshot() as transaction:
-            published = engine.positions(transaction).published
-            return {
+        return engine.read(
+            lambda snapshot: {
                 key: transactions.stable_end(
-                    transaction,
-                    TopicPartition(key.topic.name, key.partition),
-                    index.published_end(transaction, key.log_id, published),
+                    snapshot, TopicPartition(key.topic.name, key.partition), snapshot.high_watermark(key.log_id)
                 )
                 for key in keys
             }
+        )
 
     def has_records(self, keys: Sequence[SharePartitionKey]) -> bool:
         """Whether one of these partitions has records to take."""

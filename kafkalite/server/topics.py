@@ -76,7 +76,7 @@ class Topics:
 
     def _look_up(self, topic_id: bytes) -> str:
         """Find a topic's name by its id. Reads all topics again if any has changed since the last time."""
-        epoch = self._engine.index.positions().catalogue
+        epoch = self._engine.positions().catalogue
         if epoch != self._epoch:
             self._names = {topic.topic_id: topic.name for topic in self.all()}
             self._epoch = epoch

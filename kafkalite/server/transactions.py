@@ -12,8 +12,6 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-import lmdb
-
 from kafkalite.errors import InvalidProducerEpochError, KafkaliteError, ProducerFencedError, TransactionStateError
 from kafkalite.formats.schemas.internal_records import TransactionLog
 from kafkalite.local.groups.admin import Committed
@@ -32,13 +30,13 @@ from kafkalite.local.transactions.transaction_log import decoded, read, step, tr
 from kafkalite.local.transactions.transactional_id import check_transactional_id
 from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
-from kafkalite.storage import index, internal
 from kafkalite.storage.commit import Append, new_producer_id
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import TRANSACTION_LOG
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
-EventFor = Callable[[lmdb.Transaction], Event]
+EventFor = Callable[[Snapshot], Event]
 
 
 class ProducerOf(NamedTuple):
@@ -55,8 +53,9 @@ class Transactions:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._guard = Guard("aborting a transaction after its timeout")
-        with engine.reading, engine.snapshot() as transaction:
-            found = [one.name for one in transactional_ids(transaction) if one.state is State.ONGOING]
+        found = engine.read(
+            lambda snapshot: [one.name for one in transactional_ids(snapshot) if one.state is State.ONGOING]
+        )
         self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(found)
         """The ids that may have an open transaction, with their last record and what it says."""
         self._firsts: tuple[int, dict[TopicPartition, int]] = -1, {}
@@ -86,16 +85,16 @@ class Transactions:
     def _apply(self, name: str, event_for: EventFor, *, waits: bool = True) -> TransactionalId:
         found: list[TransactionalId] = []
 
-        def decide(transaction: lmdb.Transaction) -> list[Append]:
-            after, appends = self._step(transaction, name, event_for(transaction))
+        def decide(snapshot: Snapshot) -> list[Append]:
+            after, appends = self._step(snapshot, name, event_for(snapshot))
             found[:] = [after]
             return appends
 
         self._engine.decide(decide, waits=waits)
         return found[0]
 
-    def _step(self, transaction: lmdb.Transaction, name: str, event: Event) -> tuple[TransactionalId, list[Append]]:
-        after, appends = step(self._engine, transaction, name, event)
+    def _step(self, snapshot: Snapshot, name: str, event: Event) -> tuple[TransactionalId, list[Append]]:
+        after, appends = step(self._engine, snapshot, name, event)
         if after.state is State.ONGOING:
             self._open.setdefault(name)
         return after, appends
@@ -104,7 +103,7 @@ class Transactions:
 
     def batch(
         self,
-        transaction: lmdb.Transaction,
+        snapshot: Snapshot,
         producer: ProducerOf,
         place: TopicPartition,
         append: Append,
@@ -117,7 +116,7 @@ class Transactions:
         each addition writes the whole transaction again.
         """
         name = producer.transactional_id
-        known = (self._remembered(transaction, name) if name in self._open else None) or read(transaction, name)
+        known = (self._remembered(snapshot, name) if name in self._open else None) or read(snapshot, name)
         try:
             refuse_fenced(known, producer.producer_id, producer.epoch)
         except ProducerFencedError as error:
@@ -129,7 +128,7 @@ class Transactions:
                 f"topic {place.topic!r}, partition {place.partition}, is not part of a transaction of "
                 f"{producer.transactional_id!r}: add it first"
             )
-        topics = Topics(transaction, index.read_positions(transaction).catalogue)
+        topics = Topics(snapshot)
         logs = {
             other: topic.log_id(other.partition)
             for other in others
@@ -138,52 +137,52 @@ class Transactions:
             and other.partition < topic.partition_count
             and not topic.settings["key_index"]
         }
-        event = _added(transaction, producer, logs | {place: append.log_id})
-        return [append, *self._step(transaction, producer.transactional_id, event)[1]]
+        event = _added(snapshot, producer, logs | {place: append.log_id})
+        return [append, *self._step(snapshot, producer.transactional_id, event)[1]]
 
     def offsets(
         self,
-        transaction: lmdb.Transaction,
+        snapshot: Snapshot,
         producer: ProducerOf,
         group_id: str,
         offsets: Mapping[TopicPartition, Committed],
         may_begin: bool,
     ) -> list[Append]:
         """What offsets that a transaction will commit append. Raises `ProducerFencedError`, `TransactionStateError`."""
-        known = read(transaction, producer.transactional_id)
+        known = read(snapshot, producer.transactional_id)
         refuse_fenced(known, producer.producer_id, producer.epoch)
         if not may_begin and group_id not in known.offsets:
             raise TransactionStateError(
                 f"group {group_id!r} is not part of a transaction of {producer.transactional_id!r}: add it first"
             )
         event = Add(producer.producer_id, producer.epoch, clock.now_ms(), offsets={group_id: offsets})
-        return self._step(transaction, producer.transactional_id, event)[1]
+        return self._step(snapshot, producer.transactional_id, event)[1]
 
     # What is open
 
-    def open(self, transaction: lmdb.Transaction) -> Iterator[TransactionalId]:
+    def open(self, snapshot: Snapshot) -> Iterator[TransactionalId]:
         """The ids with an open transaction."""
         for name in tuple(self._open):
-            state = self._remembered(transaction, name)
+            state = self._remembered(snapshot, name)
             if state is not None and state.state is State.ONGOING:
                 yield state
 
-    def _remembered(self, transaction: lmdb.Transaction, name: str) -> TransactionalId | None:
+    def _remembered(self, snapshot: Snapshot, name: str) -> TransactionalId | None:
         """The state of an id that may have an open transaction. It is decoded only if it has changed."""
         key, known = TransactionLog.key_of(transactional_id=name), self._open.get(name)
-        raw = internal.state(transaction, TRANSACTION_LOG, key)
+        raw = snapshot.state(TRANSACTION_LOG, key)
         if raw is None:
             return None
         if known is None or known[0] != raw:
             known = self._open[name] = raw, decoded(key, raw)
         return known[1]
 
-    def stable_end(self, transaction: lmdb.Transaction, place: TopicPartition, end: int) -> int:
+    def stable_end(self, snapshot: Snapshot, place: TopicPartition, end: int) -> int:
         """The last stable offset of a partition with this published end: no open transaction has a batch before it."""
-        version, (known, firsts) = index.log_end(transaction, TRANSACTION_LOG)[0], self._firsts
+        version, (known, firsts) = snapshot.log_end_offset(TRANSACTION_LOG), self._firsts
         if version != known:
             firsts = {}
-            for one in self.open(transaction):
+            for one in self.open(snapshot):
                 for added, offset in one.partitions.items():
                     firsts[added] = min(offset, firsts.get(added, offset))
             self._firsts = version, firsts
@@ -191,16 +190,16 @@ class Transactions:
 
     def unstable(self, group_id: str) -> set[TopicPartition]:
         """Partitions whose offset an open transaction may change."""
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            return {place for one in self.open(transaction) for place in one.offsets.get(group_id, ())}
+        return self._engine.read(
+            lambda snapshot: {place for one in self.open(snapshot) for place in one.offsets.get(group_id, ())}
+        )
 
     def tick(self) -> None:
         """Abort transactions past their timeouts, and forget ids without an open one; a few times a second."""
         if not self._open:
             return
         now_ms = clock.now_ms()
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            found = {one.name: one.next_deadline() for one in self.open(transaction)}
+        found = self._engine.read(lambda snapshot: {one.name: one.next_deadline() for one in self.open(snapshot)})
         for name, deadline_ms in found.items():
             if deadline_ms is not None and deadline_ms <= now_ms:
                 with self._guard:
@@ -214,14 +213,14 @@ class Transactions:
             with contextlib.suppress(KafkaliteError):  # as above
                 self._engine.decide(self._forget, waits=False)
 
-    def _forget(self, transaction: lmdb.Transaction) -> list[Append]:
+    def _forget(self, snapshot: Snapshot) -> list[Append]:
         """Under WRITE, so that no other thread opens a transaction meanwhile."""
-        still = {one.name for one in self.open(transaction)}
+        still = {one.name for one in self.open(snapshot)}
         for name in self._open.keys() - still:
             del self._open[name]
         return []
 
 
-def _added(transaction: lmdb.Transaction, producer: ProducerOf, logs: Mapping[TopicPartition, int]) -> Add:
-    begins = {place: index.log_end(transaction, log_id)[0] for place, log_id in logs.items()}
+def _added(snapshot: Snapshot, producer: ProducerOf, logs: Mapping[TopicPartition, int]) -> Add:
+    begins = {place: snapshot.log_end_offset(log_id) for place, log_id in logs.items()}
     return Add(producer.producer_id, producer.epoch, clock.now_ms(), begins)

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Final, get_args
 
-import lmdb
 import msgpack
 
 from kafkalite.errors import ConfigError
@@ -20,6 +19,7 @@ from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import CATALOGUE_LOG, Fact
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 
 CLUSTER: Final = "kafka-cluster"
@@ -48,8 +48,8 @@ def add_acls(engine: Engine, acls: Iterable[Acl]) -> None:
     for acl in wanted:
         check_acl(acl)
 
-    def decide(transaction: lmdb.Transaction) -> list[Append]:
-        known = set(read_acls(transaction))
+    def decide(snapshot: Snapshot) -> list[Append]:
+        known = set(read_acls(snapshot))
         return _changed([(_key(acl), acl) for acl in wanted if acl not in known])
 
     engine.decide(decide)
@@ -59,8 +59,8 @@ def delete_acls(engine: Engine, is_chosen: Callable[[Acl], bool]) -> list[Acl]:
     """Delete the entries that are chosen, in one commit, and return them."""
     chosen: list[Acl] = []
 
-    def decide(transaction: lmdb.Transaction) -> list[Append]:
-        chosen[:] = filter(is_chosen, read_acls(transaction))
+    def decide(snapshot: Snapshot) -> list[Append]:
+        chosen[:] = filter(is_chosen, read_acls(snapshot))
         return _changed([(_key(acl), None) for acl in chosen])
 
     engine.decide(decide)
@@ -70,34 +70,32 @@ def delete_acls(engine: Engine, is_chosen: Callable[[Acl], bool]) -> list[Acl]:
 def clear_acls(engine: Engine) -> None:
     """Delete all entries, and lift the restriction."""
 
-    def decide(transaction: lmdb.Transaction) -> list[Append]:
-        facts: list[Fact] = [(_key(acl), None) for acl in read_acls(transaction)]
-        return _appended([*facts, (RESTRICTED, None)]) if restriction(transaction) else []
+    def decide(snapshot: Snapshot) -> list[Append]:
+        facts: list[Fact] = [(_key(acl), None) for acl in read_acls(snapshot)]
+        return _appended([*facts, (RESTRICTED, None)]) if restriction(snapshot) else []
 
     engine.decide(decide)
 
 
 def acls_of(engine: Engine) -> list[Acl]:
     """All entries, sorted by resource."""
-    with engine.reading, engine.snapshot() as transaction:
-        found = read_acls(transaction)
+    found = engine.read(read_acls)
     return sorted(found, key=lambda acl: (acl.resource_type, acl.resource_name, acl))
 
 
-def read_acls(transaction: lmdb.Transaction) -> list[Acl]:
+def read_acls(snapshot: Snapshot) -> list[Acl]:
     """All entries."""
-    return [Acl(*msgpack.unpackb(row)) for _, row in index.rows(transaction, _ACLS)]
+    return [Acl(*msgpack.unpackb(row)) for _, row in index.rows(snapshot.lmdb_transaction, _ACLS)]
 
 
-def restriction(transaction: lmdb.Transaction) -> bytes | None:
+def restriction(snapshot: Snapshot) -> bytes | None:
     """Another value after each change of the entries; None if clients may do everything."""
-    return index.get(transaction, index.CATALOGUE + msgpack.packb(RESTRICTED))
+    return index.get(snapshot.lmdb_transaction, index.CATALOGUE + msgpack.packb(RESTRICTED))
 
 
 def is_restricted(engine: Engine) -> bool:
     """Whether clients may do only what entries allow."""
-    with engine.reading, engine.snapshot() as transaction:
-        return restriction(transaction) is not None
+    return engine.read(restriction) is not None
 
 
 def has_name(acl: Acl, name: str) -> bool:

@@ -267,6 +267,16 @@ def topic_names(transaction: lmdb.Transaction) -> list[str]:
     return [key[1:].decode() for key, _ in index.rows(transaction, index.TOPICS)]
 
 
+def names_by_id(transaction: lmdb.Transaction) -> dict[bytes, str]:
+    return {msgpack.unpackb(value)["id"]: key[1:].decode() for key, value in index.rows(transaction, index.TOPICS)}
+
+
+def topics_in(columns: Columns) -> list[TopicState]:
+    """The topics that a batch of log 0 creates or changes. Raises `CorruptRecordError`."""
+    changed = [(key, value) for key, value in rows(columns) if key.startswith(index.TOPICS) and value is not None]
+    return [TopicState(key[1:].decode(), msgpack.unpackb(value), 0) for key, value in changed]
+
+
 def revalidate(transaction: lmdb.Transaction, topic: TopicState, epoch: int) -> None:
     """Update a topic's state to the catalogue of `epoch`; raises `UnknownTopicError` if the topic was deleted."""
     row = index.get(transaction, index.topic_key(topic.name))

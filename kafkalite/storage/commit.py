@@ -40,6 +40,7 @@ from kafkalite.storage.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.leadership import Leadership
 from kafkalite.storage.segment import BYTE_MASK
+from kafkalite.storage.snapshot import WritableSnapshot
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Locks, is_free_within
@@ -81,7 +82,7 @@ class Copy(NamedTuple):
 _Rows = list[tuple[bytes, bytes | None]]
 """A row to put into the index: key and value, or None to delete the key."""
 
-Decide = Callable[[lmdb.Transaction], Sequence[Append]]
+Decide = Callable[[WritableSnapshot], Sequence[Append]]
 
 
 class Operation:
@@ -359,7 +360,7 @@ class Committer:
             add = self._add
             try:
                 if operation.decide is not None:
-                    operation.appends = operation.decide(transaction)
+                    operation.appends = operation.decide(WritableSnapshot(transaction, self._index.seen(transaction)))
                     if isinstance(operation, Relocation):
                         add = self._add_copies
                 if operation.is_moved:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, TypeVarTuple
 
 import lmdb
 
@@ -20,7 +20,6 @@ from kafkalite import config
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
-    InvalidPartitionsError,
     KafkaliteError,
     NotAStoreError,
     OutcomeUnknownError,
@@ -34,20 +33,27 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.log import Guard, log
-from kafkalite.storage import catalogue, checkpoint, index, opening, segment, superblock
-from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
+from kafkalite.storage import catalog_changes, catalogue, checkpoint, index, opening, segment, superblock
+from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append, Committer, Decide, NeedsSegment, Operation
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.frame import HEADER_SIZE as FRAME_HEADER_SIZE
 from kafkalite.storage.index import Positions
 from kafkalite.storage.leadership import Follows
 from kafkalite.storage.place import Place, resolve
+from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import background, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import FIRST_BYTE, SERVER, HeldForFork, interrupted_call, is_free_within
 from kafkalite.system.member_file import MemberFiles
 from kafkalite.system.shared_page import ARMED_MASK
 from kafkalite.system.wakeup import Wakeup
+
+if TYPE_CHECKING:
+    from kafkalite.storage.maintenance.schedule import Schedule
+
+T = TypeVar("T")
+Args = TypeVarTuple("Args")
 
 DEFAULT_TIMEOUT: Final = 60.0
 LEFTOVERS_TIMEOUT: Final = 1.0
@@ -68,22 +74,8 @@ class Engine:
         self.is_open = True
         self._after_fork: list[weakref.WeakMethod[Callable[[], None]]] = []
         self._topics: dict[str, TopicState] = {}
-        self.cleaner: object = None
-        """The `Cleaner` of this process. The engine only keeps it."""
-        self.on_new_segment: Callable[[], object] = bool
-        """Called when the journal needs one more segment."""
-        self.on_reopen: Callable[[], object] = bool
-        """Called when a forked child has opened the store again."""
-        self.on_damage: Callable[[], object] = bool
-        """Called when a Kafka client asks for a batch that is damaged."""
-        self.expire_groups: Callable[[Engine], object] = bool
-        """Called by the cleaner, to delete abandoned groups."""
-        self.before_close: Callable[[], object] = bool
-        """Called before the last handle is closed."""
-        self.on_undecided: Callable[[Engine], bool] = lambda _: False
-        """Called when a reader waits for the end of a transaction; returns whether an abandoned one was aborted."""
-        self.members: object = None
-        """This process's members of groups (`Heartbeat`). The engine only keeps them."""
+        self.schedule: Schedule | None = None
+        """When this process cleans the store; see `schedule_of`."""
         self._attach(opened)
 
     def _attach(self, opened: opening.Opened) -> None:
@@ -119,8 +111,8 @@ class Engine:
         return self.commit(Operation(appends), timeout)
 
     def decide(self, decide: Decide, timeout: float | None = DEFAULT_TIMEOUT, *, waits: bool = True) -> Operation:
-        """Commit what `decide` returns. It is called under WRITE with the current index, perhaps more than once. If it
-        raises, nothing is written.
+        """Commit what `decide` returns. It is called under WRITE with a current snapshot, perhaps more than once. If
+        it raises, nothing is written.
         """
         return self.commit(Operation(decide=decide), timeout, waits=waits)
 
@@ -256,7 +248,7 @@ class Engine:
 
         def task() -> None:
             engine = reference()
-            if engine is not None and engine.is_open and not engine._needs_reopening:
+            if engine is not None and engine.is_active:
                 method(engine)
 
         return task
@@ -350,7 +342,8 @@ class Engine:
         self.journal.segments.prepare(number, size, zeros=settings["durability"] != "none")
         self.journal.forget(number)
         write.holding(deadline.timeout(), self.announce_spare, number, size)
-        self.on_new_segment()
+        if self.schedule is not None:
+            self.schedule.on_new_segment(self)
 
     def announce_spare(self, number: int, size: int) -> bool:
         """Note that the next segment is prepared, or with size 0 that it is not; False if it is not the next one."""
@@ -379,7 +372,8 @@ class Engine:
                         opening.let_go(opened)
                         raise
                     self._topics.clear()
-                    self.on_reopen()
+                    if self.schedule is not None:
+                        self.schedule.on_reopen(self)
 
     def _refuse_moved(self) -> None:
         """In a forked child, before it opens the store by its path: refuse a path that means another store now."""
@@ -411,9 +405,36 @@ class Engine:
         is_ours = not self.is_read_only and self.locks.server.is_held
         return is_ours or disk.is_locked(self._opened.fd, FIRST_BYTE + SERVER)
 
+    def read(self, function: Callable[[Snapshot, *Args], T], *args: *Args) -> T:
+        """Return `function(snapshot, *args)`. The snapshot is valid only during that call. Raises `ClosedError`."""
+        if self._needs_reopening or not self.is_open:
+            self.use()
+        opened = self.index
+        with opened.reading, self.snapshot() as transaction:  # a lock in a `with` is released even after Ctrl-C
+            return function(Snapshot(transaction, opened.seen(transaction)), *args)
+
+    def positions(self) -> Positions:
+        """The journal's current positions; raises `ClosedError`."""
+        return self.index.positions()
+
+    def can_read_now(self) -> bool:
+        """Whether `read` would start without waiting, for another thread or to reopen the store after a fork."""
+        return not self._needs_reopening and is_free_within(self.index.reading, 0)
+
+    def wait_until_readable(self) -> None:
+        """Block for as long as `read` would have to wait."""
+        if self._needs_reopening:
+            self.use()
+        is_free_within(self.index.reading, None)
+
+    @property
+    def is_active(self) -> bool:
+        """Whether this process has the store open. A forked child does not, until it first uses the engine."""
+        return self.is_open and not self._needs_reopening
+
     @property
     def reading(self) -> threading.RLock:
-        """The lock for a snapshot: `with engine.reading, engine.snapshot() as transaction`."""
+        """For `storage` only, to read raw rows: `with engine.reading, engine.snapshot() as transaction`."""
         if self._needs_reopening or not self.is_open:
             self.use()
         return self.index.reading
@@ -422,10 +443,6 @@ class Engine:
         """A short read transaction on the index, under `reading`; raises `ClosedError`."""
         transaction = self.index.snapshot()
         return _Unlocked(transaction, self._refuse_changed) if self.is_read_only else transaction
-
-    def positions(self, transaction: lmdb.Transaction) -> Positions:
-        """The journal's positions as of a snapshot."""
-        return self.index.seen(transaction)
 
     def _refuse_changed(self) -> None:
         now = superblock.read(self._opened.fd, str(self.place.path))
@@ -440,7 +457,7 @@ class Engine:
     def topic(self, name: str) -> TopicState:
         """A topic's current state; raises `UnknownTopicError`."""
         with self.reading, self.snapshot() as transaction:
-            positions = self.positions(transaction)
+            positions = self.index.seen(transaction)
             known = self._topics.get(name)
             if known is not None and known.epoch == positions.catalogue:
                 return known
@@ -468,34 +485,14 @@ class Engine:
         With `partitions=None` it has one, until `choose_partitions` is called.
         """
         catalogue.check_name(name)
-        count = partitions or 1
-
-        def decide(transaction: lmdb.Transaction) -> list[Append]:
-            if index.get(transaction, index.topic_key(name)) is not None:
-                return []
-            first, next_log = self._new_logs(transaction, name, count)
-            fact = catalogue.topic_fact(name, [[first, count]], settings, is_unchosen=partitions is None)
-            return _facts(fact, next_log)
-
-        self.decide(decide)
+        self.decide(
+            lambda snapshot: catalog_changes.create_topic(snapshot, self.place.path, name, partitions, settings)
+        )
         return self.topic(name)
-
-    def _new_logs(self, transaction: lmdb.Transaction, name: str, count: int) -> tuple[int, catalogue.Fact]:
-        """The first of `count` unused log ids, and the record that marks them as used."""
-        first = index.fact(transaction, "next_log") or catalogue.FIRST_USER_LOG
-        if first + count > catalogue.LOG_ID_LIMIT:
-            raise UnsupportedError(
-                f"{self.place.path} has no {count} log ids left for topic {name!r}: it gave out {first} of "
-                f"{catalogue.LOG_ID_LIMIT}, and uses none again; copy its topics to a new store"
-            )
-        return first, (("next_log",), first + count)
 
     def current(self, topic: TopicState) -> TopicState:
         """The topic's current state; raises `UnknownTopicError` if it was deleted, even if a new topic has its name."""
-        with self.reading, self.snapshot() as transaction:
-            positions = self.positions(transaction)
-            if topic.epoch != positions.catalogue:
-                catalogue.revalidate(transaction, topic, positions.catalogue)
+        self.read(Snapshot.refresh, topic)
         return topic
 
     def alter_topic(
@@ -510,27 +507,15 @@ class Engine:
         `also` is called in the same transaction. Raises `UnknownTopicError`, `InvalidPartitionsError`.
         """
 
-        def decide(transaction: lmdb.Transaction) -> list[Append]:
-            catalogue.revalidate(transaction, altered, -1)
-            also(transaction)
-            if partitions is None:
-                return self._changed(transaction, altered, 0, settings, is_unchosen=altered.is_unchosen)
-            added = altered.missing(partitions)
-            if (altered.settings | dict(settings))["key_index"] and self._has_records(transaction, altered):
-                raise InvalidPartitionsError(
-                    f"topic {altered.name!r} has an index of its keys, and with {partitions} partitions keys would "
-                    f"belong to others than those that they are in: topic.repartition({partitions}) moves them there"
-                )
-            return self._changed(transaction, altered, added, settings)
+        def decide(snapshot: Snapshot) -> list[Append]:
+            catalogue.revalidate(snapshot.lmdb_transaction, altered, -1)
+            also(snapshot.lmdb_transaction)
+            return catalog_changes.alter_topic(snapshot, self.place.path, altered, settings, partitions)
 
         self.decide(decide)
         self.current(altered)
         if partitions is not None:
             self.wakeup.poke(altered.log_ids[:1])  # readers of the whole topic wait for this log
-
-    @staticmethod
-    def _has_records(transaction: lmdb.Transaction, topic: TopicState) -> bool:
-        return any(index.log_end(transaction, one)[0] > index.log_bounds(transaction, one)[0] for one in topic.log_ids)
 
     def choose_partitions(self, topic: TopicState, partitions: int) -> None:
         """Give an empty topic this number of partitions, unless a caller has chosen one before.
@@ -539,36 +524,9 @@ class Engine:
         """
         if not topic.is_unchosen:
             return
-
-        def decide(transaction: lmdb.Transaction) -> list[Append]:
-            catalogue.revalidate(transaction, topic, -1)
-            if not topic.is_unchosen or (partitions > 1 and index.log_end(transaction, topic.log_ids[0])[0]):
-                return []
-            return self._changed(transaction, topic, partitions - 1, {})
-
-        self.decide(decide)
+        self.decide(lambda snapshot: catalog_changes.choose_partitions(snapshot, self.place.path, topic, partitions))
         self.current(topic)
         self.wakeup.poke(topic.log_ids[:1])  # as above
-
-    def _changed(
-        self,
-        transaction: lmdb.Transaction,
-        topic: TopicState,
-        added: int,
-        settings: Mapping[str, Any],
-        *,
-        is_unchosen: bool = False,
-    ) -> list[Append]:
-        """The records that change a topic's settings, and add `partitions`."""
-        extents, grown, next_log = topic.extents, topic.grown, []
-        if added:
-            first, fact = self._new_logs(transaction, topic.name, added)
-            extents, next_log = catalogue.extended(extents, first, added), [fact]
-            if self._has_records(transaction, topic):  # a repartition orders the records of a key by these
-                grown = [*grown, [index.log_end(transaction, one)[0] for one in topic.log_ids]][-catalogue.MAX_GROWN :]
-        settled = topic.settings | dict(settings)
-        fact = catalogue.topic_fact(topic.name, extents, settled, topic, is_unchosen=is_unchosen, grown=grown)
-        return _facts(fact, *next_log)
 
     def delete_topic(self, name: str, also: Decide | None = None) -> None:
         """Remove a topic and unfinished copies that a `repartition` has made of it; raises `UnknownTopicError`.
@@ -576,22 +534,12 @@ class Engine:
         The cleaner frees their space later. The records that `also` returns are appended in the same commit.
         """
 
-        def decide(transaction: lmdb.Transaction) -> list[Append]:
-            copies = f"{catalogue.UNFINISHED}{self._appended_topic(transaction, name).topic_id.hex()}."
-            names = [name, *(key[1:].decode() for key, _ in index.rows(transaction, index.topic_key(copies)))]
-            return [*_facts(*((("topic", one), None) for one in names)), *(also(transaction) if also else ())]
+        def decide(snapshot: WritableSnapshot) -> list[Append]:
+            return [*catalog_changes.delete_topic(snapshot, self.place.path, name), *(also(snapshot) if also else ())]
 
         log_ids = self.topic(name).log_ids
         self.decide(decide)
         self.wakeup.poke(log_ids[: ARMED_MASK + 1])  # wake its readers, which then learn of it
-
-    def _appended_topic(self, transaction: lmdb.Transaction, name: str) -> TopicState:
-        topic = catalogue.read_topic(transaction, name, -1)
-        if topic is None:
-            raise UnknownTopicError(
-                f"there is no topic {name!r} in {self.place.path}: store.topics() lists what there is"
-            )
-        return topic
 
     def settings(self) -> dict[str, Any]:
         """The store's current settings."""
@@ -607,7 +555,7 @@ class Engine:
             )
         if settings.get("durability") == "commit":
             self.flush()
-        self.decide(lambda transaction: _facts((("store",), (index.fact(transaction, "store") or {}) | dict(settings))))
+        self.decide(lambda snapshot: catalog_changes.alter_store(snapshot, settings))
         if settings.get("durability") == "commit":
             self.flush()
 
@@ -623,8 +571,8 @@ class Engine:
     def close(self) -> None:
         """Close one handle. The last one flushes, and closes the engine. Raises what that flush raised."""
         try:
-            if self.users == 1 and self.is_open:
-                self.before_close()
+            if self.users == 1 and self.is_open and self.schedule is not None:
+                self.schedule.before_close(self)
         finally:
             self._leave()
 
@@ -712,10 +660,6 @@ class _Unlocked:
             self._refuse_changed()
 
 
-def _facts(*facts: catalogue.Fact) -> list[Append]:
-    return [Append(CATALOGUE_LOG, catalogue.batch_of(facts))]
-
-
 def open_engine(
     target: str | os.PathLike[str],
     *,
@@ -782,7 +726,7 @@ def _after_fork_in_child() -> None:
 
 
 def _open_engines() -> list[Engine]:
-    return [engine for engine in _engines.values() if engine.is_open and not engine._needs_reopening]
+    return [engine for engine in _engines.values() if engine.is_active]
 
 
 # If a signal handler raises, Python ends the interrupted function, drops the exception, and goes on with the fork. So

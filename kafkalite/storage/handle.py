@@ -40,3 +40,9 @@ class StoreHandle:
             raise StorePermissionError(
                 f"the store {self._name} was opened with read_only=True: open it without to write"
             )
+
+
+def usable_engine(handle: StoreHandle) -> Engine:
+    """The engine of a handle; raises `ClosedError` if the handle is closed."""
+    handle._use()
+    return handle._engine

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from hashlib import blake2b
 from struct import Struct
 from types import MappingProxyType
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import lmdb
 
@@ -30,6 +30,9 @@ from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.journal import Journal
 from kafkalite.system.clock import Deadline
+
+if TYPE_CHECKING:
+    from kafkalite.storage.snapshot import Snapshot
 
 NO_RECORD: Final = -1
 """In place of an offset: the key has no record, or its last record is a tombstone."""
@@ -102,11 +105,9 @@ class Expectation(NamedTuple):
     key: bytes
     offset: int
 
-    def check(self, transaction: lmdb.Transaction) -> None:
+    def check(self, snapshot: "Snapshot") -> None:
         """Under WRITE; raises `OffsetConflictError`, `TopicSettingsError`, `UnknownTopicError`."""
-        epoch = index.read_positions(transaction).catalogue
-        if self.topic.epoch != epoch:
-            catalogue.revalidate(transaction, self.topic, epoch)
+        snapshot.refresh(self.topic)
         refuse_missing(self.topic)
         if not self.topic.has_log(self.log_id):
             raise OffsetConflictError(
@@ -114,7 +115,7 @@ class Expectation(NamedTuple):
                 "again",
                 self.offset,
             )
-        actual = latest(transaction, self.log_id, self.key)
+        actual = snapshot.key_offset(self.log_id, self.key)
         if actual != self.offset:
             partition = self.topic.log_ids.index(self.log_id)
             raise OffsetConflictError(

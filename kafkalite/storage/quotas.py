@@ -8,7 +8,6 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
-import lmdb
 import msgpack
 
 from kafkalite.errors import ConfigError
@@ -16,6 +15,7 @@ from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.snapshot import Snapshot
 
 PRODUCER: Final = "producer_byte_rate"
 CONSUMER: Final = "consumer_byte_rate"
@@ -36,8 +36,8 @@ def alter_quotas(
     """Set quotas of an entity, and remove those that are None. Raises `ConfigError` for what is not valid."""
     _check(entity, changes)
 
-    def decide(transaction: lmdb.Transaction) -> list[Append]:
-        found = dict(read_quotas(transaction).get(entity, {}))
+    def decide(snapshot: Snapshot) -> list[Append]:
+        found = dict(read_quotas(snapshot).get(entity, {}))
         wanted = {name: rate for name, rate in (found | dict(changes)).items() if rate is not None}
         if wanted == found:
             return []
@@ -50,13 +50,12 @@ def alter_quotas(
 
 def quotas_of(engine: Engine) -> Quotas:
     """All quotas."""
-    with engine.reading, engine.snapshot() as transaction:
-        return read_quotas(transaction)
+    return engine.read(read_quotas)
 
 
-def read_quotas(transaction: lmdb.Transaction) -> Quotas:
+def read_quotas(snapshot: Snapshot) -> Quotas:
     """All quotas."""
-    found = (msgpack.unpackb(row, use_list=False) for _, row in index.rows(transaction, _QUOTAS))
+    found = (msgpack.unpackb(row, use_list=False) for _, row in index.rows(snapshot.lmdb_transaction, _QUOTAS))
     return dict(found)
 
 

@@ -20,6 +20,7 @@ from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 
 MECHANISMS: Final[Mapping[str, str]] = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
@@ -90,8 +91,8 @@ def change_user(engine: Engine, name: str, changes: Mapping[str, Credential | No
     With `changes=None`, delete them all. Raises `ConfigError` for a missing credential that is to be deleted.
     """
 
-    def decide(transaction: lmdb.Transaction) -> list[Append]:
-        found = _read(transaction, name)
+    def decide(snapshot: Snapshot) -> list[Append]:
+        found = _read(snapshot.lmdb_transaction, name)
         wanted = dict.fromkeys(found) if changes is None else dict(changes)
         if not wanted or any(each is None and mechanism not in found for mechanism, each in wanted.items()):
             raise ConfigError(f"there is no user {name!r} in {engine.place.path}: store.users() lists the names")
@@ -107,9 +108,9 @@ def user_names(engine: Engine) -> list[str]:
         return sorted(msgpack.unpackb(row[1:])[1] for row, _ in index.rows(transaction, _USERS))
 
 
-def first_credentials(transaction: lmdb.Transaction, count: int) -> list[dict[str, Credential]]:
+def first_credentials(snapshot: Snapshot, count: int) -> list[dict[str, Credential]]:
     """The credentials of up to `count` users, by mechanism; empty if the store has no user."""
-    return [_decoded(row) for _, row in islice(index.rows(transaction, _USERS), count)]
+    return [_decoded(row) for _, row in islice(index.rows(snapshot.lmdb_transaction, _USERS), count)]
 
 
 def credentials(engine: Engine, name: str) -> dict[str, Credential]:

@@ -55,9 +55,13 @@ def is_free_within(threads: "threading.Lock | threading.RLock", timeout: float |
     return bool(list(itertools.takewhile(bool, map(_call, calls))))
 
 
+_is_owned: Final = operator.methodcaller("_is_owned")
+"""`RLock` has no public way to ask for its owner. `threading.Condition` relies on this method too."""
+
+
 def is_own(threads: threading.RLock) -> bool:
     """Whether the calling thread holds this lock."""
-    return bool(threads._is_owned())  # type: ignore[attr-defined]  # noqa: SLF001  (`threading.Condition` asks it too)
+    return bool(_is_owned(threads))
 
 
 class Lock:

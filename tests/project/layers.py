@@ -50,16 +50,10 @@ PUBLIC: Final = (PACKAGE, "errors", "model", "formats")
 ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "lmdb": {
         "storage": "the index",
-        "local.share_groups": "reads the index in the engine's transactions",
-        "local.groups": "reads the index in the engine's transactions",
-        "local.transactions": "reads the index in the engine's transactions",
-        "server": "reads the index in the engine's transactions",
     },
     "msgpack": {
         "formats.records": "the native payload is msgpack of columns",
         "storage": "rows of the index, records of the internal logs",
-        "local.groups": "reads rows of topics, to find a topic by its id",
-        "cli": "`log` reads the catalogue's records to name the logs",
     },
     "xxhash": {"formats.records": "the checksum of native batches"},
     "zstandard": {"formats.records": "compression of batches"},
@@ -169,6 +163,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("local.groups.subscription", "api"): "to be removed",
     ("local.transactions.offsets", "api"): "to be removed",
     ("mirror.destination", "storage"): "to be removed",
+    ("mirror.progress", "local"): "to be removed",
     ("remote", "api"): "to be removed",
     ("remote", "local"): "to be removed",
     ("sql", "api"): "to be removed",

@@ -109,19 +109,21 @@ def versions_of(text: str) -> range:
     return range(int(first), (NEWEST if text.endswith("+") else int(last if dash else first)) + 1)
 
 
+_versions: dict[type, dict[str, Versions]] = {}
+"""For each subclass of `Struct`, what its fields declare with `field`."""
+
+
 @dataclass_transform(kw_only_default=True, field_specifiers=(field,))
 class Struct:
     """A message of Kafka's, or a part of one."""
 
-    _versions: ClassVar[dict[str, Versions]]
-
     def __init_subclass__(cls) -> None:
-        cls._versions = {}
+        declared = _versions[cls] = {}
         # A class does not inherit the constructor that was compiled for its base.
         cls.__init__ = Struct.__init__  # type: ignore[method-assign]
         for name, value in list(vars(cls).items()):
             if isinstance(value, Versions):
-                cls._versions[name] = value
+                declared[name] = value
                 delattr(cls, name)
                 if value.default is not MISSING:
                     setattr(cls, name, value.default)
@@ -183,7 +185,7 @@ def fields_of(struct: type[Struct]) -> tuple[Field, ...]:
 
 def _field_of(struct: type[Struct], name: str, hint: Any) -> Field:
     default = getattr(struct, name, MISSING)
-    said = struct._versions.get(name, Versions(ALL, default, None, ALL))  # noqa: SLF001
+    said = _versions[struct].get(name, Versions(ALL, default, None, ALL))
     is_everywhere = said.versions == ALL and said.tag is None
     assert is_everywhere or default is not MISSING, f"{struct.__name__}.{name} needs a default"
     if NoneType not in get_args(hint):

@@ -11,8 +11,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
-import lmdb
-
 from kafkalite.errors import (
     GroupNotEmptyError,
     GroupNotFoundError,
@@ -25,6 +23,7 @@ from kafkalite.formats.schemas.group_records import (
     ConsumerGroupMetadata,
     ConsumerGroupTargetAssignmentMetadata,
     GroupMetadata,
+    ShareGroupMemberMetadata,
 )
 from kafkalite.formats.schemas.internal_records import (
     NO_EPOCH,
@@ -47,9 +46,9 @@ from kafkalite.storage import internal
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.handle import StoreHandle
-from kafkalite.storage.index import read_positions
+from kafkalite.storage.handle import StoreHandle, usable_engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock
 
 DESCRIBE_TIMEOUT: Final = 1.0
@@ -72,7 +71,7 @@ class Committed(NamedTuple):
 
 def list_groups(store: StoreHandle) -> list[GroupInfo]:
     """All groups that have members, had some, or have offsets, by name."""
-    engine = _engine(store)
+    engine = usable_engine(store)
     try_remove_dead(engine)
     return [_info(engine, name) for name in group_ids(engine)]
 
@@ -80,34 +79,35 @@ def list_groups(store: StoreHandle) -> list[GroupInfo]:
 def describe_group(store: StoreHandle, group_id: str) -> GroupInfo:
     """One group; raises `GroupNotFoundError`, `InvalidGroupIdError`."""
     check_group_id(group_id)
-    engine = _engine(store)
+    engine = usable_engine(store)
     try_remove_dead(engine)
-    with engine.reading, engine.snapshot() as transaction:
-        if not _exists(transaction, group_id):
-            raise not_found(group_id)
+    if not engine.read(lambda snapshot: _exists(snapshot, group_id)):
+        raise not_found(group_id)
     return _info(engine, group_id)
 
 
 def group_ids(engine: Engine) -> list[str]:
     """The ids of the groups that `list_groups` describes."""
-    with engine.reading, engine.snapshot() as transaction:
-        return sorted({*groups(transaction), *share_groups.share_groups(transaction)})
+    return engine.read(lambda snapshot: sorted({*groups(snapshot), *share_groups.share_groups(snapshot)}))
 
 
 def outline(engine: Engine, group_id: str) -> GroupInfo | None:
     """A group without its `partitions`, whose lag takes long to find, and a share group without its members. Returns
     None if there is no such group.
     """
-    with engine.reading, engine.snapshot() as transaction:
-        if is_share_group(transaction, group_id):
-            state = "Stable" if living(transaction, engine.member_files, group_id) else "Empty"
+
+    def describe(snapshot: Snapshot) -> GroupInfo | None:
+        if is_share_group(snapshot, group_id):
+            state = "Stable" if living(snapshot, engine.member_files, group_id) else "Empty"
             return GroupInfo(group_id, state, SHARE_EPOCH, "", (), (), "Share")
-        if not _exists(transaction, group_id):
+        if not _exists(snapshot, group_id):
             return None
-        classic = classic_log.classic_group(transaction, group_id)
+        classic = classic_log.classic_group(snapshot, group_id)
         if classic is not None:
             return _classic(engine, classic)
-        return _embedded(*living_group(engine, transaction, engine.positions(transaction).catalogue, group_id))
+        return _embedded(*living_group(engine, snapshot, group_id))
+
+    return engine.read(describe)
 
 
 def alter_offsets(store: StoreHandle, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
@@ -119,18 +119,18 @@ def alter_offsets(store: StoreHandle, group_id: str, offsets: Mapping[TopicParti
     outside of its partition.
     """
     check_group_id(group_id)
-    engine = _engine(store)
+    engine = usable_engine(store)
     remove_dead(engine)
     _check_offsets(engine, offsets)
 
-    def decide(transaction: lmdb.Transaction) -> list[Append]:
-        _refuse_members(engine, transaction, group_id)
-        if is_share_group(transaction, group_id):
-            topics = Topics(transaction, read_positions(transaction).catalogue)
+    def decide(snapshot: WritableSnapshot) -> list[Append]:
+        _refuse_members(engine, snapshot, group_id)
+        if is_share_group(snapshot, group_id):
+            topics = Topics(snapshot)
             starts = {(_topic(topics, name), number): offset for (name, number), offset in offsets.items()}
-            return share_groups.restart(engine, transaction, group_id, starts)
+            return share_groups.restart(engine, snapshot, group_id, starts)
         committed = {place: Committed(offset) for place, offset in offsets.items()}
-        records = offset_records(transaction, group_id, committed)
+        records = offset_records(snapshot, group_id, committed)
         return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
 
     engine.decide(decide)
@@ -138,14 +138,16 @@ def alter_offsets(store: StoreHandle, group_id: str, offsets: Mapping[TopicParti
 
 def read_offsets(engine: Engine, group_id: str) -> dict[TopicPartition, Committed]:
     """All offsets that a group has committed of existing topics."""
-    with engine.reading, engine.snapshot() as transaction:
-        positions = engine.positions(transaction)
-        topics = Topics(transaction, positions.catalogue)
+
+    def offsets(snapshot: Snapshot) -> dict[TopicPartition, Committed]:
+        topics = Topics(snapshot)
         return {
             TopicPartition(one.topic, one.partition): Committed(one.offset, one.metadata, one.leader_epoch)
-            for one in _commits(transaction, group_id)
+            for one in _commits(snapshot, group_id)
             if (topic := topics.named(one.topic)) is not None and is_of(one, topic)
         }
+
+    return engine.read(offsets)
 
 
 def delete_group(store: StoreHandle, group_id: str) -> None:
@@ -154,16 +156,16 @@ def delete_group(store: StoreHandle, group_id: str) -> None:
     Raises `GroupNotFoundError`, `GroupNotEmptyError`.
     """
     check_group_id(group_id)
-    engine = _engine(store)
+    engine = usable_engine(store)
     remove_dead(engine)
 
-    def decide(transaction: lmdb.Transaction) -> list[Append]:
-        if not _exists(transaction, group_id):
+    def decide(snapshot: WritableSnapshot) -> list[Append]:
+        if not _exists(snapshot, group_id):
             raise not_found(group_id)
-        _refuse_members(engine, transaction, group_id)
-        appends = _deletion(transaction, group_id)
-        if is_share_group(transaction, group_id):
-            appends += share_groups.forget(transaction, group_id)
+        _refuse_members(engine, snapshot, group_id)
+        appends = _deletion(snapshot, group_id)
+        if is_share_group(snapshot, group_id):
+            appends += share_groups.forget(snapshot, group_id)
         return appends
 
     engine.decide(decide)
@@ -176,40 +178,39 @@ def delete_unused(engine: Engine, oldest_ms: int) -> None:
     """
     remove_dead(engine)
 
-    def is_unused(transaction: lmdb.Transaction, group_id: str) -> bool:
-        if STATEMENT_GROUP.fullmatch(group_id) or is_share_group(transaction, group_id):
+    def is_unused(snapshot: Snapshot, group_id: str) -> bool:
+        if STATEMENT_GROUP.fullmatch(group_id) or is_share_group(snapshot, group_id):
             return False
-        is_old = all(used_ms < oldest_ms for used_ms in _uses(transaction, group_id))
-        return is_old and not _all_members(engine, transaction, group_id)
+        is_old = all(used_ms < oldest_ms for used_ms in _uses(snapshot, group_id))
+        return is_old and not _all_members(engine, snapshot, group_id)
 
-    def decide(group_id: str, transaction: lmdb.Transaction) -> list[Append]:
-        return _deletion(transaction, group_id) if is_unused(transaction, group_id) else []
+    def decide(group_id: str, snapshot: WritableSnapshot) -> list[Append]:
+        return _deletion(snapshot, group_id) if is_unused(snapshot, group_id) else []
 
-    with engine.reading, engine.snapshot() as transaction:
-        unused = [group_id for group_id in groups(transaction) if is_unused(transaction, group_id)]
+    unused = engine.read(lambda snapshot: [group_id for group_id in groups(snapshot) if is_unused(snapshot, group_id)])
     for group_id in unused:
         if engine.decide(partial(decide, group_id), waits=False).appends:
             log().info("group %r was deleted: it was not used for offsets_retention_minutes", group_id)
 
 
-def _uses(transaction: lmdb.Transaction, group_id: str) -> Iterator[int]:
+def _uses(snapshot: Snapshot, group_id: str) -> Iterator[int]:
     """When a group's membership last changed, and when each of its offsets was committed."""
     for kind in (ConsumerGroupTargetAssignmentMetadata, GroupMetadata):
-        for key, value in internal.states(transaction, OFFSETS_LOG, group_prefix(kind, group_id)):
+        for key, value in snapshot.states(OFFSETS_LOG, group_prefix(kind, group_id)):
             record = decode(OFFSETS_LOG, key, value)
             if isinstance(record, ConsumerGroupTargetAssignmentMetadata):
                 yield record.assignment_timestamp_ms
             elif isinstance(record, GroupMetadata):
                 yield record.current_state_timestamp_ms
-    yield from (one.commit_timestamp_ms for one in _commits(transaction, group_id))
+    yield from (one.commit_timestamp_ms for one in _commits(snapshot, group_id))
 
 
-def _deletion(transaction: lmdb.Transaction, group_id: str) -> list[Append]:
+def _deletion(snapshot: WritableSnapshot, group_id: str) -> list[Append]:
     """The records that delete a consumer group and its offsets."""
     gone: list[KeyedRecord] = [
         (key, None)
         for kind in (OffsetCommit, GroupMetadata, *KINDS)
-        for key, _ in internal.states(transaction, OFFSETS_LOG, group_prefix(kind, group_id))
+        for key, _ in snapshot.states(OFFSETS_LOG, group_prefix(kind, group_id))
     ]
     return [Append(OFFSETS_LOG, internal.batch_of(gone))] if gone else []
 
@@ -221,37 +222,32 @@ def delete_offsets(store: StoreHandle, group_id: str, places: Iterable[TopicPart
     Raises `GroupNotFoundError`, `GroupNotEmptyError`.
     """
     check_group_id(group_id)
-    engine = _engine(store)
+    engine = usable_engine(store)
     remove_dead(engine)
 
-    def decide(transaction: lmdb.Transaction) -> list[Append]:
-        if not _exists(transaction, group_id):
+    def decide(snapshot: WritableSnapshot) -> list[Append]:
+        if not _exists(snapshot, group_id):
             raise not_found(group_id)
-        _refuse_members(engine, transaction, group_id)
-        if is_share_group(transaction, group_id):
-            topics = Topics(transaction, read_positions(transaction).catalogue)
+        _refuse_members(engine, snapshot, group_id)
+        if is_share_group(snapshot, group_id):
+            topics = Topics(snapshot)
             known = [(_topic(topics, name).topic_id, number) for name, number in places]
-            return share_groups.forget_partitions(transaction, group_id, known)
+            return share_groups.forget_partitions(snapshot, group_id, known)
         keys = [OffsetCommit.key_of(group_id=group_id, topic=name, partition=number) for name, number in places]
-        found = [(key, None) for key in keys if internal.state(transaction, OFFSETS_LOG, key) is not None]
+        found = [(key, None) for key in keys if snapshot.state(OFFSETS_LOG, key) is not None]
         return [Append(OFFSETS_LOG, internal.batch_of(found))] if found else []
 
     engine.decide(decide)
 
 
-def forget_topic(transaction: lmdb.Transaction, name: str, topic_id: bytes) -> list[Append]:
+def forget_topic(snapshot: WritableSnapshot, name: str, topic_id: bytes) -> list[Append]:
     """Remove what groups of both kinds have recorded of a topic that is being deleted."""
-    keys = offsets_of(transaction, name)
+    keys = offsets_of(snapshot, name)
     offsets = [Append(OFFSETS_LOG, internal.batch_of([(key, None) for key in keys]))] if keys else []
-    return offsets + share_groups.forget_topic(transaction, topic_id)
+    return offsets + share_groups.forget_topic(snapshot, topic_id)
 
 
 # Helpers
-
-
-def _engine(store: StoreHandle) -> Engine:
-    store._use()
-    return store._engine
 
 
 def remove_dead(engine: Engine) -> None:
@@ -267,13 +263,11 @@ def try_remove_dead(engine: Engine) -> None:
             members_of_store(engine).expel_dead(DESCRIBE_TIMEOUT)
 
 
-def offset_records(
-    transaction: lmdb.Transaction, group_id: str, offsets: Mapping[TopicPartition, Committed]
-) -> list[KeyedRecord]:
+def offset_records(snapshot: Snapshot, group_id: str, offsets: Mapping[TopicPartition, Committed]) -> list[KeyedRecord]:
     """The records that commit offsets; raises `UnknownTopicError`, `UnknownPartitionError`, and
     `OffsetOutOfRangeError` for an offset from before a repartition.
     """
-    encoder, topics = OffsetCommits(group_id), Topics(transaction, read_positions(transaction).catalogue)
+    encoder, topics = OffsetCommits(group_id), Topics(snapshot)
     stamp = clock.now_ms()
     records: list[KeyedRecord] = []
     for (name, number), (offset, metadata, leader_epoch) in offsets.items():
@@ -293,17 +287,20 @@ def _topic(topics: Topics, name: str) -> TopicState:
 
 
 def _info(engine: Engine, group_id: str) -> GroupInfo:
-    with engine.reading, engine.snapshot() as transaction:
-        is_queue = is_share_group(transaction, group_id)
+    is_queue = engine.read(lambda snapshot: is_share_group(snapshot, group_id))
     return _share_info(engine, group_id) if is_queue else _consumer_info(engine, group_id)
 
 
 def _share_info(engine: Engine, group_id: str) -> GroupInfo:
-    with engine.reading, engine.snapshot() as transaction:
-        topics = Topics(transaction, engine.positions(transaction).catalogue)
-        members = living(transaction, engine.member_files, group_id)
-        found = {topics.identified(topic_id) for topic_id in share_groups.topic_ids(transaction, group_id)}
+
+    def describe(snapshot: Snapshot) -> tuple[list[ShareGroupMemberMetadata], set[TopicState | None]]:
+        topics = Topics(snapshot)
+        members = living(snapshot, engine.member_files, group_id)
+        found = {topics.identified(topic_id) for topic_id in share_groups.topic_ids(snapshot, group_id)}
         found |= {topics.named(name) for member in members for name in member.subscribed_topic_names}
+        return members, found
+
+    members, found = engine.read(describe)
     states = sorted(filter(None, found), key=lambda topic: topic.name)
     bounds = {topic: log_reader.bounds(engine, topic, range(topic.partition_count)) for topic in states}
     partitions = [
@@ -324,15 +321,18 @@ def _share_info(engine: Engine, group_id: str) -> GroupInfo:
 
 
 def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
-    with engine.reading, engine.snapshot() as transaction:
-        positions = engine.positions(transaction)
-        group, topics = living_group(engine, transaction, positions.catalogue, group_id)
-        offsets = {(one.topic, one.partition): one for one in _commits(transaction, group_id)}
-        classic = classic_log.classic_group(transaction, group_id)
+
+    def describe(snapshot: Snapshot) -> tuple[GroupInfo, dict[tuple[str, int], OffsetCommit], list[TopicState]]:
+        group, topics = living_group(engine, snapshot, group_id)
+        offsets = {(one.topic, one.partition): one for one in _commits(snapshot, group_id)}
+        classic = classic_log.classic_group(snapshot, group_id)
         info = _embedded(group, topics) if classic is None else _classic(engine, classic)
         names = {name for name, _ in offsets} | {name for one in group.members.values() for name in one.topics}
         names |= {place.topic for one in info.members for place in one.partitions}
         states = [state for name in sorted(names) if (state := topics.named(name)) is not None]
+        return info, offsets, states
+
+    info, offsets, states = engine.read(describe)
     owners = {one: member.member_id for member in info.members for one in member.partitions}
     partitions = []
     for state in states:
@@ -363,9 +363,9 @@ def _classic(engine: Engine, group: GroupMetadata) -> GroupInfo:
     return GroupInfo(group.group_id, state, group.generation, group.protocol or "", tuple(members), (), "Classic")
 
 
-def living_group(engine: Engine, transaction: lmdb.Transaction, catalogue: int, group_id: str) -> tuple[Group, Topics]:
+def living_group(engine: Engine, snapshot: Snapshot, group_id: str) -> tuple[Group, Topics]:
     """A group without its dead members. In a read-only store they cannot be removed."""
-    loaded = load(transaction, catalogue, group_id, engine.member_files)
+    loaded = load(snapshot, group_id, engine.member_files)
     members = loaded.group.members
     for member_id, member in list(members.items()):
         if not (member.is_away or engine.member_files.is_alive(member_id)):
@@ -386,18 +386,18 @@ def _names(topics: Topics, logs: frozenset[int]) -> tuple[TopicPartition, ...]:
     return tuple(sorted(TopicPartition(topic.name, number) for topic, number in owners))
 
 
-def _commits(transaction: lmdb.Transaction, group_id: str) -> Iterator[OffsetCommit]:
-    for key, value in internal.states(transaction, OFFSETS_LOG, group_prefix(OffsetCommit, group_id)):
+def _commits(snapshot: Snapshot, group_id: str) -> Iterator[OffsetCommit]:
+    for key, value in snapshot.states(OFFSETS_LOG, group_prefix(OffsetCommit, group_id)):
         record = decode(OFFSETS_LOG, key, value)
         if isinstance(record, OffsetCommit):
             yield record
 
 
-def _exists(transaction: lmdb.Transaction, group_id: str) -> bool:
-    if is_share_group(transaction, group_id):
+def _exists(snapshot: Snapshot, group_id: str) -> bool:
+    if is_share_group(snapshot, group_id):
         return True
     prefixes = [group_prefix(kind, group_id) for kind in (ConsumerGroupMetadata, GroupMetadata, OffsetCommit)]
-    return any(next(internal.states(transaction, OFFSETS_LOG, prefix), None) is not None for prefix in prefixes)
+    return any(next(snapshot.states(OFFSETS_LOG, prefix), None) is not None for prefix in prefixes)
 
 
 def not_found(group_id: str) -> GroupNotFoundError:
@@ -405,19 +405,19 @@ def not_found(group_id: str) -> GroupNotFoundError:
     return GroupNotFoundError(f"there is no group {group_id!r}: it has neither members nor offsets")
 
 
-def consumer_members(engine: Engine, transaction: lmdb.Transaction, group_id: str) -> list[str]:
+def consumer_members(engine: Engine, snapshot: Snapshot, group_id: str) -> list[str]:
     """The members of a consumer group or share group."""
-    group, _ = living_group(engine, transaction, read_positions(transaction).catalogue, group_id)
-    return [*group.members, *(one.member_id for one in living(transaction, engine.member_files, group_id))]
+    group, _ = living_group(engine, snapshot, group_id)
+    return [*group.members, *(one.member_id for one in living(snapshot, engine.member_files, group_id))]
 
 
-def _all_members(engine: Engine, transaction: lmdb.Transaction, group_id: str) -> list[str]:
-    classic = classic_log.served_members(engine, transaction, group_id)
-    return consumer_members(engine, transaction, group_id) + [one.member_id for one in classic]
+def _all_members(engine: Engine, snapshot: Snapshot, group_id: str) -> list[str]:
+    classic = classic_log.served_members(engine, snapshot, group_id)
+    return consumer_members(engine, snapshot, group_id) + [one.member_id for one in classic]
 
 
-def _refuse_members(engine: Engine, transaction: lmdb.Transaction, group_id: str) -> None:
-    members = _all_members(engine, transaction, group_id)
+def _refuse_members(engine: Engine, snapshot: Snapshot, group_id: str) -> None:
+    members = _all_members(engine, snapshot, group_id)
     if members:
         raise GroupNotEmptyError(
             f"group {group_id!r} has members, {', '.join(sorted(members))}: end them first, then try again"

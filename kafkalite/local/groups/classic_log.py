@@ -14,8 +14,6 @@ Offsets are the same records for both types, and stay.
 from collections.abc import Sequence
 from typing import Final
 
-import lmdb
-
 from kafkalite.errors import ConfigError
 from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.formats.schemas.group_records import (
@@ -27,53 +25,51 @@ from kafkalite.formats.schemas.group_records import (
 from kafkalite.formats.schemas.internal_records import decode, group_prefix
 from kafkalite.local.groups.group_log import KINDS
 from kafkalite.model import TopicPartition
-from kafkalite.storage import internal
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.storage.snapshot import Snapshot
 
 CONSUMER_TYPE: Final = "consumer"
 """The protocol type whose assignments are partitions."""
 
 
-def classic_group(transaction: lmdb.Transaction, group_id: str) -> GroupMetadata | None:
+def classic_group(snapshot: Snapshot, group_id: str) -> GroupMetadata | None:
     """The last record of a classic group; None if there is none with that id."""
-    if internal.state(transaction, OFFSETS_LOG, ConsumerGroupMetadata.key_of(group_id=group_id)) is not None:
+    if snapshot.state(OFFSETS_LOG, ConsumerGroupMetadata.key_of(group_id=group_id)) is not None:
         return None
     key = GroupMetadata.key_of(group_id=group_id)
-    value = internal.state(transaction, OFFSETS_LOG, key)
+    value = snapshot.state(OFFSETS_LOG, key)
     record = decode(OFFSETS_LOG, key, value) if value is not None else None
     return record if isinstance(record, GroupMetadata) else None
 
 
-def classic_groups(transaction: lmdb.Transaction) -> list[GroupMetadata]:
+def classic_groups(snapshot: Snapshot) -> list[GroupMetadata]:
     """All classic groups."""
-    found = internal.states(transaction, OFFSETS_LOG, GroupMetadata.KIND.to_bytes(2))
+    found = snapshot.states(OFFSETS_LOG, GroupMetadata.KIND.to_bytes(2))
     records = (decode(OFFSETS_LOG, key, value) for key, value in found)
     names = [record.group_id for record in records if isinstance(record, GroupMetadata)]
-    return [record for name in names if (record := classic_group(transaction, name)) is not None]
+    return [record for name in names if (record := classic_group(snapshot, name)) is not None]
 
 
-def records_of(transaction: lmdb.Transaction, group: GroupMetadata) -> list[KeyedRecord]:
+def records_of(snapshot: Snapshot, group: GroupMetadata) -> list[KeyedRecord]:
     """The records that write a classic group, and delete a consumer group without members."""
     former = [
-        (key, None)
-        for kind in KINDS
-        for key, _ in internal.states(transaction, OFFSETS_LOG, group_prefix(kind, group.group_id))
+        (key, None) for kind in KINDS for key, _ in snapshot.states(OFFSETS_LOG, group_prefix(kind, group.group_id))
     ]
     return [*former, (group.key(), group.value())]
 
 
-def served_members(engine: Engine, transaction: lmdb.Transaction, group_id: str) -> Sequence[ClassicMember]:
+def served_members(engine: Engine, snapshot: Snapshot, group_id: str) -> Sequence[ClassicMember]:
     """The recorded members of a classic group; none while no server runs."""
-    group = classic_group(transaction, group_id)
+    group = classic_group(snapshot, group_id)
     return group.members if group is not None and engine.is_served() else ()
 
 
-def refuse_other_type(engine: Engine, transaction: lmdb.Transaction, group_id: str) -> None:
+def refuse_other_type(engine: Engine, snapshot: Snapshot, group_id: str) -> None:
     """Raise `ConfigError` if the id belongs to a share group, or to a classic group with members."""
-    if internal.state(transaction, OFFSETS_LOG, ShareGroupMetadata.key_of(group_id=group_id)) is not None:
+    if snapshot.state(OFFSETS_LOG, ShareGroupMetadata.key_of(group_id=group_id)) is not None:
         raise ConfigError(f"the group {group_id!r} is a share group: a group has one type, so give this one another id")
-    members = served_members(engine, transaction, group_id)
+    members = served_members(engine, snapshot, group_id)
     if members:
         raise ConfigError(
             f"the group {group_id!r} has members that are Kafka clients with the classic protocol, such as "

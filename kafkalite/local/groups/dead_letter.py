@@ -2,8 +2,6 @@
 
 from bisect import bisect_left
 
-import lmdb
-
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.groups.member import Membership
@@ -16,6 +14,7 @@ from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.snapshot import Snapshot
 
 
 class DeadLetters:
@@ -39,8 +38,8 @@ class DeadLetters:
         letter = dead_letter(encoder, source, columns, bisect_left(columns.offsets, offset), self._group_id, tries, why)
         offsets = {reader.log.log_id: offset + 1}
 
-        def decide(transaction: lmdb.Transaction) -> list[Append]:
-            committed = internal.batch_of(member.offset_records(transaction, offsets))
+        def decide(snapshot: Snapshot) -> list[Append]:
+            committed = internal.batch_of(member.offset_records(snapshot, offsets))
             return [letter, Append(OFFSETS_LOG, committed)]
 
         self._engine.decide(decide)

@@ -13,9 +13,6 @@ from dataclasses import dataclass, field
 from itertools import count, repeat
 from typing import Final
 
-import lmdb
-import msgpack
-
 from kafkalite import config
 from kafkalite.formats.schemas.group_records import (
     LOCAL_HOST,
@@ -31,9 +28,9 @@ from kafkalite.formats.schemas.group_records import (
 from kafkalite.formats.schemas.internal_records import NO_TOPIC_ID, OffsetCommit, OffsetCommits, decode, group_prefix
 from kafkalite.formats.schemas.record import Record
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions, State
-from kafkalite.storage import catalogue, index, internal
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.member_file import DEADLINE, TIMEOUT, MemberFiles, file_name
 
@@ -60,9 +57,9 @@ Owner = tuple[TopicState, int]
 class Topics:
     """The topics of one moment, by name and by id, loaded when needed."""
 
-    def __init__(self, transaction: lmdb.Transaction, epoch: int) -> None:
-        self._transaction = transaction
-        self.epoch = epoch
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self.epoch = snapshot.positions.catalogue
         self._by_name: dict[str, TopicState | None] = {}
         self._by_id: dict[bytes, TopicState] = {}
         self._owners: dict[int, Owner] = {}
@@ -72,7 +69,7 @@ class Topics:
     def named(self, name: str) -> TopicState | None:
         """A topic by its name, or None if it does not exist."""
         if name not in self._by_name:
-            found = self._by_name[name] = catalogue.read_topic(self._transaction, name, self.epoch)
+            found = self._by_name[name] = self._snapshot.topic(name)
             if found is not None:
                 self._note(found)
         return self._by_name[name]
@@ -82,9 +79,9 @@ class Topics:
         self._unsorted.append(topic)
 
     def _all(self) -> None:
-        for key, value in index.rows(self._transaction, index.TOPICS):
-            if msgpack.unpackb(value)["id"] not in self._by_id:
-                self.named(key[1:].decode())
+        for topic_id, name in self._snapshot.topic_names().items():
+            if topic_id not in self._by_id:
+                self.named(name)
 
     def identified(self, topic_id: bytes) -> TopicState | None:
         """A topic by its id, or None if it was deleted."""
@@ -132,7 +129,7 @@ class Loaded:
 
     group: Group
     topics: Topics
-    transaction: lmdb.Transaction
+    snapshot: Snapshot
     raw: dict[bytes, bytes] = field(default_factory=dict)
     met: dict[bytes, TopicMetadata] = field(default_factory=dict)
     """For each topic that the group knows, by id, its partitions at the first subscription."""
@@ -206,15 +203,15 @@ class Loaded:
         ]
 
 
-def load(transaction: lmdb.Transaction, catalogue_epoch: int, group_id: str, files: MemberFiles) -> Loaded:
-    """Load a group as of a transaction. An unknown group is empty, at epoch 0."""
-    topics, raw = Topics(transaction, catalogue_epoch), {}
+def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> Loaded:
+    """Load a group as of a snapshot. An unknown group is empty, at epoch 0."""
+    topics, raw = Topics(snapshot), {}
     epoch = target_epoch = 0
     members: dict[str, Member] = {}
     met: dict[bytes, TopicMetadata] = {}
     target: dict[str, Partitions] = {}
     for kind in KINDS:
-        for key, value in internal.states(transaction, OFFSETS_LOG, group_prefix(kind, group_id)):
+        for key, value in snapshot.states(OFFSETS_LOG, group_prefix(kind, group_id)):
             raw[key] = value
             match record := decode(OFFSETS_LOG, key, value):
                 case ConsumerGroupMetadata():
@@ -233,7 +230,7 @@ def load(transaction: lmdb.Transaction, catalogue_epoch: int, group_id: str, fil
         if member.instance_id is not None or member.revoking:
             _read_times(member, files)
     group = Group.load(group_id, epoch, target_epoch, members.values(), target, clock.boot_ms())
-    return Loaded(group, topics, transaction, raw, met)
+    return Loaded(group, topics, snapshot, raw, met)
 
 
 def _owns(member: Member, record: ConsumerGroupCurrentMemberAssignment, topics: Topics) -> None:
@@ -277,64 +274,62 @@ def keep_deadlines(group: Group, files: MemberFiles) -> None:
             files.find_or_make(member.member_id, member.session_timeout_ms).words[DEADLINE] = member.deadline_ms
 
 
-def groups(transaction: lmdb.Transaction) -> list[str]:
+def groups(snapshot: Snapshot) -> list[str]:
     """The names of all groups that have members, had some, or have offsets."""
     found: set[str] = set()
     for kind in (ConsumerGroupMetadata, GroupMetadata, OffsetCommit):
         prefix = kind.KIND.to_bytes(2)
-        for key, value in internal.states(transaction, OFFSETS_LOG, prefix):
+        for key, value in snapshot.states(OFFSETS_LOG, prefix):
             record = decode(OFFSETS_LOG, key, value)
             if isinstance(record, kind):
                 found.add(record.group_id)
     return sorted(found)
 
 
-def members_of(transaction: lmdb.Transaction, names: Container[str]) -> dict[str, list[str]]:
+def members_of(snapshot: Snapshot, names: Container[str]) -> dict[str, list[str]]:
     """The members with files of these names, by group."""
     found: dict[str, list[str]] = {}
     prefix = ConsumerGroupMemberMetadata.KIND.to_bytes(2)
-    for key, value in internal.states(transaction, OFFSETS_LOG, prefix):
+    for key, value in snapshot.states(OFFSETS_LOG, prefix):
         record = decode(OFFSETS_LOG, key, value)
         if isinstance(record, ConsumerGroupMemberMetadata) and file_name(record.member_id) in names:
             found.setdefault(record.group_id, []).append(record.member_id)
     return found
 
 
-def groups_with_clients(transaction: lmdb.Transaction) -> list[str]:
+def groups_with_clients(snapshot: Snapshot) -> list[str]:
     """The names of consumer groups with Kafka clients among their members."""
     prefix = ConsumerGroupMemberMetadata.KIND.to_bytes(2)
-    records = (decode(OFFSETS_LOG, *row) for row in internal.states(transaction, OFFSETS_LOG, prefix))
+    records = (decode(OFFSETS_LOG, *row) for row in snapshot.states(OFFSETS_LOG, prefix))
     members = [record for record in records if isinstance(record, ConsumerGroupMemberMetadata)]
     return sorted({record.group_id for record in members if record.client_host != LOCAL_HOST})
 
 
-def offsets_of(transaction: lmdb.Transaction, topic: str) -> list[bytes]:
+def offsets_of(snapshot: Snapshot, topic: str) -> list[bytes]:
     """The keys under which groups have committed offsets for a topic."""
     found: list[bytes] = []
-    for key, value in internal.states(transaction, OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2)):
+    for key, value in snapshot.states(OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2)):
         record = decode(OFFSETS_LOG, key, value)
         if isinstance(record, OffsetCommit) and record.topic == topic:
             found.append(key)
     return found
 
 
-def committed(transaction: lmdb.Transaction, group_id: str, topic: str, partition: int) -> OffsetCommit | None:
+def committed(snapshot: Snapshot, group_id: str, topic: str, partition: int) -> OffsetCommit | None:
     """The offset that a group committed for a partition, published or not."""
     key = OffsetCommit.key_of(group_id=group_id, topic=topic, partition=partition)
-    value = internal.state(transaction, OFFSETS_LOG, key)
+    value = snapshot.state(OFFSETS_LOG, key)
     record = decode(OFFSETS_LOG, key, value) if value is not None else None
     return record if isinstance(record, OffsetCommit) else None
 
 
-def committed_offset(
-    transaction: lmdb.Transaction, commits: OffsetCommits, topic: TopicState, number: int
-) -> int | None:
+def committed_offset(snapshot: Snapshot, commits: OffsetCommits, topic: TopicState, number: int) -> int | None:
     """A group's offset of a partition; None if it has none, or only one of an earlier topic with that name.
 
     Kafka clients commit a negative offset to say that there is none.
     """
     key = commits.key(topic.name, number)
-    value = internal.state(transaction, OFFSETS_LOG, key)
+    value = snapshot.state(OFFSETS_LOG, key)
     offset, topic_id = (commits.offset(key, value) if value is not None else None) or (None, NO_TOPIC_ID)
     return offset if offset is not None and offset >= 0 and topic_id in (NO_TOPIC_ID, topic.topic_id) else None
 

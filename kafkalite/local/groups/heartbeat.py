@@ -14,10 +14,9 @@ A member holds its lock for life, so a death is noticed within a round. A thread
 
 import contextlib
 import threading
+import weakref
 from collections.abc import Callable, Container
 from typing import Final
-
-import lmdb
 
 from kafkalite.errors import FencedMemberError, KafkaliteError, StoreBusyError
 from kafkalite.local.groups.group_log import load, members_of
@@ -28,8 +27,8 @@ from kafkalite.log import Guard
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import read_positions
 from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.member_file import HEARTBEAT, TIMEOUT, file_name
@@ -98,7 +97,7 @@ class Heartbeat:
             now = clock.boot_ms()
             is_late, self._last = now - self._last > LATE_MS, now
             self.engine.member_files.beat()
-            catalogue = self.engine.index.positions().catalogue
+            catalogue = self.engine.positions().catalogue
             failure: Exception | None = None
             for member in members:
                 try:
@@ -202,19 +201,17 @@ class Heartbeat:
         all_stepped: list[Stepped] = []
         files, page = self.engine.member_files, self.engine.wakeup.page
 
-        def decide(transaction: lmdb.Transaction) -> list[Append]:
+        def decide(snapshot: Snapshot) -> list[Append]:
             groups.clear()
             all_stepped.clear()
-            catalogue = read_positions(transaction).catalogue
-            for group_id, members in members_of(transaction, names).items():
-                loaded = load(transaction, catalogue, group_id, files)
+            for group_id, members in members_of(snapshot, names).items():
+                loaded = load(snapshot, group_id, files)
                 all_stepped.append(step(loaded, list(map(event, members)), files, page, epoch_place(group_id)))
                 groups.add(group_id)
             records = [record for stepped in all_stepped for record in stepped.records]
             return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
 
-        with self.engine.reading, self.engine.snapshot() as transaction:
-            found = members_of(transaction, names)
+        found = self.engine.read(lambda snapshot: members_of(snapshot, names))
         if not found:
             return set()
         self.engine.decide(decide, timeout, waits=False)
@@ -230,11 +227,11 @@ class Heartbeat:
 
 
 _making = threading.Lock()
+_heartbeats: "weakref.WeakValueDictionary[Engine, Heartbeat]" = weakref.WeakValueDictionary()
+"""A heartbeat that has members is kept alive by its next task."""
 
 
 def members_of_store(engine: Engine) -> Heartbeat:
-    """The members of this process in a store; the engine keeps them."""
+    """The members of this process in a store."""
     with _making:
-        if not isinstance(engine.members, Heartbeat):
-            engine.members = Heartbeat(engine)
-        return engine.members
+        return _heartbeats.get(engine) or _heartbeats.setdefault(engine, Heartbeat(engine))

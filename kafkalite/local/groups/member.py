@@ -16,8 +16,6 @@ import weakref
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-import lmdb
-
 from kafkalite.errors import ClosedError, ConfigError, FencedMemberError, KafkaliteError
 from kafkalite.formats.schemas.group_records import LOCAL_HOST, ConsumerGroupCurrentMemberAssignment, TopicMetadata
 from kafkalite.formats.schemas.internal_records import OffsetCommits, decode
@@ -46,8 +44,8 @@ from kafkalite.storage import internal
 from kafkalite.storage.catalogue import TopicState, matching
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import read_positions
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.member_file import HEARTBEAT, PASSIVE, file_name, new_name
 from kafkalite.system.shared_page import SharedPage, epoch_place
@@ -219,10 +217,9 @@ class Membership:
         """
         if not self.owned:
             return False
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            positions = self._engine.positions(transaction)
-            is_seen = transaction.id() >= epoch
-            raw = internal.state(transaction, OFFSETS_LOG, self._key)
+        positions, is_seen, raw = self._engine.read(
+            lambda snapshot: (snapshot.positions, snapshot.version() >= epoch, snapshot.state(OFFSETS_LOG, self._key))
+        )
         record = decode(OFFSETS_LOG, self._key, raw) if raw is not None else None
         if (
             not is_seen
@@ -241,10 +238,7 @@ class Membership:
         """In the background thread: compute the group's target if necessary, and read the member's deadline."""
         self.owes_look = False
         try:
-            with self._engine.reading, self._engine.snapshot() as transaction:
-                positions = self._engine.positions(transaction)
-                group = load(transaction, positions.catalogue, self.group_id, self._engine.member_files).group
-                seen = transaction.id()
+            group, seen = self._engine.read(lambda snapshot: (self._load(snapshot).group, snapshot.version()))
             self.note_deadline(group.next_deadline(), seen)
             self._see_to_target(group)
         except BaseException:
@@ -252,7 +246,7 @@ class Membership:
             raise
 
     def note_deadline(self, deadline_ms: int | None, seen: int) -> None:
-        """Keep the group's deadline as of the transaction with this number.
+        """Keep the group's deadline as of the snapshot with this version.
 
         Both threads call this. If the one with the older transaction comes last, the group must be looked at again.
         """
@@ -274,10 +268,12 @@ class Membership:
 
     def take(self, gained: Partitions) -> list[Owner]:
         """Add these partitions to the owned ones, except those that were deleted meanwhile."""
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            positions = self._engine.positions(transaction)
-            topics = Topics(transaction, positions.catalogue)
-            found = {log_id: owner for log_id in sorted(gained) if (owner := topics.owner(log_id)) is not None}
+
+        def owners(snapshot: Snapshot) -> dict[int, Owner]:
+            topics = Topics(snapshot)
+            return {log_id: owner for log_id in sorted(gained) if (owner := topics.owner(log_id)) is not None}
+
+        found = self._engine.read(owners)
         self.owned.update(found)
         return list(found.values())
 
@@ -327,18 +323,17 @@ class Membership:
         found: list[Group] = []
         stepped, seen = Stepped(), 0
 
-        def decide(transaction: lmdb.Transaction) -> list[Append]:
+        def decide(snapshot: Snapshot) -> list[Append]:
             nonlocal stepped, seen
-            positions = read_positions(transaction)
-            loaded = load(transaction, positions.catalogue, self.group_id, self._engine.member_files)
-            refuse_other_type(self._engine, transaction, self.group_id)
+            loaded = self._load(snapshot)
+            refuse_other_type(self._engine, snapshot, self.group_id)
             try:
                 stepped = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self._place)
             except GroupError as error:
                 raise FencedMemberError(str(error)) from error
             found[:] = [loaded.group]
             self._met = loaded.met
-            seen = transaction.id() - (not stepped.records)  # without writes the next one gets its number
+            seen = snapshot.version() - (not stepped.records)  # without writes the next one gets its number
             return [Append(OFFSETS_LOG, internal.batch_of(stepped.records))] if stepped.records else []
 
         self._engine.decide(decide, waits=False)
@@ -353,12 +348,15 @@ class Membership:
 
         Return False if only the other members can: they have the function that the group chose.
         """
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            positions = self._engine.positions(transaction)
-            loaded = load(transaction, positions.catalogue, self.group_id, self._engine.member_files)
+
+        def subscribed(snapshot: Snapshot) -> tuple[Group, dict[str, TopicState | None]]:
+            loaded = self._load(snapshot)
             group = loaded.group
             names = {name for member in group.members.values() for name in member.topics}
             states = {name: loaded.topics.named(name) for name in sorted(names)}
+            return group, states
+
+        group, states = self._engine.read(subscribed)
         topics = {name: state.log_ids for name, state in states.items() if state is not None}
         strategy = self.settings["partition_assignment_strategy"]
         chosen = strategy if callable(strategy) else group.assignor("cooperative-sticky")
@@ -370,18 +368,23 @@ class Membership:
 
     def _notice_topics(self) -> bool:
         """If the catalogue changed, tell the group which subscribed topics came, went or grew. False if none did."""
-        if self._engine.index.positions().catalogue == self.catalogue:
+        if self._engine.positions().catalogue == self.catalogue:
             return False
         names = self._engine.topic_names()
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            positions = self._engine.positions(transaction)
-            loaded = load(transaction, positions.catalogue, self.group_id, self._engine.member_files)
+
+        def compare(snapshot: Snapshot) -> tuple[int, Event | None] | None:
+            loaded = self._load(snapshot)
             if loaded.group.target_epoch < loaded.group.epoch:
-                return False  # looks again once there is a target
-            change = self._topics_change(loaded, names)
+                return None
+            return snapshot.positions.catalogue, self._topics_change(loaded, names)
+
+        compared = self._engine.read(compare)
+        if compared is None:
+            return False  # checked again once there is a target
+        epoch, change = compared
         if change is not None:
             self._step(lambda _: [change])
-        self.catalogue = positions.catalogue
+        self.catalogue = epoch
         return change is not None
 
     @staticmethod
@@ -419,14 +422,14 @@ class Membership:
         """
         check_offsets(offsets.values())
 
-        def wanted(transaction: lmdb.Transaction) -> Offsets:
-            given = self._ahead(transaction, offsets) if is_handed_out else offsets
-            self._refuse_foreign(transaction, given)
+        def wanted(snapshot: Snapshot) -> Offsets:
+            given = self._ahead(snapshot, offsets) if is_handed_out else offsets
+            self._refuse_foreign(snapshot, given)
             if is_given:
                 for log_id, offset in given.items():
                     topic, number = self.owned[log_id]
                     topic.refuse_stale(number, offset)
-                self._refuse_outdated(transaction, given)
+                self._refuse_outdated(snapshot, given)
             return given
 
         self._commit(wanted, metadata)
@@ -435,18 +438,18 @@ class Membership:
     def commit_starts(self, starts: Offsets, known: Offsets) -> None:
         """Commit where partitions begin. Raises `FencedMemberError` unless their offsets are still the known ones."""
 
-        def wanted(transaction: lmdb.Transaction) -> Offsets:
-            self._refuse_foreign(transaction, starts)
+        def wanted(snapshot: Snapshot) -> Offsets:
+            self._refuse_foreign(snapshot, starts)
             for log_id in starts:
                 topic, number = self.owned[log_id]
-                if committed_offset(transaction, self._encoder, topic, number) != known.get(log_id):
+                if committed_offset(snapshot, self._encoder, topic, number) != known.get(log_id):
                     raise FencedMemberError(f"another member of group {self.group_id!r} began {topic.name}-{number}")
             return starts
 
         self._commit(wanted)
         self.noted(starts)
 
-    def _ahead(self, transaction: lmdb.Transaction, offsets: Offsets) -> Offsets:
+    def _ahead(self, snapshot: Snapshot, offsets: Offsets) -> Offsets:
         """These offsets, without those that would take back what was committed for another member; under WRITE.
 
         A passive member that has not applied the group's latest epoch may have lost a partition, or lost it and got it
@@ -454,24 +457,24 @@ class Membership:
         """
         if self._is_current():
             return offsets
-        owned = self.recorded(transaction) or NONE
+        owned = self.recorded(snapshot) or NONE
         return {
             log_id: offset
             for log_id, offset in offsets.items()
-            if log_id in owned and offset > (committed_offset(transaction, self._encoder, *self.owned[log_id]) or 0)
+            if log_id in owned and offset > (committed_offset(snapshot, self._encoder, *self.owned[log_id]) or 0)
         }
 
     def _is_current(self) -> bool:
         """Whether no partition can have been another member's unnoticed; under WRITE."""
         return not self.file.words[PASSIVE] or bool(self._applied == self.page.epochs[self._place])
 
-    def _refuse_outdated(self, transaction: lmdb.Transaction, offsets: Offsets) -> None:
+    def _refuse_outdated(self, snapshot: Snapshot, offsets: Offsets) -> None:
         """Raise `FencedMemberError` if an offset would take back what another member committed; under WRITE."""
         if self._is_current():
             return
         for log_id, offset in offsets.items():
             topic, number = self.owned[log_id]
-            committed = committed_offset(transaction, self._encoder, topic, number)
+            committed = committed_offset(snapshot, self._encoder, topic, number)
             if committed is not None and offset < committed != self._committed.get(log_id):
                 raise FencedMemberError(
                     f"{topic.name}-{number} of group {self.group_id!r} was another member's meanwhile, and offset "
@@ -501,18 +504,18 @@ class Membership:
             }
 
         if wanted(self.owned):  # not those that were deleted, or have other logs since a repartition
-            self._commit(lambda transaction: wanted(self.recorded(transaction) or NONE))
+            self._commit(lambda snapshot: wanted(self.recorded(snapshot) or NONE))
         return is_current
 
-    def _commit(self, wanted: Callable[[lmdb.Transaction], Offsets], metadata: Mapping[int, str] | None = None) -> None:
+    def _commit(self, wanted: Callable[[Snapshot], Offsets], metadata: Mapping[int, str] | None = None) -> None:
         """Commit the offsets that `wanted` returns under WRITE. So no thread moves an offset back."""
         given: dict[int, int] = {}
 
-        def decide(transaction: lmdb.Transaction) -> list[Append]:
-            given.update(wanted(transaction))
+        def decide(snapshot: Snapshot) -> list[Append]:
+            given.update(wanted(snapshot))
             if not given:
                 return []
-            records = self._offset_records(self._topics(transaction), given, metadata)
+            records = self._offset_records(self._topics(snapshot), given, metadata)
             self._committed.update(given)
             return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
 
@@ -534,29 +537,32 @@ class Membership:
         """A log's topic and partition. For this member's own logs it reads no other topics."""
         return self.owned.get(log_id) or topics.owner(log_id)
 
-    @staticmethod
-    def _topics(transaction: lmdb.Transaction) -> Topics:
-        return Topics(transaction, read_positions(transaction).catalogue)
+    def _load(self, snapshot: Snapshot) -> Loaded:
+        return load(snapshot, self.group_id, self._engine.member_files)
 
-    def _refuse_foreign(self, transaction: lmdb.Transaction, offsets: Offsets) -> None:
+    @staticmethod
+    def _topics(snapshot: Snapshot) -> Topics:
+        return Topics(snapshot)
+
+    def _refuse_foreign(self, snapshot: Snapshot, offsets: Offsets) -> None:
         """Raise `FencedMemberError` unless the member exists and owns all these logs; under WRITE."""
-        owned = self.recorded(transaction)
+        owned = self.recorded(snapshot)
         if owned is None:
             raise FencedMemberError(
                 f"{self.member_id} is no longer a member of group {self.group_id!r}: its records are others' now; "
                 "iterating joins again"
             )
         if foreign := sorted(offsets.keys() - owned):
-            owners = map(self._topics(transaction).owner, foreign)
+            owners = map(self._topics(snapshot).owner, foreign)
             names = [f"{topic.name}-{number}" for topic, number in filter(None, owners)]
             shown = ", ".join(names) or "a partition that its topic no longer has"
             raise FencedMemberError(
                 f"{shown} of group {self.group_id!r} is not, or no longer, this member's: nothing was committed"
             )
 
-    def recorded(self, transaction: lmdb.Transaction) -> Partitions | None:
+    def recorded(self, snapshot: Snapshot) -> Partitions | None:
         """The partitions that this member owns in the group's records; None if it is not a member."""
-        raw, topics = internal.state(transaction, OFFSETS_LOG, self._key), self._topics(transaction)
+        raw, topics = snapshot.state(OFFSETS_LOG, self._key), self._topics(snapshot)
         if raw is None or raw != self._valid or topics.epoch != self._valid_catalogue:
             found = self._as_recorded(raw, topics)
             if found is None:
@@ -590,11 +596,11 @@ class Membership:
         return records
 
     def offset_records(
-        self, transaction: lmdb.Transaction, offsets: Offsets, metadata: Mapping[int, str] | None = None
+        self, snapshot: Snapshot, offsets: Offsets, metadata: Mapping[int, str] | None = None
     ) -> list[KeyedRecord]:
         """The records that commit offsets, for a commit with other records; under WRITE. Raises `FencedMemberError`."""
-        self._refuse_foreign(transaction, offsets)
-        return self._offset_records(self._topics(transaction), offsets, metadata)
+        self._refuse_foreign(snapshot, offsets)
+        return self._offset_records(self._topics(snapshot), offsets, metadata)
 
     def committed(self, topic: TopicState, number: int) -> int | None:
         """The group's offset of a partition; None if it has none, or only one of an earlier topic with that name."""
@@ -602,12 +608,13 @@ class Membership:
 
     def committed_offsets(self, owners: Iterable[Owner]) -> dict[int, int]:
         """The group's offsets of these partitions, by log id, where there are any."""
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            found = {
+        found = self._engine.read(
+            lambda snapshot: {
                 topic.log_ids[number]: offset
                 for topic, number in owners
-                if (offset := committed_offset(transaction, self._encoder, topic, number)) is not None
+                if (offset := committed_offset(snapshot, self._encoder, topic, number)) is not None
             }
+        )
         self._committed.update({log_id: offset for log_id, offset in found.items() if log_id not in self.sought})
         return found
 
@@ -628,9 +635,9 @@ class Membership:
 
     def everybody(self) -> dict[str, list[TopicPartition]]:
         """All members of the group, with their partitions."""
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            positions = self._engine.positions(transaction)
-            loaded = load(transaction, positions.catalogue, self.group_id, self._engine.member_files)
+
+        def assignments(snapshot: Snapshot) -> dict[str, list[TopicPartition]]:
+            loaded = self._load(snapshot)
             return {
                 name: sorted(
                     TopicPartition(topic.name, number)
@@ -638,6 +645,8 @@ class Membership:
                 )
                 for name, member in loaded.group.members.items()
             }
+
+        return self._engine.read(assignments)
 
 
 def beginning(client_id: str) -> str:

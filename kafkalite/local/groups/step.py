@@ -66,7 +66,7 @@ def step(loaded: Loaded, events: Sequence[Event], files: MemberFiles, page: Shar
     if group.changed:
         stepped.is_changed = True
         # At least one more than before: a failed transaction leaves its number to the next one.
-        page.epochs[place] = max(page.epochs[place] + 1, loaded.transaction.id())
+        page.epochs[place] = max(page.epochs[place] + 1, loaded.snapshot.version())
         fence()
         _move_idle(group, files, now)
     after = _owned(group)
@@ -128,7 +128,7 @@ def confirmed(loaded: Loaded, files: MemberFiles, member_id: str, logs: Partitio
         if owner is None:
             continue
         topic, number = owner
-        before = committed_offset(loaded.transaction, encoder, topic, number)
+        before = committed_offset(loaded.snapshot, encoder, topic, number)
         if before is None or before < offset:
             value = encoder.value(offset, clock.now_ms(), topic_id=topic.topic_id)
             records.append((encoder.key(topic.name, number), value))

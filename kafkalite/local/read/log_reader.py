@@ -21,11 +21,12 @@ from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import CONTROL, FIELDS, HEADER_SIZE, PREFIX_SIZE, TRANSACTIONAL, Envelope, parse
 from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns
-from kafkalite.storage import catalogue, frame, index, internal
+from kafkalite.storage import frame, index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.internal import TRANSACTION_LOG
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
 LOOKUP_BYTES: Final = 1 << 20
@@ -42,19 +43,19 @@ class FetchedBatch(NamedTuple):
 
 def bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict[int, tuple[int, int]]:
     """For each partition the first offset, and the end that readers see."""
-    with engine.reading, engine.snapshot() as transaction:
-        positions = engine.positions(transaction)
-        if topic.epoch != positions.catalogue:
-            catalogue.revalidate(transaction, topic, positions.catalogue)
+
+    def find(snapshot: Snapshot) -> dict[int, tuple[int, int]]:
+        snapshot.refresh(topic)
         logs = [topic.log_id(partition) for partition in partitions]
-        return dict(zip(partitions, index.visible_bounds(transaction, logs, positions.published), strict=True))
+        return dict(zip(partitions, snapshot.bounds(logs), strict=True))
+
+    return engine.read(find)
 
 
 def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict[int, tuple[int, int]]:
     """As `bounds`, but a partition ends where an open transaction of a Kafka client may begin."""
     found = bounds(engine, topic, partitions)  # first: what begins later lies behind these ends
-    with engine.reading, engine.snapshot() as transaction:
-        rows = list(internal.states(transaction, TRANSACTION_LOG, b""))
+    rows = engine.read(lambda snapshot: list(snapshot.states(TRANSACTION_LOG, b"")))
     if not rows:
         return found
     from kafkalite.formats.schemas.internal_records import TransactionLog, decode  # noqa: PLC0415  (rarely used)
@@ -270,7 +271,9 @@ class LogReader:
         if now < self._next_check_ms:
             return False
         self._next_check_ms = now + CHECK_EVERY_MS
-        return self._engine.on_undecided(self._engine)
+        from kafkalite.local.transactions.transaction_log import abort_abandoned  # noqa: PLC0415  (rarely used)
+
+        return abort_abandoned(self._engine)
 
     def _header(self, row: BatchRow) -> Envelope | None:
         view = read_batch(self._engine, self.log_id, row)
@@ -278,22 +281,7 @@ class LogReader:
 
     def _published(self, offset: int) -> list[BatchRow]:
         """The rows of the next published batches, from an offset on."""
-        rows: list[BatchRow] = []
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            positions = self._engine.positions(transaction)
-            if self._topic.epoch != positions.catalogue:
-                catalogue.revalidate(transaction, self._topic, positions.catalogue)
-            self.refuse_repartitioned()
-            start, _ = index.log_bounds(transaction, self.log_id)
-            size = 0
-            for row in index.batches(transaction, self.log_id, offset):
-                is_hidden = row.position >= positions.published and not row.is_copy
-                if is_hidden or size >= LOOKUP_BYTES or len(rows) >= LOOKUP_ROWS:
-                    break
-                rows.append(row)
-                size += row.length
-                if offset < self._end <= row.last_offset + 1:
-                    break
+        start, rows = self._engine.read(self._find_batches, offset)
         if offset < start:
             self._topic.refuse_stale(self.partition, offset)
             raise OffsetOutOfRangeError(
@@ -301,6 +289,22 @@ class LogReader:
                 f"the first one left is {start}"
             )
         return rows
+
+    def _find_batches(self, snapshot: Snapshot, offset: int) -> tuple[int, list[BatchRow]]:
+        """The log start offset, and the rows for `_published`."""
+        snapshot.refresh(self._topic)
+        self.refuse_repartitioned()
+        published, size = snapshot.positions.published, 0
+        rows: list[BatchRow] = []
+        for row in snapshot.batches(self.log_id, offset):
+            is_hidden = row.position >= published and not row.is_copy
+            if is_hidden or size >= LOOKUP_BYTES or len(rows) >= LOOKUP_ROWS:
+                break
+            rows.append(row)
+            size += row.length
+            if offset < self._end <= row.last_offset + 1:
+                break
+        return snapshot.log_start_offset(self.log_id), rows
 
     def _read(self, row: BatchRow) -> FetchedBatch | None:
         """The batch that a row names, or None when other bytes are there."""
@@ -332,11 +336,14 @@ def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms:
     there is none.
     """
     log_id = topic.log_id(partition)
-    with engine.reading, engine.snapshot() as transaction:
-        positions = engine.positions(transaction)
-        end = index.published_end(transaction, log_id, positions.published)
-        start, _ = index.log_bounds(transaction, log_id)
-        row = index.first_batch_since(transaction, log_id, timestamp_ms, end)
+
+    def find(snapshot: Snapshot) -> tuple[int, int, BatchRow | None]:
+        end = snapshot.high_watermark(log_id)
+        start = snapshot.log_start_offset(log_id)
+        row = snapshot.first_batch_since(log_id, timestamp_ms, end)
+        return start, end, row
+
+    start, end, row = engine.read(find)
     if row is None:
         return end, None
     reader = LogReader(engine, topic, partition, max(row.last_offset, start))
@@ -353,8 +360,7 @@ def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms:
 
 def batch_at(engine: Engine, topic: TopicState, partition: int, offset: int) -> BatchRow | None:
     """The index row of a partition's first batch whose last offset is at or after `offset`."""
-    with engine.reading, engine.snapshot() as transaction:
-        return index.batch_at(transaction, topic.log_id(partition), offset)
+    return engine.read(lambda snapshot: next(snapshot.batches(topic.log_id(partition), offset), None))
 
 
 def between(columns: Columns, start: int, end: int | None) -> Columns:

@@ -20,7 +20,7 @@ from kafkalite.local.read import log_reader
 from kafkalite.local.read.chunk import ChunkIterator
 from kafkalite.local.read.iterators import Range, Source
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.handle import StoreHandle
+from kafkalite.storage.handle import StoreHandle, usable_engine
 
 TOPIC: Final = "_schemas"
 HEAD_SIZE: Final = 5
@@ -100,4 +100,4 @@ class Schemas:
 
 def schemas_of(store: StoreHandle) -> Schemas:
     """The schemas of an open store."""
-    return Schemas(store._engine, store)
+    return Schemas(usable_engine(store), store)

@@ -17,23 +17,27 @@ from kafkalite.formats.records.native import Columns, pick
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.iterators import OneByOne, PartitionReader, Range, Source
 from kafkalite.model import Record
-from kafkalite.storage import catalogue, index, key_index
+from kafkalite.storage import key_index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.key_index import NO_RECORD
+from kafkalite.storage.snapshot import Snapshot
 
 ROWS_PER_SNAPSHOT: Final = 4096
 
 Wanted = tuple[int, bytes]
-"""The offset of a key's last record, and the row of the key index that says so."""
+"""The offset of a key's last record, and the key's token in the key index."""
 
 
 def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Record[Any, Any] | None:
     """The last record of a key; None when there is none, or a tombstone. Raises `DeserializationError`."""
     tried = NO_RECORD
-    while (found := _latest(engine, source.topic, key, partition_of)) is not None and found[1] != tried:
-        partition, tried, row = found  # the record may be removed before it is read: then the key may have a later one
+    while (found := engine.read(_latest, source.topic, key, partition_of)) is not None and found[1] != tried:
+        partition, tried, row, is_published = found
+        if not is_published:
+            engine.flush()
+        # The record may be removed before it is read: then the key may have a later one.
         reader = PartitionReader(engine, source, partition, tried, tried + 1)
         reader.log.begin_with(row)
         columns = _read(reader)
@@ -43,29 +47,21 @@ def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[byte
 
 
 def _latest(
-    engine: Engine, topic: TopicState, key: bytes, partition_of: Callable[[bytes], int]
-) -> tuple[int, int, BatchRow] | None:
-    """Partition and offset of a key's last record, and its batch, which is visible when this returns."""
-    with engine.reading, engine.snapshot() as transaction:
-        positions = engine.positions(transaction)
-        if topic.epoch != positions.catalogue:
-            catalogue.revalidate(transaction, topic, positions.catalogue)
-        key_index.refuse_missing(topic)
-        partition = partition_of(key)
-        log_id = topic.log_id(partition)
-        offset = key_index.latest(transaction, log_id, key)
-        row = index.batch_at(transaction, log_id, offset) if offset != NO_RECORD else None
-    if row is None:
-        return None
-    if row.position >= positions.published:
-        engine.flush()
-    return partition, offset, row
+    snapshot: Snapshot, topic: TopicState, key: bytes, partition_of: Callable[[bytes], int]
+) -> tuple[int, int, BatchRow, bool] | None:
+    """Partition and offset of a key's last record, its batch, and whether that is published."""
+    snapshot.refresh(topic)
+    key_index.refuse_missing(topic)
+    partition = partition_of(key)
+    log_id = topic.log_id(partition)
+    offset = snapshot.key_offset(log_id, key)
+    row = next(snapshot.batches(log_id, offset), None) if offset != NO_RECORD else None
+    return None if row is None else (partition, offset, row, row.position < snapshot.positions.published)
 
 
 def _show_all(engine: Engine) -> None:
     """Flush what was appended, so that readers see it."""
-    with engine.reading, engine.snapshot() as transaction:
-        positions = engine.positions(transaction)
+    positions = engine.read(lambda snapshot: snapshot.positions)
     if positions.published < positions.tail:
         engine.flush()
 
@@ -87,17 +83,16 @@ def of_key(engine: Engine, source: Source, key: bytes) -> Source:
 
     ranges = source.ranges
     if source.topic.settings["key_index"]:
-        keys = [key_index.row_key(source.topic.log_id(one.partition), key) for one in ranges]
-        with engine.reading, engine.snapshot() as transaction:
-            rows = [index.get(transaction, one) for one in keys]
-        ranges = [_up_to(one, row) for one, row in zip(ranges, rows, strict=True)]
+        log_ids = [source.topic.log_id(one.partition) for one in ranges]
+        ends = engine.read(lambda snapshot: [snapshot.key_end_offset(log_id, key) for log_id in log_ids])
+        ranges = [_up_to(one, end) for one, end in zip(ranges, ends, strict=True)]
     return source._replace(ranges=ranges, choose=choose)
 
 
-def _up_to(wanted: Range, row: bytes | None) -> Range:
-    if row is None or wanted.end is None:  # a key that was deleted may have no row
+def _up_to(wanted: Range, end: int | None) -> Range:
+    if end is None or wanted.end is None:  # a key that was deleted may be missing from the index
         return wanted
-    return wanted._replace(end=min(wanted.end, key_index.offset_of(row) + 1))
+    return wanted._replace(end=min(wanted.end, end))
 
 
 def latest_of_all(engine: Engine, source: Source) -> Source:
@@ -122,18 +117,17 @@ class _Latest:
         _show_all(engine)
 
     def _rows(self, log_id: int) -> Iterator[Wanted]:
-        prefix = start = key_index.row_key(log_id, b"")
+        def page(snapshot: Snapshot, start: bytes) -> tuple[int, list[Wanted]]:
+            rows = list(islice(snapshot.key_offsets(log_id, start), ROWS_PER_SNAPSHOT))
+            return snapshot.log_start_offset(log_id), rows
+
+        start = b""
         while True:
-            with self._engine.reading, self._engine.snapshot() as transaction:
-                first, _ = index.log_bounds(transaction, log_id)
-                rows = list(islice(index.rows(transaction, prefix, start), ROWS_PER_SNAPSHOT))
-            for key, value in rows:
-                (offset,) = key_index.ROW.unpack(value)
-                if offset >= first:
-                    yield offset, key
+            first, rows = self._engine.read(page, start)
+            yield from [row for row in rows if row[0] >= first]
             if len(rows) < ROWS_PER_SNAPSHOT:
                 return
-            start = rows[-1][0] + b"\0"
+            start = rows[-1][1] + b"\0"
 
     def choose(self, reader: PartitionReader, columns: Columns) -> Columns:
         """Those of one batch; the reader goes on at the batch that has the next one."""
@@ -155,10 +149,10 @@ class _Latest:
 
     def _look_again(self, reader: PartitionReader, wanted: list[Wanted], gone: Sequence[bytes]) -> None:
         """Compaction has removed records whose keys have later ones by now: these are read instead."""
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            rows = [(index.get(transaction, key), key) for key in gone]
-        for row, key in rows:
-            offset = NO_RECORD if row is None else key_index.ROW.unpack(row)[0]
+        log_id = reader.log.log_id
+        rows = self._engine.read(lambda snapshot: [next(snapshot.key_offsets(log_id, key), None) for key in gone])
+        for row, key in zip(rows, gone, strict=True):
+            offset = row[0] if row is not None and row[1] == key else NO_RECORD
             if offset >= reader.log.offset:
                 insort(wanted, (offset, key), key=lambda one: -one[0])
                 reader.end = max(reader.end or 0, offset + 1)

@@ -7,33 +7,31 @@ without members.
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-import lmdb
-
 from kafkalite.formats.schemas.group_records import ShareGroupMetadata
 from kafkalite.formats.schemas.internal_records import ShareSnapshot, decode, group_prefix
 from kafkalite.local.share_groups.state import Progress, SharePartitionKey, ShareState
-from kafkalite.storage import index, internal
+from kafkalite.storage import internal
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import LOCKS
 from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG
+from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 
 TOPIC_ID_SIZE: Final = 16
 
 
-def share_groups(transaction: lmdb.Transaction) -> list[str]:
+def share_groups(snapshot: Snapshot) -> list[str]:
     """The names of all share groups."""
-    found = internal.states(transaction, OFFSETS_LOG, ShareGroupMetadata.KIND.to_bytes(2))
+    found = snapshot.states(OFFSETS_LOG, ShareGroupMetadata.KIND.to_bytes(2))
     records = (decode(OFFSETS_LOG, key, value) for key, value in found)
     return [record.group_id for record in records if isinstance(record, ShareGroupMetadata)]
 
 
-def topic_ids(transaction: lmdb.Transaction, group_id: str) -> set[bytes]:
+def topic_ids(snapshot: Snapshot, group_id: str) -> set[bytes]:
     """The topics that the group has taken records from, deleted ones included."""
     prefix = group_prefix(ShareSnapshot, group_id)
-    keys = [key for key, _ in internal.states(transaction, SHARE_LOG, prefix)]
-    keys += [row[len(LOCKS) :] for row, _ in index.rows(transaction, LOCKS + prefix)]
+    keys = [key for key, _ in snapshot.states(SHARE_LOG, prefix)]
+    keys += snapshot.locked_share_partitions(prefix)
     return {key[len(prefix) : len(prefix) + TOPIC_ID_SIZE] for key in keys}
 
 
@@ -44,39 +42,39 @@ def progress(engine: Engine, group_id: str, topics: Iterable[TopicState]) -> lis
 
 
 def restart(
-    engine: Engine, transaction: lmdb.Transaction, group_id: str, starts: Mapping[tuple[TopicState, int], int]
+    engine: Engine, snapshot: WritableSnapshot, group_id: str, starts: Mapping[tuple[TopicState, int], int]
 ) -> list[Append]:
     """Set the group's start offsets, by topic and partition, as if it had taken no record from there on."""
     keys = {SharePartitionKey(group_id, topic, number): offset for (topic, number), offset in starts.items()}
-    return ShareState(engine, group_id).restart(transaction, keys)
+    return ShareState(engine, group_id).restart(snapshot, keys)
 
 
 def forget_partitions(
-    transaction: lmdb.Transaction, group_id: str, partitions: Iterable[tuple[bytes, int]]
+    snapshot: WritableSnapshot, group_id: str, partitions: Iterable[tuple[bytes, int]]
 ) -> list[Append]:
     """Remove what is recorded of these partitions, each given by its topic's id and its number."""
     keys = [ShareSnapshot.key_of(group_id=group_id, topic_id=one, partition=number) for one, number in partitions]
     for key in keys:
-        transaction.delete(LOCKS + key)
-    states = [(key, None) for key in keys if internal.state(transaction, SHARE_LOG, key) is not None]
+        snapshot.set_share_locks(key, None)
+    states = [(key, None) for key in keys if snapshot.state(SHARE_LOG, key) is not None]
     return [Append(SHARE_LOG, internal.batch_of(states))] if states else []
 
 
-def forget(transaction: lmdb.Transaction, group_id: str) -> list[Append]:
+def forget(snapshot: WritableSnapshot, group_id: str) -> list[Append]:
     """Remove everything that the store has recorded of a share group."""
     group = [(ShareGroupMetadata.key_of(group_id=group_id), None)]
-    return [Append(OFFSETS_LOG, internal.batch_of(group)), *_forget(transaction, group_prefix(ShareSnapshot, group_id))]
+    return [Append(OFFSETS_LOG, internal.batch_of(group)), *_forget(snapshot, group_prefix(ShareSnapshot, group_id))]
 
 
-def forget_topic(transaction: lmdb.Transaction, topic_id: bytes) -> list[Append]:
+def forget_topic(snapshot: WritableSnapshot, topic_id: bytes) -> list[Append]:
     """Remove what share groups have recorded of a topic."""
-    prefixes = [group_prefix(ShareSnapshot, group_id) + topic_id for group_id in share_groups(transaction)]
-    return [append for prefix in prefixes for append in _forget(transaction, prefix)]
+    prefixes = [group_prefix(ShareSnapshot, group_id) + topic_id for group_id in share_groups(snapshot)]
+    return [append for prefix in prefixes for append in _forget(snapshot, prefix)]
 
 
-def _forget(transaction: lmdb.Transaction, prefix: bytes) -> list[Append]:
+def _forget(snapshot: WritableSnapshot, prefix: bytes) -> list[Append]:
     """Remove the locks and states of all partitions whose keys begin so."""
-    for row in [row for row, _ in index.rows(transaction, LOCKS + prefix)]:
-        transaction.delete(row)
-    states = [(key, None) for key, _ in internal.states(transaction, SHARE_LOG, prefix)]
+    for key in snapshot.locked_share_partitions(prefix):
+        snapshot.set_share_locks(key, None)
+    states = [(key, None) for key, _ in snapshot.states(SHARE_LOG, prefix)]
     return [Append(SHARE_LOG, internal.batch_of(states))] if states else []

@@ -29,6 +29,7 @@ from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import SHARE_LOG
+from kafkalite.storage.snapshot import WritableSnapshot
 from kafkalite.system import background, clock
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import interrupted_call, is_own
@@ -132,7 +133,7 @@ class ShareMember:
         """Renew the locks of other members of this group. This member need not have entered."""
         keys = self.keys()
 
-        def decide(transaction: Any) -> Sequence[Append]:
+        def decide(transaction: WritableSnapshot) -> Sequence[Append]:
             self._state.renew(transaction, keys, member_ids)
             return ()
 

@@ -1,6 +1,6 @@
 """The members of share groups: volatile rows of the index, which count only while their processes live.
 
-    key      MEMBERS, then the key of Kafka's ShareGroupMemberMetadata
+    key      the key of Kafka's ShareGroupMemberMetadata
     value    its value: the topics that the member takes records from
 
 A member adds its row when it enters, and removes it when it leaves. A killed process leaves its rows behind: they do
@@ -12,19 +12,16 @@ A member's id is `share-` and the name of its file (`member_file`), whose lock s
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-import lmdb
-
 from kafkalite.formats.schemas.group_records import ShareGroupMemberMetadata, ShareGroupMetadata
 from kafkalite.formats.schemas.internal_records import decode, group_prefix
-from kafkalite.storage import index, internal
-from kafkalite.storage.index import MEMBERS
 from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system.member_file import MemberFiles
 
 
-def is_share_group(transaction: lmdb.Transaction, group_id: str) -> bool:
+def is_share_group(snapshot: Snapshot, group_id: str) -> bool:
     """Whether a share group of this name exists."""
-    return internal.state(transaction, OFFSETS_LOG, ShareGroupMetadata.key_of(group_id=group_id)) is not None
+    return snapshot.state(OFFSETS_LOG, ShareGroupMetadata.key_of(group_id=group_id)) is not None
 
 
 class Client(NamedTuple):
@@ -38,7 +35,7 @@ EMBEDDED: Final = Client()
 
 
 def enter(
-    transaction: lmdb.Transaction,
+    snapshot: WritableSnapshot,
     files: MemberFiles,
     group_id: str,
     member_id: str,
@@ -46,33 +43,33 @@ def enter(
     client: Client = EMBEDDED,
 ) -> None:
     """Add a member of this process, and remove those that are dead."""
-    for former in list(_members(transaction, group_id)):
+    for former in list(_members(snapshot, group_id)):
         if not files.is_alive(former.member_id):
-            leave(transaction, group_id, former.member_id)
+            leave(snapshot, group_id, former.member_id)
     member = ShareGroupMemberMetadata(
         group_id=group_id, member_id=member_id, client_id=client.client_id, client_host=client.host,
         subscribed_topic_names=topics,
     )  # fmt: skip
-    transaction.put(MEMBERS + member.key(), member.value())
+    snapshot.set_share_member(member.key(), member.value())
 
 
-def leave(transaction: lmdb.Transaction, group_id: str, member_id: str) -> None:
+def leave(snapshot: WritableSnapshot, group_id: str, member_id: str) -> None:
     """Remove a member."""
-    transaction.delete(MEMBERS + ShareGroupMemberMetadata.key_of(group_id=group_id, member_id=member_id))
+    snapshot.set_share_member(ShareGroupMemberMetadata.key_of(group_id=group_id, member_id=member_id), None)
 
 
-def living(transaction: lmdb.Transaction, files: MemberFiles, group_id: str) -> list[ShareGroupMemberMetadata]:
+def living(snapshot: Snapshot, files: MemberFiles, group_id: str) -> list[ShareGroupMemberMetadata]:
     """The members of a group whose processes live."""
-    return [member for member in _members(transaction, group_id) if files.is_alive(member.member_id)]
+    return [member for member in _members(snapshot, group_id) if files.is_alive(member.member_id)]
 
 
-def has_embedded(transaction: lmdb.Transaction, files: MemberFiles, group_id: str) -> bool:
+def has_embedded(snapshot: Snapshot, files: MemberFiles, group_id: str) -> bool:
     """Whether a group has a living member that is no Kafka client."""
-    return any(not member.client_host for member in living(transaction, files, group_id))
+    return any(not member.client_host for member in living(snapshot, files, group_id))
 
 
-def _members(transaction: lmdb.Transaction, group_id: str) -> Iterator[ShareGroupMemberMetadata]:
-    for key, value in index.rows(transaction, MEMBERS + group_prefix(ShareGroupMemberMetadata, group_id)):
-        record = decode(OFFSETS_LOG, key[len(MEMBERS) :], value)
+def _members(snapshot: Snapshot, group_id: str) -> Iterator[ShareGroupMemberMetadata]:
+    for key, value in snapshot.share_members(group_prefix(ShareGroupMemberMetadata, group_id)):
+        record = decode(OFFSETS_LOG, key, value)
         if isinstance(record, ShareGroupMemberMetadata):
             yield record

@@ -1,6 +1,6 @@
 """Share partitions in a store: loading, stepping and saving them, under WRITE.
 
-`Snapshot` holds what must survive. It is stored as a record of `__share_group_state`, Kafka's ShareSnapshot, always
+What must survive is stored as a record of `__share_group_state`, Kafka's ShareSnapshot, which is always
 complete: the state table keeps a key's last value, so Kafka's ShareUpdate, which holds changes, is not needed. Locks
 may be lost. They are stored only in the index, in a table of their own that a rebuild leaves empty:
 
@@ -16,12 +16,10 @@ An owner is a member's id (`membership`).
 """
 
 import struct
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from struct import Struct
 from typing import Final, NamedTuple
-
-import lmdb
 
 from kafkalite.errors import ConfigError, CorruptRecordError, StoreVersionError, UnknownTopicError
 from kafkalite.formats.schemas import internal_records as records
@@ -52,17 +50,17 @@ from kafkalite.local.share_groups.state_machine import (
     Output,
     Refused,
     SharePartition,
-    Snapshot,
     Span,
     State,
     Tick,
 )
-from kafkalite.storage import catalogue, index, internal
+from kafkalite.local.share_groups.state_machine import Snapshot as PartitionSnapshot
+from kafkalite.storage import internal
 from kafkalite.storage.catalogue import TopicState
-from kafkalite.storage.commit import Append
+from kafkalite.storage.commit import Append, Decide
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import LOCKS, Positions
 from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG
+from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock, disk
 
 MAX_CANDIDATES: Final = 8
@@ -79,14 +77,13 @@ Letters = Sequence[tuple[int, int, Sequence[Append]]]
 class SharePartitionKey:
     """One partition of one share group, with the keys of its state."""
 
-    __slots__ = ("partition", "row", "state_key", "topic")
+    __slots__ = ("partition", "state_key", "topic")
 
     def __init__(self, group_id: str, topic: TopicState, partition: int) -> None:
         self.topic = topic
         self.partition = partition
         topic.log_id(partition)  # raises UnknownPartitionError
         self.state_key = ShareSnapshot.key_of(group_id=group_id, topic_id=topic.topic_id, partition=partition)
-        self.row = LOCKS + self.state_key
 
     @property
     def log_id(self) -> int:
@@ -157,7 +154,7 @@ class Progress(NamedTuple):
 class _Loaded(NamedTuple):
     partition: SharePartition
     was: ShareSnapshot | None
-    snapshot: Snapshot
+    snapshot: PartitionSnapshot
     locks: list[Lock]
 
 
@@ -191,13 +188,13 @@ class ShareState:
         """
         candidates: list[SharePartitionKey] = []
         deadlines: list[int] = []
-        unfinished = 0
         now_ms = clock.boot_ms()
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            positions = self._engine.positions(transaction)
+
+        def scan(snapshot: Snapshot) -> int:
+            unfinished = 0
             for key in keys:
-                partition = self._load(transaction, positions, key).partition
-                end = _end(transaction, positions, key, ends)
+                partition = self._load(snapshot, key).partition
+                end = _end(snapshot, key, ends)
                 unfinished += partition.unfinished(end)
                 if partition.is_available(end, now_ms, self._dead(partition)):
                     candidates.append(key)
@@ -208,24 +205,27 @@ class ShareState:
                     deadlines.append(deadline)
                 if partition.owners() - {self.owner}:  # a process may end before its locks do
                     deadlines.append(now_ms + PROBE_MS)
+            return unfinished
+
+        unfinished = self._engine.read(scan)
         return Survey(candidates, min(deadlines, default=None), unfinished)
 
     def ends(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """The visible end of each share partition."""
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            positions = self._engine.positions(transaction)
-            return {key: _end(transaction, positions, key) for key in keys}
+        return self._engine.read(lambda snapshot: {key: _end(snapshot, key) for key in keys})
 
     def progress(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, Progress]:
         """The group's progress in each share partition."""
         found: dict[SharePartitionKey, Progress] = {}
         now_ms = clock.boot_ms()
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            positions = self._engine.positions(transaction)
+
+        def scan(snapshot: Snapshot) -> None:
             for key in keys:
-                partition, end = self._load(transaction, positions, key).partition, _end(transaction, positions, key)
+                partition, end = self._load(snapshot, key).partition, _end(snapshot, key)
                 in_flight = partition.in_flight(now_ms, self._dead(partition))
                 found[key] = Progress(partition.start_offset, in_flight, partition.unfinished(end), end)
+
+        self._engine.read(scan)
         for key, one in found.items():
             if one.unfinished:  # perhaps only offsets without records, such as the marker of a transaction
                 most = log_reader.lag(self._engine, key.topic, key.partition, one.start_offset, one.end)
@@ -234,49 +234,47 @@ class ShareState:
 
     def describe(self, keys: Sequence[SharePartitionKey]) -> list[dict[str, object]]:
         """The state of the partitions, as plain data."""
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            positions = self._engine.positions(transaction)
-            return [
-                {"topic": key.topic.name, "partition": key.partition}
-                | self._load(transaction, positions, key).partition.describe()
+        return self._engine.read(
+            lambda snapshot: [
+                {"topic": key.topic.name, "partition": key.partition} | self._load(snapshot, key).partition.describe()
                 for key in keys
             ]
+        )
 
     # Stepping
 
-    def decide(self, visit: Visit) -> Callable[[lmdb.Transaction], Sequence[Append]]:
+    def decide(self, visit: Visit) -> Decide:
         """The step of a visit, for `Operation(decide=…)`."""
 
-        def decide(transaction: lmdb.Transaction) -> Sequence[Append]:
+        def decide(snapshot: WritableSnapshot) -> Sequence[Append]:
             visit.begin()
-            positions = self._engine.index.seen(transaction)
             changed: list[internal.KeyedRecord] = []
             locked: list[tuple[bytes, bytes | None]] = []
             appends: list[Append] = []
             for key in visit.partitions():
                 try:
-                    loaded = self._load(transaction, positions, key)
+                    loaded = self._load(snapshot, key)
                 except UnknownTopicError:  # deleted, with its state; `survey` raises the error to the user
                     continue
-                appends += self._step(transaction, positions, visit, key, loaded.partition)
+                appends += self._step(snapshot, visit, key, loaded.partition)
                 self._save(key, loaded, changed, locked)
             for append in appends:
-                if append.topic is not None and append.topic.epoch != positions.catalogue:
-                    catalogue.revalidate(transaction, append.topic, positions.catalogue)
+                if append.topic is not None:
+                    snapshot.refresh(append.topic)
             # Nothing may raise from here on: these rows stay even if the operation is refused later.
-            for row, value in locked:
-                _put(transaction, row, value)
+            for state_key, value in locked:
+                snapshot.set_share_locks(state_key, value)
             if visit.is_last:
-                membership.leave(transaction, self.group_id, self.owner)
+                membership.leave(snapshot, self.group_id, self.owner)
             return [Append(SHARE_LOG, internal.batch_of(changed)), *appends] if changed else appends
 
         return decide
 
-    def renew(self, transaction: lmdb.Transaction, keys: Iterable[SharePartitionKey], owners: Container[str]) -> None:
+    def renew(self, snapshot: WritableSnapshot, keys: Iterable[SharePartitionKey], owners: Container[str]) -> None:
         """Extend the locks of these owners that have not expired. Locks are not in the journal."""
         now_ms = clock.boot_ms()
         for key in keys:
-            locks = _locks_of(index.get(transaction, key.row))
+            locks = _locks_of(snapshot.share_locks(key.state_key))
             renewed = [
                 lock._replace(until_ms=now_ms + self._acquire_timeout_ms)
                 if lock.owner in owners and lock.until_ms > now_ms
@@ -284,12 +282,11 @@ class ShareState:
                 for lock in locks
             ]
             if renewed != locks:
-                _put(transaction, key.row, _packed(renewed))
+                snapshot.set_share_locks(key.state_key, _packed(renewed))
 
     def _step(
         self,
-        transaction: lmdb.Transaction,
-        positions: Positions,
+        snapshot: Snapshot,
         visit: Visit,
         key: SharePartitionKey,
         partition: SharePartition,
@@ -304,18 +301,18 @@ class ShareState:
             gone |= {self.owner}
         if gone:
             outputs += partition.step(Gone(gone), now_ms)
-        appends = self._bury(transaction, visit, key, partition, outputs, now_ms)
+        appends = self._bury(snapshot, visit, key, partition, outputs, now_ms)
         left = visit.max_records - sum(one.acquired.last - one.acquired.first + 1 for one in visit.taken)
         is_alone = any(one.acquired.delivery_count > 1 for one in visit.taken)
         if left > 0 and key in visit.candidates and not is_alone:
-            end = _end(transaction, positions, key, visit.ends)
+            end = _end(snapshot, key, visit.ends)
             outputs += partition.step(Acquire(self.owner, left, end, is_fresh=bool(visit.taken)), now_ms)
         _sort(visit, key, outputs)
         return appends
 
     def _bury(
         self,
-        transaction: lmdb.Transaction,
+        snapshot: Snapshot,
         visit: Visit,
         key: SharePartitionKey,
         partition: SharePartition,
@@ -329,7 +326,7 @@ class ShareState:
         appends: list[Append] = []
         archiving = partition.archiving()
         is_client, files = self._client is not EMBEDDED, self._engine.member_files
-        if archiving and is_client and membership.has_embedded(transaction, files, self.group_id):
+        if archiving and is_client and membership.has_embedded(snapshot, files, self.group_id):
             return appends
         if not self._has_dead_letter:
             spans = [(span.first, span.last) for span in archiving]
@@ -350,16 +347,15 @@ class ShareState:
 
     # Loading and saving
 
-    def _load(self, transaction: lmdb.Transaction, positions: Positions, key: SharePartitionKey) -> _Loaded:
-        if key.topic.epoch != positions.catalogue:
-            catalogue.revalidate(transaction, key.topic, positions.catalogue)
-        start, _ = index.log_bounds(transaction, key.log_id)
-        was = _read(transaction, key.state_key)
+    def _load(self, snapshot: Snapshot, key: SharePartitionKey) -> _Loaded:
+        snapshot.refresh(key.topic)
+        start = snapshot.log_start_offset(key.log_id)
+        was = _read(snapshot, key.state_key)
         partition = SharePartition(
             max_delivery_count=self._max_delivery_count, acquire_timeout_ms=self._acquire_timeout_ms
         )
-        locks = _locks_of(index.get(transaction, key.row))
-        partition.restore(Snapshot(start) if was is None else _snapshot_of(was), locks)
+        locks = _locks_of(snapshot.share_locks(key.state_key))
+        partition.restore(PartitionSnapshot(start) if was is None else _snapshot_of(was), locks)
         if start > partition.start_offset:
             partition.step(LogStart(start), 0)
         return _Loaded(partition, was, partition.snapshot(), partition.locks())
@@ -390,32 +386,32 @@ class ShareState:
             )
             changed.append((key.state_key, record.value()))
         if locks != loaded.locks:
-            locked.append((key.row, _packed(locks)))
+            locked.append((key.state_key, _packed(locks)))
 
     # The group
 
-    def enter(self, transaction: lmdb.Transaction, owner: str, topics: Sequence[str]) -> Sequence[Append]:
+    def enter(self, snapshot: WritableSnapshot, owner: str, topics: Sequence[str]) -> Sequence[Append]:
         """Become a member. Make the group a share group if its id is new, or a consumer group without members has it.
 
         Raises `ConfigError`.
         """
-        appends = self._become_share_group(transaction)
+        appends = self._become_share_group(snapshot)
         self.owner = owner
-        membership.enter(transaction, self._engine.member_files, self.group_id, owner, topics, self._client)
+        membership.enter(snapshot, self._engine.member_files, self.group_id, owner, topics, self._client)
         return appends
 
-    def _become_share_group(self, transaction: lmdb.Transaction) -> Sequence[Append]:
+    def _become_share_group(self, snapshot: Snapshot) -> Sequence[Append]:
         group_id = self.group_id
-        if membership.is_share_group(transaction, group_id):
+        if membership.is_share_group(snapshot, group_id):
             return []
         members = records.group_prefix(ConsumerGroupMemberMetadata, group_id)
-        if any(True for _ in internal.states(transaction, OFFSETS_LOG, members)) or self._has_clients(transaction):
+        if any(True for _ in snapshot.states(OFFSETS_LOG, members)) or self._has_clients(snapshot):
             raise ConfigError(
                 f"the group {group_id!r} is a consumer group with members, and a group has one type: give this "
                 "share group another id"
             )
         offsets = records.group_prefix(records.OffsetCommit, group_id)
-        if any(True for _ in internal.states(transaction, OFFSETS_LOG, offsets)):
+        if any(True for _ in snapshot.states(OFFSETS_LOG, offsets)):
             raise ConfigError(
                 f"the group {group_id!r} is a consumer group with committed offsets, and a group has one type: give "
                 "this share group another id, or delete that group first"
@@ -423,27 +419,26 @@ class ShareState:
         own = ShareGroupMetadata(group_id=group_id, epoch=1)
         said: list[internal.KeyedRecord] = [(own.key(), own.value())]
         former = [kind.key_of(group_id=group_id) for kind in (ConsumerGroupMetadata, GroupMetadata)]
-        said += [(key, None) for key in former if internal.state(transaction, OFFSETS_LOG, key) is not None]
+        said += [(key, None) for key in former if snapshot.state(OFFSETS_LOG, key) is not None]
         return [Append(OFFSETS_LOG, internal.batch_of(said))]
 
-    def _has_clients(self, transaction: lmdb.Transaction) -> bool:
+    def _has_clients(self, snapshot: Snapshot) -> bool:
         """Whether Kafka clients are members of the group, which only a server can tell."""
         key = GroupMetadata.key_of(group_id=self.group_id)
-        value = internal.state(transaction, OFFSETS_LOG, key)
+        value = snapshot.state(OFFSETS_LOG, key)
         found = None if value is None else records.decode(OFFSETS_LOG, key, value)
         return isinstance(found, GroupMetadata) and bool(found.members) and self._engine.is_served()
 
-    def restart(self, transaction: lmdb.Transaction, starts: Mapping[SharePartitionKey, int]) -> list[Append]:
+    def restart(self, snapshot: WritableSnapshot, starts: Mapping[SharePartitionKey, int]) -> list[Append]:
         """Set the start offsets, as if no record from there on had been delivered. For a group without members."""
-        positions = self._engine.index.seen(transaction)
         changed: list[internal.KeyedRecord] = []
         locked: list[tuple[bytes, bytes | None]] = []
         for key, offset in starts.items():
-            loaded = self._load(transaction, positions, key)
-            loaded.partition.restore(Snapshot(offset))
+            loaded = self._load(snapshot, key)
+            loaded.partition.restore(PartitionSnapshot(offset))
             self._save(key, loaded, changed, locked)
-        for row, value in locked:
-            _put(transaction, row, value)
+        for state_key, value in locked:
+            snapshot.set_share_locks(state_key, value)
         return [Append(SHARE_LOG, internal.batch_of(changed))] if changed else []
 
 
@@ -461,20 +456,19 @@ def _sort(visit: Visit, key: SharePartitionKey, outputs: Iterable[Output]) -> No
 
 
 def _end(
-    transaction: lmdb.Transaction,
-    positions: Positions,
+    snapshot: Snapshot,
     key: SharePartitionKey,
     ends: Mapping[SharePartitionKey, int] | None = None,
 ) -> int:
     """The offset before which records of a share partition may be taken: its visible end, or an earlier one in
     `ends`.
     """
-    end = index.published_end(transaction, key.log_id, positions.published)
+    end = snapshot.high_watermark(key.log_id)
     return end if ends is None else min(end, ends.get(key, 0))
 
 
-def _read(transaction: lmdb.Transaction, key: bytes) -> ShareSnapshot | None:
-    value = internal.state(transaction, SHARE_LOG, key)
+def _read(snapshot: Snapshot, key: bytes) -> ShareSnapshot | None:
+    value = snapshot.state(SHARE_LOG, key)
     if value is None:
         return None
     record = records.decode(SHARE_LOG, key, value)
@@ -485,7 +479,7 @@ def _read(transaction: lmdb.Transaction, key: bytes) -> ShareSnapshot | None:
     )
 
 
-def _snapshot_of(record: ShareSnapshot) -> Snapshot:
+def _snapshot_of(record: ShareSnapshot) -> PartitionSnapshot:
     try:
         batches = tuple(
             Batch(one.first_offset, one.last_offset, State(one.delivery_state), one.delivery_count)
@@ -495,14 +489,7 @@ def _snapshot_of(record: ShareSnapshot) -> Snapshot:
         raise CorruptRecordError(
             f"the state of share group {record.group_id!r}, partition {record.partition}, cannot be read: {error}"
         ) from error
-    return Snapshot(record.start_offset, batches)
-
-
-def _put(transaction: lmdb.Transaction, row: bytes, value: bytes | None) -> None:
-    if value is None:
-        transaction.delete(row)
-    else:
-        transaction.put(row, value)
+    return PartitionSnapshot(record.start_offset, batches)
 
 
 def _packed(locks: Sequence[Lock]) -> bytes | None:

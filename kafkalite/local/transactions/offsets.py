@@ -12,8 +12,6 @@ import contextlib
 from collections.abc import Mapping
 from typing import Any
 
-import lmdb
-
 from kafkalite.api.consumer_group import ConsumerGroup
 from kafkalite.errors import (
     ClosedError,
@@ -30,10 +28,10 @@ from kafkalite.local.groups.group_log import load
 from kafkalite.local.groups.member import Membership, check_offsets
 from kafkalite.local.groups.state_machine import GroupError
 from kafkalite.model import GroupMetadata, TopicPartition
-from kafkalite.storage.catalogue import TopicState, read_topic, revalidate
+from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import read_positions
 from kafkalite.storage.internal import KeyedRecord
+from kafkalite.storage.snapshot import Snapshot
 
 Group = ConsumerGroup[Any, Any]
 
@@ -127,39 +125,42 @@ class SentOffsets:
         """Add offsets to commit; later ones replace earlier ones. Raises what the commit would raise now."""
         check_group_id(group.group_id)
         check_offsets(one.offset for one in offsets.values())
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            self._refuse_stale(transaction, group)
-            offset_records(transaction, group.group_id, offsets)
+
+        def validate(snapshot: Snapshot) -> None:
+            self._refuse_stale(snapshot, group)
+            offset_records(snapshot, group.group_id, offsets)
             for name in {place.topic for place in offsets} - self._topics.keys():
-                if (topic := read_topic(transaction, name, -1)) is not None:
+                if (topic := snapshot.topic(name)) is not None:
                     self._topics[name] = topic
+
+        self._engine.read(validate)
         if offsets:
             self._members.add(group)
             self._offsets[group.group_id] = self._offsets.get(group.group_id, {}) | dict(offsets)
 
-    def records(self, transaction: lmdb.Transaction) -> list[KeyedRecord]:
+    def records(self, snapshot: Snapshot) -> list[KeyedRecord]:
         """The records that commit the offsets; under WRITE.
 
         Raises `FencedMemberError`, `UnknownTopicError`, `OffsetOutOfRangeError`.
         """
         for topic in self._topics.values():
-            revalidate(transaction, topic, -1)
+            snapshot.refresh(topic)
         for group in self._members:
-            self._refuse_stale(transaction, group)
+            self._refuse_stale(snapshot, group)
         return [
             record
             for group_id, offsets in self._offsets.items()
-            for record in offset_records(transaction, group_id, offsets)
+            for record in offset_records(snapshot, group_id, offsets)
         ]
 
-    def _refuse_stale(self, transaction: lmdb.Transaction, group: GroupMetadata) -> None:
+    def _refuse_stale(self, snapshot: Snapshot, group: GroupMetadata) -> None:
         """Raise `FencedMemberError` if a member is named and is not in the group at this epoch."""
-        refuse_other_type(self._engine, transaction, group.group_id)
+        refuse_other_type(self._engine, snapshot, group.group_id)
         if (group.member_id, group.epoch) == ("", -1):
             return
-        files, catalogue = self._engine.member_files, read_positions(transaction).catalogue
+        files = self._engine.member_files
         try:
-            load(transaction, catalogue, group.group_id, files).group.refuse_stale(group.member_id, group.epoch)
+            load(snapshot, group.group_id, files).group.refuse_stale(group.member_id, group.epoch)
         except GroupError as error:
             kind = StaleMemberEpochError if error.reason == "stale_member_epoch" else FencedMemberError
             raise kind(f"{error}: nothing of the transaction was committed") from error

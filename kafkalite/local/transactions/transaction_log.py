@@ -13,8 +13,6 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final
 
-import lmdb
-
 from kafkalite.errors import CorruptRecordError, KafkaliteError, TransactionStateError
 from kafkalite.formats.records import control
 from kafkalite.formats.schemas.internal_records import TransactionLog, TransactionOffset, decode
@@ -26,8 +24,8 @@ from kafkalite.model import TopicPartition
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import read_positions
 from kafkalite.storage.internal import OFFSETS_LOG, TRANSACTION_LOG
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
 COORDINATOR_EPOCH: Final = 0
@@ -36,24 +34,22 @@ ABORT_TIMEOUT: Final = 1.0
 """Seconds that a reader waits for the store to abort an abandoned transaction."""
 
 
-def step(
-    engine: Engine, transaction: lmdb.Transaction, name: str, event: Event
-) -> tuple[TransactionalId, list[Append]]:
+def step(engine: Engine, snapshot: Snapshot, name: str, event: Event) -> tuple[TransactionalId, list[Append]]:
     """Apply an event under WRITE; return the id after it, and what to append.
 
     Raises `ProducerFencedError`, `TransactionStateError`.
     """
-    before = read(transaction, name)
+    before = read(snapshot, name)
     done = core.step(before, event)
-    appends = [] if done.ended is None else _outcome(engine, transaction, done.ended, event.now_ms)
+    appends = [] if done.ended is None else _outcome(engine, snapshot, done.ended, event.now_ms)
     if done.after != before:
         appends.append(Append(TRANSACTION_LOG, internal.batch_of([_record(done.after)])))
     return done.after, appends
 
 
-def _outcome(engine: Engine, transaction: lmdb.Transaction, ended: Ended, now_ms: int) -> list[Append]:
+def _outcome(engine: Engine, snapshot: Snapshot, ended: Ended, now_ms: int) -> list[Append]:
     """The markers of a transaction, and its offsets if it is committed. Deleted partitions are left out."""
-    topics = Topics(transaction, read_positions(transaction).catalogue)
+    topics = Topics(snapshot)
     marker = control.encode(
         control.COMMIT if ended.is_commit else control.ABORT,
         producer_id=ended.producer_id, producer_epoch=ended.epoch, coordinator_epoch=COORDINATOR_EPOCH,
@@ -67,19 +63,19 @@ def _outcome(engine: Engine, transaction: lmdb.Transaction, ended: Ended, now_ms
     records = []
     for group_id, offsets in ended.offsets.items() if ended.is_commit else ():
         known = {place: one for place, one in offsets.items() if topics.named(place.topic) is not None}
-        _refuse_embedded(engine, transaction, topics, group_id, known)
-        records += offset_records(transaction, group_id, known)
+        _refuse_embedded(engine, snapshot, topics, group_id, known)
+        records += offset_records(snapshot, group_id, known)
     return [*appends, Append(OFFSETS_LOG, internal.batch_of(records))] if records else appends
 
 
 def _refuse_embedded(
-    engine: Engine, transaction: lmdb.Transaction, topics: Topics, group_id: str, places: Iterable[TopicPartition]
+    engine: Engine, snapshot: Snapshot, topics: Topics, group_id: str, places: Iterable[TopicPartition]
 ) -> None:
     """Raise `TransactionStateError` if an embedded member owns one of these partitions by now.
 
     It began at the group's old offset. A Kafka client waits for the end of the transaction.
     """
-    group, _ = living_group(engine, transaction, topics.epoch, group_id)
+    group, _ = living_group(engine, snapshot, group_id)
     owned = {log_id for one in group.members.values() if not one.is_client for log_id in one.owned}
     for name, number in places:
         topic = topics.named(name)
@@ -93,14 +89,13 @@ def _refuse_embedded(
 def abort_abandoned(engine: Engine) -> bool:
     """Abort the transactions past their timeouts; return whether there were any. After an error, try again later."""
     now_ms = clock.now_ms()
-    if engine.is_read_only:
+    if engine.is_read_only or engine.is_following:
         return False
-    with engine.reading, engine.snapshot() as transaction:
-        deadlines = {one.name: one.next_deadline() for one in transactional_ids(transaction)}
+    deadlines = engine.read(lambda snapshot: {one.name: one.next_deadline() for one in transactional_ids(snapshot)})
     names = [name for name, deadline_ms in deadlines.items() if deadline_ms is not None and deadline_ms <= now_ms]
 
     def expire(name: str) -> None:
-        engine.decide(lambda transaction: step(engine, transaction, name, Expire(now_ms))[1], ABORT_TIMEOUT)
+        engine.decide(lambda snapshot: step(engine, snapshot, name, Expire(now_ms))[1], ABORT_TIMEOUT)
 
     try:
         for name in names:
@@ -110,16 +105,16 @@ def abort_abandoned(engine: Engine) -> bool:
     return bool(names)
 
 
-def transactional_ids(transaction: lmdb.Transaction) -> Iterator[TransactionalId]:
+def transactional_ids(snapshot: Snapshot) -> Iterator[TransactionalId]:
     """All transactional ids, by name."""
-    for key, value in internal.states(transaction, TRANSACTION_LOG, b""):
+    for key, value in snapshot.states(TRANSACTION_LOG, b""):
         yield decoded(key, value)
 
 
-def read(transaction: lmdb.Transaction, name: str) -> TransactionalId:
+def read(snapshot: Snapshot, name: str) -> TransactionalId:
     """A transactional id as the index has it; a new one if there is none."""
     key = TransactionLog.key_of(transactional_id=name)
-    raw = internal.state(transaction, TRANSACTION_LOG, key)
+    raw = snapshot.state(TRANSACTION_LOG, key)
     return TransactionalId(name) if raw is None else decoded(key, raw)
 
 

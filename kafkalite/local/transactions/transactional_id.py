@@ -13,6 +13,7 @@ from kafkalite.local.transactions.state_machine import NO_PRODUCER, Claim, Trans
 from kafkalite.local.transactions.transaction_log import read, step
 from kafkalite.storage.commit import Append, new_producer_id
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
 MAX_ID_SIZE: Final = MAX_KEY_SIZE - 4
@@ -45,9 +46,9 @@ class Identity:
                 return
             found: list[TransactionalId] = []
 
-            def decide(transaction: Any) -> list[Append]:
+            def decide(snapshot: Snapshot) -> list[Append]:
                 event = Claim(new_producer_id(), TIMEOUT_MS, clock.now_ms())
-                after, appends = step(self._engine, transaction, self.name, event)
+                after, appends = step(self._engine, snapshot, self.name, event)
                 found[:] = [after]
                 return appends
 
@@ -59,14 +60,13 @@ class Identity:
         """Whether another producer has claimed the id since."""
         if self._incarnation != self._engine.incarnation:
             return False
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            now = read(transaction, self.name)
+        now = self._engine.read(lambda snapshot: read(snapshot, self.name))
         return now.producer_id != NO_PRODUCER and (now.producer_id, now.epoch) != (self.producer_id, self.epoch)
 
-    def committed(self, transaction: Any) -> list[Append]:
+    def committed(self, snapshot: Snapshot) -> list[Append]:
         """What a whole transaction appends; raises `ProducerFencedError` when another producer has claimed the id."""
         event = Whole(self.producer_id, self.epoch, clock.now_ms())
-        return step(self._engine, transaction, self.name, event)[1]
+        return step(self._engine, snapshot, self.name, event)[1]
 
 
 def identity_of(engine: Engine, name: Any, known: dict[str, Identity]) -> Identity:

@@ -19,6 +19,7 @@ from kafkalite.local.groups.group_log import Topics
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
+from kafkalite.storage.snapshot import Snapshot
 
 CONSUMER_TYPE = 1
 
@@ -39,11 +40,15 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         call.check("GROUP", group_id)
         call.broker.check_coordinates()
         check_group_id(group_id)
-        with engine.reading, engine.snapshot() as transaction:
-            group, topics = living_group(engine, transaction, engine.positions(transaction).catalogue, group_id)
-            if not group.epoch or classic_group(transaction, group_id) is not None:
+
+        def describe(snapshot: Snapshot) -> tuple[Group, list[DescribedMember]]:
+            group, topics = living_group(engine, snapshot, group_id)
+            if not group.epoch or classic_group(snapshot, group_id) is not None:
                 raise GroupNotFoundError(f"there is no consumer group {group_id!r}")
             members = [_member(one, group, topics) for one in group.members.values()]
+            return group, members
+
+        group, members = engine.read(describe)
         assignments = [each for one in members for each in (one.assignment, one.target_assignment)]
         names = {topic.topic_name for each in assignments for topic in each.topic_partitions}
         call.check_topics_of(group_id, names)

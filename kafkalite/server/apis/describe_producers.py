@@ -14,7 +14,7 @@ from kafkalite.formats.schemas.apis.describe_producers import (
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of
-from kafkalite.storage import index
+from kafkalite.storage.index import ProducerState as StoredProducerState
 
 NOBODY: Final = -1
 NO_TRANSACTION: Final = -1
@@ -39,25 +39,21 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
     engine = call.broker.engine
     try:
         log_id = call.topic(name).log_id(number)
-        with engine.reading, engine.snapshot() as transaction:
-            rows = list(index.rows(transaction, index.LOG_KEY.pack(index.PRODUCER, log_id)))
-            place = TopicPartition(name, number)
-            begins = {
-                one.producer_id: one.partitions[place]
-                for one in call.broker.transactions.open(transaction)
-                if place in one.partitions
-            }
+        producers, ongoing = engine.read(
+            lambda snapshot: (snapshot.producers(log_id), list(call.broker.transactions.open(snapshot)))
+        )
+        place = TopicPartition(name, number)
+        begins = {one.producer_id: one.partitions[place] for one in ongoing if place in one.partitions}
     except KafkaliteError as error:
         return PartitionResponse(
             partition_index=number, error_code=code_of(error), error_message=str(error), active_producers=()
         )
     return PartitionResponse(
-        partition_index=number, error_code=0, active_producers=[_producer(*row, begins) for row in rows]
+        partition_index=number, error_code=0, active_producers=[_producer(*row, begins) for row in producers.items()]
     )
 
 
-def _producer(key: bytes, value: bytes, begins: Mapping[int, int]) -> ProducerState:
-    state, producer_id = index.ProducerState.decode(value), index.PRODUCER_KEY.unpack(key)[2]
+def _producer(producer_id: int, state: StoredProducerState, begins: Mapping[int, int]) -> ProducerState:
     return ProducerState(
         producer_id=producer_id, producer_epoch=state.epoch, last_sequence=state.batches[-1][1],
         coordinator_epoch=NOBODY, current_txn_start_offset=begins.get(producer_id, NO_TRANSACTION),

@@ -14,7 +14,6 @@ from kafkalite.formats.schemas.apis.describe_quorum import (
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.storage import index
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.system import clock
 
@@ -53,8 +52,7 @@ async def describe_quorum(request: DescribeQuorumRequest, call: Call) -> Describ
 def _end(call: Call) -> int:
     call.check("CLUSTER")
     engine = call.broker.engine
-    with engine.reading, engine.snapshot() as transaction:
-        return index.published_end(transaction, CATALOGUE_LOG, engine.positions(transaction).published)
+    return engine.read(lambda snapshot: snapshot.high_watermark(CATALOGUE_LOG))
 
 
 def _partition(number: int, end: int, brokers: Brokers) -> QuorumPartition:

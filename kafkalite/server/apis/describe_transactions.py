@@ -28,8 +28,7 @@ def _state(name: str, call: Call) -> TransactionState:
             error_code=REFUSALS["TRANSACTIONAL_ID"], transactional_id=name, transaction_state="",
             transaction_timeout_ms=0, transaction_start_time_ms=0, producer_id=0, producer_epoch=0, topics=(),
         )  # fmt: skip
-    with engine.reading, engine.snapshot() as transaction:
-        found = read(transaction, name)
+    found = engine.read(lambda snapshot: read(snapshot, name))
     topics = [
         TopicData(topic=topic, partitions=[one.partition for one in places])
         for topic, places in groupby(sorted(found.partitions), lambda place: place.topic)

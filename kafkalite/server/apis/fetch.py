@@ -24,7 +24,6 @@ from kafkalite.server.error_code import code_of
 from kafkalite.server.leader_epoch import mismatch
 from kafkalite.server.partition_log import MAX_FETCHED_BATCHES, Fetched, Wanted
 from kafkalite.server.request_stream import SMALL_BYTES
-from kafkalite.storage import index
 from kafkalite.system.clock import Deadline
 
 FETCH_SESSION_ID_NOT_FOUND: Final = 70
@@ -95,7 +94,7 @@ def _asked_bytes(request: FetchRequest) -> int:
 
 def _read(request: FetchRequest, call: Call, max_bytes: int) -> _Found:
     broker = call.broker
-    epoch = broker.engine.index.positions().catalogue
+    epoch = broker.engine.positions().catalogue
     found = [one for topic in request.topics for one in _wanted(call, topic)]
     wanted = [one for one in found if isinstance(one, Wanted)]
     reads_committed = request.isolation_level == READ_COMMITTED
@@ -131,12 +130,12 @@ async def _change(broker: Broker, found: _Found, deadline: Deadline) -> None:
     def is_different() -> bool:
         if not broker.host.may_look():
             return True  # this thread can wait for the index
-        with engine.reading, engine.snapshot() as transaction:
-            positions = engine.positions(transaction)
-            return positions.catalogue != found.catalogue or any(
-                index.published_end(transaction, log_id, positions.published) != end
-                for log_id, end in found.ends.items()
+        return engine.read(
+            lambda snapshot: (
+                snapshot.positions.catalogue != found.catalogue
+                or any(snapshot.high_watermark(log_id) != end for log_id, end in found.ends.items())
             )
+        )
 
     await broker.host.watch().until(list(found.ends), is_different, deadline)
 

@@ -32,8 +32,7 @@ async def list_transactions(request: ListTransactionsRequest, call: Call) -> Lis
 def _listed(request: ListTransactionsRequest, call: Call) -> list[TransactionalId]:
     engine, found = call.broker.engine, []
     if call.broker.is_coordinator:  # clients ask every broker
-        with engine.reading, engine.snapshot() as transaction:
-            found = list(transactional_ids(transaction))
+        found = engine.read(lambda snapshot: list(transactional_ids(snapshot)))
     states, producers, now_ms = set(request.state_filters), set(request.producer_id_filters), clock.now_ms()
     by_name = {
         one.name: one

@@ -232,7 +232,7 @@ def _copy_index(engine: Engine, staging: Place) -> Positions:
     fd = disk.open_file(staging.index, write=True, create=True)
     try:
         with engine.reading, engine.snapshot() as transaction:
-            positions = engine.positions(transaction)
+            positions = engine.index.seen(transaction)
             disk.step("copy index")
             engine.index.env.copyfd(fd, compact=True, txn=transaction)
     except lmdb.Error as error:

@@ -29,6 +29,7 @@ import msgpack
 from kafkalite.errors import CorruptRecordError, KafkaliteError
 from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
 from kafkalite.storage import index, key_index, recovery, segment
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import BATCH, END, Frame
 from kafkalite.storage.index import Index, Positions
 from kafkalite.storage.journal import Journal
@@ -104,6 +105,12 @@ class Report:
         if self.ok:
             return "\n".join([f"ok: {looked_at}", *lost])
         return "\n".join([f"{len(self.problems)} problems in {looked_at}:", *self.problems, *lost])
+
+
+def check_open_store(engine: Engine, progress: Progress | None = None) -> Report:
+    """`check` for a store that this process has open."""
+    engine.use()
+    return check(engine.index, engine.journal, engine.here(), progress)
 
 
 def check(environment: Index, journal: Journal, place: Place | None = None, progress: Progress | None = None) -> Report:

@@ -10,7 +10,7 @@ A cleaning has five steps. It can be stopped after any write; the next cleaning 
     5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`, and
                    transactional ids that have been for `transactional_id_expiration_ms`
 
-`local.cleaning` decides when a regular cleaning is due. A failure is logged, and affects neither other partitions
+`schedule` decides when a regular cleaning is due. A failure is logged, and affects neither other partitions
 nor later cleanings.
 
 In a replicated store the leader's cleaner appends. The other copies get its records, and free their own space.
@@ -54,6 +54,7 @@ from kafkalite.storage.index import BatchRow, ProducerState
 from kafkalite.storage.maintenance import compaction, published
 from kafkalite.storage.maintenance.log_start import remove_before
 from kafkalite.storage.maintenance.segment_space import delete_rows, free_segments
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import background, clock
 from kafkalite.system.locks import CleanerLock
 
@@ -151,10 +152,13 @@ class CompactReport(NamedTuple):
 
 
 class Cleaner:
-    """Cleans one store. One for an engine: see `cleaner_of`."""
+    """Cleans one store. One for an engine: see `schedule.cleaner_of`."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, expire_groups: Callable[[Engine], object]) -> None:
         self._engine = weakref.ref(engine)
+        self._expire_groups = expire_groups
+        self.has_deferred = False
+        """Whether a cleaning was ever deferred. If so, closing the store calls `catch_up`."""
         self._warned: set[tuple[str, str]] = set()
         self._rests_until = 0.0
         self._reset()
@@ -173,7 +177,7 @@ class Cleaner:
         self._thread.after(0, self._run_once)
         self._thread.after(0, then)
 
-    def _clean_for_space(self) -> None:
+    def clean_for_space(self) -> None:
         """Clean early, because the journal needs another segment. This takes at most a tenth of all time."""
         if clock.monotonic() >= self._rests_until:
             self._thread.after(0, self._run_if_any_expires)
@@ -196,27 +200,27 @@ class Cleaner:
         if engine is None:
             return
         if engine.index.env.stat()["entries"] > MOST_AT_ONCE:
-            self._put_off(engine, 0)
+            self._put_off(0)
             return
         try:
             with CleanerLock(engine.here().file, shared=False, timeout=0):
                 delete_rows(engine)
                 free_segments(engine)
         except (KafkaliteError, OSError):  # the caller's records are removed in any case
-            self._put_off(engine, LATER_SECONDS)
+            self._put_off(LATER_SECONDS)
 
     def clean_now(self) -> None:
         """Clean in this thread, after a cleaning that is under way. Errors are logged."""
         self._is_owed = True
-        self._catch_up()
+        self.catch_up()
 
-    def _put_off(self, engine: Engine, seconds: float) -> None:
+    def _put_off(self, seconds: float) -> None:
         """Clean later, or before the store is closed."""
         self._is_owed = True
-        engine.before_close = self._catch_up
+        self.has_deferred = True
         self._thread.after(seconds, self._run_once)
 
-    def _catch_up(self) -> None:
+    def catch_up(self) -> None:
         """Wait for a cleaning that is under way, and do one that was put off."""
         self._thread.finish(None)
         if self._is_owed:
@@ -282,7 +286,7 @@ class Cleaner:
         if old:
             self._warn(engine, removed)
         with self._isolated("unused groups and transactional ids are not removed", problems):
-            engine.expire_groups(engine)
+            self._expire_groups(engine)
             _forget_transactional_ids(engine)
         logs = [(topic, *one) for topic in topics if topic.is_compacted for one in enumerate(topic.log_ids)]
         for done, (topic, number, log_id) in enumerate(logs):
@@ -323,13 +327,6 @@ class Cleaner:
                     "%d): it continues as its auto_offset_reset says; raise retention_ms or retention_bytes",
                     found.group_id, found.topic, found.partition, found.offset, start - 1,
                 )  # fmt: skip
-
-
-def cleaner_of(engine: Engine) -> Cleaner:
-    """The one cleaner of an engine."""
-    if not isinstance(engine.cleaner, Cleaner):
-        engine.cleaner = Cleaner(engine)
-    return engine.cleaner
 
 
 def _record_cleaning(engine: Engine, time_ms: int) -> None:
@@ -455,9 +452,13 @@ def _forget_transactional_ids(engine: Engine) -> None:
             and found.last_update_timestamp_ms < oldest_ms
         )
 
-    def forget(keys: Sequence[bytes], transaction: lmdb.Transaction) -> Sequence[Append]:
+    def forget(keys: Sequence[bytes], snapshot: Snapshot) -> Sequence[Append]:
         """Under WRITE, where none of them can be claimed meanwhile."""
-        idle = [key for key in keys if is_idle(key, internal.state(transaction, internal.TRANSACTION_LOG, key))]
+        idle = [
+            key
+            for key in keys
+            if is_idle(key, internal.state(snapshot.lmdb_transaction, internal.TRANSACTION_LOG, key))
+        ]
         records = internal.batch_of([(key, None) for key in idle])
         return [Append(internal.TRANSACTION_LOG, records)] if idle else []
 

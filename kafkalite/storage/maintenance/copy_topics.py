@@ -94,17 +94,29 @@ def matching(source: Engine, patterns: dict[str, re.Pattern[str]], left_out: dic
 
 
 def copy(
-    source: Engine, target: Engine, names: Sequence[str], *, append: bool, progress: Progress | None
+    source: Engine,
+    target: Engine,
+    names: Sequence[str],
+    *,
+    append: bool,
+    progress: Progress | None,
+    abort_abandoned: transfer.AbortAbandoned,
 ) -> list[CopiedTopic]:
     """Copy these topics; see `kafkalite.copy_topics`."""
     if source is target:
         raise ConfigError(f"{source.place.path} cannot be copied into itself: give another target")
     with CleanerLock(source.here().file, shared=True, timeout=DEFAULT_TIMEOUT):  # so that batches are not moved
-        return _copy(source, target, names, append=append, progress=progress)
+        return _copy(source, target, names, append=append, progress=progress, abort_abandoned=abort_abandoned)
 
 
 def _copy(
-    source: Engine, target: Engine, names: Sequence[str], *, append: bool, progress: Progress | None
+    source: Engine,
+    target: Engine,
+    names: Sequence[str],
+    *,
+    append: bool,
+    progress: Progress | None,
+    abort_abandoned: transfer.AbortAbandoned,
 ) -> list[CopiedTopic]:
     origins = [source.topic(name) for name in names]
     existing = set(target.topic_names()).intersection(names)
@@ -118,7 +130,7 @@ def _copy(
         for origin, bounds in zip(origins, moment, strict=True)
     ]
     tell = _Progress(jobs, progress)
-    copied = [_copy_topic(source, target, job, tell) for job in jobs]
+    copied = [_copy_topic(source, target, job, tell, abort_abandoned) for job in jobs]
     for job in jobs:
         if job.is_new:
             starts = {log_id: first for log_id, (first, _) in zip(job.target.log_ids, job.bounds, strict=True)}
@@ -212,11 +224,13 @@ class _Progress:
             self._tell(max(self._done, 0), self._total)  # below 0 while it takes the offsets of removed records
 
 
-def _copy_topic(source: Engine, target: Engine, job: _Job, tell: _Progress) -> CopiedTopic:
+def _copy_topic(
+    source: Engine, target: Engine, job: _Job, tell: _Progress, abort_abandoned: transfer.AbortAbandoned
+) -> CopiedTopic:
     records = size = 0
     for partition, (first, _) in enumerate(job.bounds):
         group = _Group(target, job, partition)
-        for offset, batch in _batches(source, job, partition):
+        for offset, batch in _batches(source, job, partition, abort_abandoned):
             records += max(0, min(batch.count, offset + batch.last_offset_delta + 1 - first))
             size += batch.size
             tell.add(group.add(offset, batch))
@@ -224,10 +238,14 @@ def _copy_topic(source: Engine, target: Engine, job: _Job, tell: _Progress) -> C
     return CopiedTopic(job.source.name, len(job.bounds), records, size)
 
 
-def _batches(source: Engine, job: _Job, partition: int) -> Iterator[tuple[int, SealedBatch]]:
+def _batches(
+    source: Engine, job: _Job, partition: int, abort_abandoned: transfer.AbortAbandoned
+) -> Iterator[tuple[int, SealedBatch]]:
     """The batches to copy, each with its first offset. In a new topic, empty ones take the place of removed records."""
     reached, (first, end) = job.starts[partition], job.bounds[partition]
-    for _, offset, batch in transfer.batches(source, job.source, partition, max(reached, first), end):
+    for _, offset, batch in transfer.batches(
+        source, job.source, partition, max(reached, first), end, abort_abandoned=abort_abandoned
+    ):
         if job.is_new:
             yield from transfer.without_records(reached, offset)
         yield offset, batch

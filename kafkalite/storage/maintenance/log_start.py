@@ -2,12 +2,11 @@
 
 from collections.abc import Mapping, Sequence
 
-import lmdb
-
 from kafkalite.storage import catalogue, index
 from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.snapshot import Snapshot
 
 
 def remove_before(engine: Engine, starts: Mapping[int, int], topic: TopicState | None = None) -> int:
@@ -17,8 +16,9 @@ def remove_before(engine: Engine, starts: Mapping[int, int], topic: TopicState |
     """
     passed = 0
 
-    def decide(transaction: lmdb.Transaction) -> Sequence[Append]:
+    def decide(snapshot: Snapshot) -> Sequence[Append]:
         nonlocal passed
+        transaction = snapshot.lmdb_transaction
         if topic is not None:
             catalogue.revalidate(transaction, topic, -1)
         now = {log_id: index.log_bounds(transaction, log_id)[0] for log_id in starts}

@@ -66,6 +66,7 @@ from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG, TRANSACTION_LOG, KeyedRecord
 from kafkalite.storage.maintenance import transfer
 from kafkalite.storage.maintenance.copy_topics import Progress, commit_size
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import CleanerLock
@@ -113,7 +114,13 @@ class _Group(NamedTuple):
     metadata: set[str]
 
 
-def repartition(engine: Engine, topic: TopicState, partitions: int, progress: Progress | None = None) -> None:
+def repartition(
+    engine: Engine,
+    topic: TopicState,
+    partitions: int,
+    progress: Progress | None,
+    abort_abandoned: transfer.AbortAbandoned,
+) -> None:
     """Give a topic `partitions` in all, and move records to the partition of their key; see `Topic.repartition`."""
     if engine.current(topic).partition_count == partitions:  # an earlier call was killed after its last commit
         return
@@ -124,10 +131,10 @@ def repartition(engine: Engine, topic: TopicState, partitions: int, progress: Pr
     with CleanerLock(engine.here().file, shared=True, timeout=DEFAULT_TIMEOUT):
         engine.flush()  # makes an earlier copy's records visible
         try:
-            copy = _Copy(engine, topic, partitions, progress)
+            copy = _Copy(engine, topic, partitions, progress, abort_abandoned)
             deadline = Deadline(transfer.PATIENCE)
             while not copy.finish(is_last_try=deadline.passed()):
-                transfer.pause(engine)
+                transfer.pause(engine, abort_abandoned)
             for group_id in copy.repeating:
                 log().warning(
                     "group %r was behind when topic %r was repartitioned, and may get some records again",
@@ -150,8 +157,16 @@ class _ChangedError(Exception):
 class _Copy:
     """The copy of one topic, perhaps unfinished."""
 
-    def __init__(self, engine: Engine, topic: TopicState, partitions: int, progress: Progress | None) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        topic: TopicState,
+        partitions: int,
+        progress: Progress | None,
+        abort_abandoned: transfer.AbortAbandoned,
+    ) -> None:
         self._engine = engine
+        self._abort_abandoned = abort_abandoned
         self._topic = topic
         self._log_ids = topic.log_ids
         self._partitions = KeyPartitions(partitions)
@@ -160,7 +175,9 @@ class _Copy:
         (bounds,) = transfer.ends(engine, [topic])
         self._firsts = [first for first, _ in bounds]
         self._ends_before = [end for _, end in bounds]
-        self._superseded = _superseded(engine, topic, bounds) if topic.is_compacted else [set()] * len(bounds)
+        self._superseded = (
+            _superseded(engine, topic, bounds, abort_abandoned) if topic.is_compacted else [set()] * len(bounds)
+        )
         self._prefix = f"{UNFINISHED}{topic.topic_id.hex()}."
         self._target = self._begun() or engine.create_topic(
             f"{self._prefix}{partitions}", partitions + 1, {"key_index": topic.settings["key_index"]}
@@ -176,10 +193,10 @@ class _Copy:
         for step in self._steps():
             self._note(step)
 
-    def _start_logs(self, transaction: lmdb.Transaction) -> list[Append]:
+    def _start_logs(self, snapshot: Snapshot) -> list[Append]:
         """Under WRITE: start the new logs at their base offset, unless another call has done so."""
         log_ids = self._target.log_ids[:-1]
-        if index.log_end(transaction, log_ids[0])[0]:
+        if index.log_end(snapshot.lmdb_transaction, log_ids[0])[0]:
             return []
         base = (max(self._ends_before) // BASE_UNIT + 2) * BASE_UNIT
         return [Append(CATALOGUE_LOG, catalogue.batch_of([catalogue.start_fact(one, base) for one in log_ids]))]
@@ -262,7 +279,15 @@ class _Copy:
 
         def of(partition: int, end: int) -> Iterator[tuple[int, transfer.Taken]]:
             start = self._reached[partition]
-            found = transfer.batches(self._engine, self._topic, partition, start, end, patience=patience)
+            found = transfer.batches(
+                self._engine,
+                self._topic,
+                partition,
+                start,
+                end,
+                patience=patience,
+                abort_abandoned=self._abort_abandoned,
+            )
             return ((partition, taken) for taken in found)
 
         def order(one: tuple[int, transfer.Taken]) -> tuple[int, transfer.Order]:
@@ -308,8 +333,9 @@ class _Copy:
 
     # The last commit
 
-    def last_commit(self, transaction: lmdb.Transaction) -> list[Append]:
+    def last_commit(self, snapshot: Snapshot) -> list[Append]:
         """Under WRITE: copy the rest, give the topic its new logs, and move its groups' offsets there."""
+        transaction = snapshot.lmdb_transaction
         topic, target = self._topic, self._target
         catalogue.revalidate(transaction, topic, -1)
         self._refuse_changed([index.log_bounds(transaction, log_id)[0] for log_id in topic.log_ids])
@@ -444,7 +470,9 @@ def _generation(topic: TopicState, partition: int, offset: int) -> int:
     return sum(partition >= len(ends) or offset >= ends[partition] for ends in topic.grown)
 
 
-def _superseded(engine: Engine, topic: TopicState, bounds: Sequence[tuple[int, int]]) -> list[set[bytes]]:
+def _superseded(
+    engine: Engine, topic: TopicState, bounds: Sequence[tuple[int, int]], abort_abandoned: transfer.AbortAbandoned
+) -> list[set[bytes]]:
     """For each partition of a compacted topic, the keys that have their last record in another one.
 
     There are such keys if partitions were added, or a sender chose one. Compaction joins batches of different times. So
@@ -454,7 +482,7 @@ def _superseded(engine: Engine, topic: TopicState, bounds: Sequence[tuple[int, i
 
     def records() -> Iterator[tuple[int, bytes, tuple[int, int]]]:
         for partition, (first, end) in enumerate(bounds):
-            for taken in transfer.batches(engine, topic, partition, first, end):
+            for taken in transfer.batches(engine, topic, partition, first, end, abort_abandoned=abort_abandoned):
                 _, columns = opened(taken.batch, taken.base_offset)
                 for offset, key, stamp in zip(columns.offsets, columns.keys, columns.timestamps_ms, strict=True):
                     if key is not None and offset >= first:

@@ -20,8 +20,6 @@ from itertools import islice, pairwise, takewhile
 from struct import Struct
 from typing import Final, NamedTuple
 
-import lmdb
-
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import envelope
 from kafkalite.storage import catalogue, index, internal, recovery, segment
@@ -34,6 +32,7 @@ from kafkalite.storage.maintenance import key_rows, published
 from kafkalite.storage.maintenance.log_start import remove_before
 from kafkalite.storage.removal import TABLES, Removed
 from kafkalite.storage.segment import Header
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
@@ -251,7 +250,8 @@ class _Chunk:
         self.last: bytes | None = None
         """The last key; None if there was no row."""
 
-    def decide(self, transaction: lmdb.Transaction) -> Sequence[Append]:
+    def decide(self, snapshot: Snapshot) -> Sequence[Append]:
+        transaction = snapshot.lmdb_transaction
         self.end, self.last = index.log_end(transaction, self._log_id)[0], None
         records, size = [], 0
         for key, value in islice(index.rows(transaction, self._table, self._start), ROWS_AT_ONCE):

@@ -20,7 +20,7 @@ import msgpack
 from kafkalite.storage import index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.handle import StoreHandle
+from kafkalite.storage.handle import StoreHandle, usable_engine
 from kafkalite.storage.index import Positions
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
@@ -74,7 +74,7 @@ class Stats:
 def gather(engine: Engine) -> Stats:
     """The present figures."""
     with engine.reading, engine.snapshot() as transaction:
-        positions = engine.positions(transaction)
+        positions = engine.index.seen(transaction)
         sizes = [index.SEGMENT_ROW.unpack(value)[0] for _, value in index.rows(transaction, index.SEGMENTS)]
         topics = [msgpack.unpackb(value) for _, value in index.rows(transaction, index.TOPICS)]
     return Stats(
@@ -139,8 +139,7 @@ class PartitionWatch:
 
     def look(self) -> list[PartitionStats]:
         """The present figures, by topic and partition; raises `ClosedError`."""
-        self._store._use()
-        engine = self._store._engine
+        engine = usable_engine(self._store)
         self._read_topics(engine)
         self._count(engine, [log_id for topic in self._topics for log_id in topic.log_ids])
         return [
@@ -155,7 +154,7 @@ class PartitionWatch:
 
     def _read_topics(self, engine: Engine) -> None:
         with engine.reading, engine.snapshot() as transaction:
-            epoch = engine.positions(transaction).catalogue
+            epoch = engine.index.seen(transaction).catalogue
             if epoch != self._catalogue:
                 rows = index.rows(transaction, index.TOPICS)
                 self._topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), epoch) for key, value in rows]
@@ -167,7 +166,7 @@ class PartitionWatch:
         left = list(reversed(log_ids))
         while left:
             with engine.reading, engine.snapshot() as transaction:
-                published = engine.positions(transaction).published
+                published = engine.index.seen(transaction).published
                 deadline = Deadline(SNAPSHOT_SECONDS)
                 while left and not deadline.passed():
                     log_id = left[-1]

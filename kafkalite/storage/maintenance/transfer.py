@@ -9,11 +9,9 @@ Committed batches of Kafka clients' transactions become plain ones. Aborted ones
 keep their offsets. A transfer waits for the end of an open transaction, up to `PATIENCE`.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
-
-import lmdb
 
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, TopicSettingsError, UnsupportedError
 from kafkalite.formats.records import envelope, native
@@ -24,6 +22,7 @@ from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
@@ -35,6 +34,9 @@ another time.
 PAUSE: Final = 0.05
 MOST_OFFSETS: Final = 2**31 - 1
 """The most offsets that a batch without records can take."""
+
+AbortAbandoned = Callable[[Engine], bool]
+"""Aborts the transactions that have timed out, and returns whether there were any. A higher layer provides it."""
 
 
 class OpenTransactionError(UnsupportedError):
@@ -68,7 +70,7 @@ class Taken(NamedTuple):
 def ends(engine: Engine, topics: Sequence[TopicState]) -> list[list[tuple[int, int]]]:
     """For each partition of each topic, the first offset and the end offset for readers, all as of one moment."""
     with engine.reading, engine.snapshot() as transaction:
-        positions = engine.positions(transaction)
+        positions = engine.index.seen(transaction)
         for topic in topics:
             catalogue.revalidate(transaction, topic, positions.catalogue)
         return [
@@ -84,12 +86,20 @@ def ends(engine: Engine, topics: Sequence[TopicState]) -> list[list[tuple[int, i
 
 
 def batches(
-    engine: Engine, topic: TopicState, partition: int, start: int, end: int, *, patience: float | None = None
+    engine: Engine,
+    topic: TopicState,
+    partition: int,
+    start: int,
+    end: int,
+    *,
+    patience: float | None = None,
+    abort_abandoned: AbortAbandoned | None = None,
 ) -> Iterator[Taken]:
     """The batches of a partition with the offsets from `start` to `end`, an end that `ends` returned.
 
     Raises `CorruptRecordError`, `OffsetOutOfRangeError` if some were removed, `UnknownTopicError`, and
-    `OpenTransactionError` for a transaction that does not end within `patience` seconds (`PATIENCE`).
+    `OpenTransactionError` for a transaction that does not end within `patience` seconds (`PATIENCE`). While it
+    waits for one, it calls `abort_abandoned`.
     """
     markers: Markers | None = None
     while start < end:
@@ -99,7 +109,7 @@ def batches(
             is_kept = not header.is_control
             if is_kept and header.is_transactional:
                 markers = markers or Markers(header)
-                is_kept = _is_committed(engine, topic, partition, header, markers, end, patience)
+                is_kept = _is_committed(engine, topic, partition, header, markers, end, patience, abort_abandoned)
             taken = Taken(Order(row), header.base_offset, plain(header, view) if is_kept else emptied(header))
             yield taken
             start = taken.base_offset + taken.batch.last_offset_delta + 1
@@ -109,7 +119,7 @@ def _rows(engine: Engine, topic: TopicState, partition: int, start: int, end: in
     """The positions of the next batches. No snapshot is held while they are read."""
     log_id = topic.log_id(partition)
     with engine.reading, engine.snapshot() as transaction:
-        positions = engine.positions(transaction)
+        positions = engine.index.seen(transaction)
         if topic.epoch != positions.catalogue:
             catalogue.revalidate(transaction, topic, positions.catalogue)
         found: list[BatchRow] = []
@@ -156,6 +166,7 @@ def _is_committed(
     markers: Markers,
     end: int,
     patience: float | None,
+    abort_abandoned: AbortAbandoned | None,
 ) -> bool:
     """Whether a transactional batch was committed. Reads ahead to the marker, each batch once, and waits for it."""
     deadline = Deadline(PATIENCE if patience is None else patience)
@@ -171,13 +182,13 @@ def _is_committed(
                 f"{header.base_offset} on: end it, or stop its producer, then try again"
             )
         else:
-            pause(engine)
+            pause(engine, abort_abandoned)
     return is_committed
 
 
-def pause(engine: Engine) -> None:
+def pause(engine: Engine, abort_abandoned: AbortAbandoned | None) -> None:
     """Wait a moment for the end of a transaction; abort it if it was abandoned."""
-    if not engine.on_undecided(engine):
+    if abort_abandoned is None or not abort_abandoned(engine):
         clock.sleep(PAUSE)
 
 
@@ -219,7 +230,8 @@ def rename(engine: Engine, renames: Sequence[tuple[TopicState, str, Mapping[str,
     Raises `TopicSettingsError` if a name is taken, `UnknownTopicError` if a topic was deleted.
     """
 
-    def decide(transaction: lmdb.Transaction) -> list[Append]:
+    def decide(snapshot: Snapshot) -> list[Append]:
+        transaction = snapshot.lmdb_transaction
         facts: list[catalogue.Fact] = []
         for topic, name, settings in renames:
             if index.get(transaction, index.topic_key(name)) is not None:

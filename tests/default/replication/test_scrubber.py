@@ -14,9 +14,11 @@ from kafkalite.api.store import Store
 from kafkalite.errors import CorruptRecordError
 from kafkalite.replication import scrubber
 from kafkalite.replication.scrubber import Scrubber, verify
+from kafkalite.server.brokers import Cluster
 from kafkalite.storage import segment
 from kafkalite.system import disk
 from tests.default.server.kit import fetch
+from tests.default.server.test_follower import BROKERS, served
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 
@@ -92,14 +94,14 @@ def test_a_segment_that_is_freed_meanwhile_is_no_damage(tmp_path: Path) -> None:
 def test_a_fetch_of_a_damaged_batch_starts_a_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrubber, "PAUSE_SECONDS", 3600.0)
     on_damage = Mock()
-    with filled(tmp_path) as store, kafkalite.serve(store, port=0) as server:
+    with filled(tmp_path) as store:
         running = Scrubber(store._engine, on_damage)
-        store._engine.on_damage = running.suspect
+        cluster = Cluster(True, lambda: BROKERS, on_damage=running.suspect)
         try:
             until(running.has_verified.is_set)
             assert not running.damage
             flip(tmp_path, MARKS[0])
-            with WireClient(server.host, server.port) as client:
+            with served(store, cluster) as server, WireClient(server.host, server.port) as client:
                 assert fetch(client, "t", 0).error_code == CorruptRecordError.code
             until(lambda: on_damage.called)
         finally:

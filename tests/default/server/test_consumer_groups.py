@@ -302,8 +302,7 @@ def test_a_silent_client_is_removed_when_the_store_is_free_again(
         patch.setattr(store._engine, "decide", refuse)
         until(lambda: (groups.tick(), is_tried)[1], "its session ends")
     until(lambda: (groups.tick(), not groups.knows("g", "one"))[1], "the next try")
-    with store._engine.reading, store._engine.snapshot() as transaction:
-        assert groups_with_clients(transaction) == []
+    assert store._engine.read(groups_with_clients) == []
     groups.close()
 
 

@@ -389,8 +389,7 @@ def test_a_transaction_that_begins_behind_unpublished_records_does_not_show_them
     topic.append(b"a")
     assert Producer(client, 1).add() == 0
     engine = server._broker.engine
-    with engine.reading, engine.snapshot() as transaction:
-        ends = [server._broker.transactions.stable_end(transaction, TopicPartition("out", 0), end) for end in (0, 1, 2)]
+    ends = [engine.read(server._broker.transactions.stable_end, TopicPartition("out", 0), end) for end in (0, 1, 2)]
     assert ends == [0, 1, 1]
 
 
@@ -403,8 +402,7 @@ def test_an_id_is_forgotten_after_a_week_unless_its_transaction_is_open(
     now[0] += 8 * 86_400_000
     assert busy.send(b"0") == 0
     store.compact()
-    with store._engine.reading, store._engine.snapshot() as transaction:
-        assert [one.name for one in transactional_ids(transaction)] == ["busy"]
+    assert store._engine.read(lambda snapshot: [one.name for one in transactional_ids(snapshot)]) == ["busy"]
     assert idle.send(b"1") == UNKNOWN_ID
     assert idle.claim() == 0
     assert idle.send(b"2") == 0

@@ -13,7 +13,8 @@ from kafkalite.local.groups import admin
 from kafkalite.log import log
 from kafkalite.storage import checkpoint, index, opening, recovery, segment
 from kafkalite.storage.maintenance.check import TABLE_NAMES
-from kafkalite.storage.maintenance.cleaner import Cleaner, cleaner_of
+from kafkalite.storage.maintenance.cleaner import Cleaner
+from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.storage.place import resolve
 from kafkalite.storage.recovery import Recovered
 from kafkalite.system import background, disk

@@ -24,6 +24,7 @@ from kafkalite.storage.commit import SEQUENCE_LIMIT, Append, NeedsSegment, Opera
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import HEADER_SIZE
 from kafkalite.storage.index import ProducerState
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk, locks
 from kafkalite.system.clock import Deadline
 from tests.default.storage.kit import LOG, Fault, append, batch, frames_of, held_elsewhere, sized
@@ -149,8 +150,8 @@ def test_what_is_queued_is_appended_in_the_order_of_the_queue(engine: Engine) ->
 def test_a_decision_sees_what_was_queued_before_it(engine: Engine) -> None:
     seen = []
 
-    def decide(transaction: Any) -> Sequence[Append]:
-        seen.append(index.log_end(transaction, LOG)[0])
+    def decide(snapshot: Snapshot) -> Sequence[Append]:
+        seen.append(snapshot.log_end_offset(LOG))
         return [Append(LOG, batch(b"decided"))]
 
     first, decided, last = append(b"first"), Operation(decide=decide), append(b"last")

@@ -266,8 +266,7 @@ def test_groups_are_rebuilt_from_the_journal(tmp_path: Path, suffix: str) -> Non
                 store.flush()
                 copy = copied(path, tmp_path, f"copy-{name}")
             with kafkalite.connect(copy) as again:
-                with again._engine.reading, again._engine.snapshot() as transaction:
-                    assert name in groups(transaction)
+                assert name in again._engine.read(groups)
                 assert {at: next_offset(again, name, at) for at in before} == before
                 with again.consumer_group(name, "t") as other:
                     assert other.position() == before
@@ -287,8 +286,7 @@ def test_a_thousand_groups(tmp_path: Path) -> None:
                 list(group.records(max_records=number % 3 + 1))
         assert member_files(store) == 0
     with kafkalite.connect(copied(path, tmp_path, "copy")) as again:
-        with again._engine.reading, again._engine.snapshot() as transaction:
-            assert groups(transaction) == [f"group-{number:04}" for number in range(1000)]
+        assert again._engine.read(groups) == [f"group-{number:04}" for number in range(1000)]
         assert [next_offset(again, f"group-{number:04}") for number in range(1000)] == [
             number % 3 + 1 for number in range(1000)
         ]

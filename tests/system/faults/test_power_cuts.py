@@ -44,7 +44,7 @@ def workshop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         monkeypatch.setattr(tempfile, "tempdir", str(root))
         monkeypatch.setattr(segment, "FIRST_SIZE", SMALL_SEGMENT)
         monkeypatch.setattr(background, "after", lambda seconds, task: None if seconds else task())
-        monkeypatch.setattr(Cleaner, "_clean_for_space", lambda _: None)
+        monkeypatch.setattr(Cleaner, "clean_for_space", lambda _: None)
         monkeypatch.setattr(Engine, "_take_checkpoint", lambda _: None)  # stories take them themselves
         monkeypatch.setattr(disk, "file_system_type", lambda path: "tmpfs")
         yield root

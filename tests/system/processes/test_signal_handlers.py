@@ -12,7 +12,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ClosedError, InterruptedCallError
-from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import Index
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
@@ -143,15 +143,15 @@ def test_a_handler_closes_the_store_while_it_interrupts_a_reader(
     store = kafkalite.connect(tmp_path / "s.klite")
     topic = store.topic("t")
     topic.append(b"v")
-    look = Engine.positions
+    look = Index.seen
     handle(store.close)
 
-    def interrupted(engine: Engine, transaction: Any) -> Any:
-        monkeypatch.setattr(Engine, "positions", look)
+    def interrupted(index: Index, transaction: Any) -> Any:
+        monkeypatch.setattr(Index, "seen", look)
         signal.raise_signal(signal.SIGUSR1)
-        return look(engine, transaction)
+        return look(index, transaction)
 
-    monkeypatch.setattr(Engine, "positions", interrupted)
+    monkeypatch.setattr(Index, "seen", interrupted)
     with contextlib.suppress(ClosedError):  # which its next look may meet
         assert topic.end_offsets() == {0: 1}
     wait_for_closing()

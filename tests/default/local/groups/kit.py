@@ -45,8 +45,7 @@ def when_it_waits(group: Group, call: Callable[[], object]) -> Iterator[None]:
 
 def next_offset(store: Store, group_id: str = "g", at: TopicPartition = FIRST) -> int | None:
     """What a group has committed, without being a member of it."""
-    with store._engine.reading, store._engine.snapshot() as transaction:
-        found = committed(transaction, group_id, *at)
+    found = store._engine.read(committed, group_id, *at)
     return None if found is None else found.offset
 
 

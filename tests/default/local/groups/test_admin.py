@@ -68,8 +68,7 @@ def test_share_groups_forget_a_deleted_topic(store: kafkalite.Store) -> None:
             queue.poll()
 
     def recorded() -> int:
-        with store._engine.reading, store._engine.snapshot() as transaction:
-            return len(topic_ids(transaction, "queue"))
+        return len(store._engine.read(topic_ids, "queue"))
 
     assert recorded() == 2
     store.delete_topic("t")

@@ -11,8 +11,8 @@ from kafkalite.local.groups.group_log import Loaded, Topics, committed, groups, 
 from kafkalite.local.groups.state_machine import Group, Install, Join, Leave
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
-from kafkalite.storage.index import read_positions
 from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.snapshot import Snapshot
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import filled
 
@@ -26,20 +26,21 @@ def store(layout: Path | str, open_store: OpenStore) -> Store:
 
 
 def loaded(store: Store, group_id: str = "g") -> Loaded:
-    with store._engine.reading, store._engine.snapshot() as transaction:
-        positions = store._engine.positions(transaction)
-        found = load(transaction, positions.catalogue, group_id, store._engine.member_files)
+
+    def read(snapshot: Snapshot) -> Loaded:
+        found = load(snapshot, group_id, store._engine.member_files)
         found.changes()  # reads the topics that it needs while it can
         return found
+
+    return store._engine.read(read)
 
 
 def stepped(store: Store, *events: Any, group_id: str = "g") -> list[bytes]:
     """Step a group under WRITE; returns the keys of what was written."""
     keys: list[bytes] = []
 
-    def decide(transaction: Any) -> list[Append]:
-        positions = read_positions(transaction)
-        found = load(transaction, positions.catalogue, group_id, store._engine.member_files)
+    def decide(snapshot: Snapshot) -> list[Append]:
+        found = load(snapshot, group_id, store._engine.member_files)
         for event in events:
             found.group.step(event, NOW_MS)
         records = found.changes()
@@ -118,9 +119,9 @@ def test_what_was_deleted_is_owned_by_nobody(store: Store) -> None:
 
 def test_topics_translate_both_ways(store: Store) -> None:
     topic, other = filled(store, partitions=3)._state, filled(store, name="u")._state
-    with store._engine.reading, store._engine.snapshot() as transaction:
-        positions = store._engine.positions(transaction)
-        topics = Topics(transaction, positions.catalogue)
+
+    def check(snapshot: Snapshot) -> None:
+        topics = Topics(snapshot)
         logs = frozenset([topic.log_ids[0], topic.log_ids[2], *other.log_ids])
         named = topics.partitions(logs)
         assert named == {topic.topic_id: (0, 2), other.topic_id: (0,)}
@@ -131,6 +132,8 @@ def test_topics_translate_both_ways(store: Store) -> None:
         assert topics.identified(b"?" * 16) is None
         assert topics.partitions(frozenset([10_000])) == {}
 
+    store._engine.read(check)
+
 
 @pytest.mark.parametrize("name", ["g", "g" * 249, "ü" * 124, "g\x01", " "])
 def test_groups_whose_names_begin_alike_are_kept_apart(store: Store, name: str) -> None:
@@ -139,20 +142,26 @@ def test_groups_whose_names_begin_alike_are_kept_apart(store: Store, name: str) 
     for each in sorted(names):
         with store.consumer_group(each, topic) as group:
             group.commit({TopicPartition("t", 0): len(each) % 5 + 1})
-    with store._engine.reading, store._engine.snapshot() as transaction:
-        assert groups(transaction) == sorted(names)
+
+    def check(snapshot: Snapshot) -> None:
+        assert groups(snapshot) == sorted(names)
         for each in names:
-            found = committed(transaction, each, "t", 0)
+            found = committed(snapshot, each, "t", 0)
             assert found is not None
+
+    store._engine.read(check)
     for each in names:
         assert loaded(store, each).group.members == {}
 
 
 def test_offsets_alone_make_a_group(store: Store) -> None:
     filled(store)
-    with store._engine.reading, store._engine.snapshot() as transaction:
-        assert groups(transaction) == []
-        assert committed(transaction, "g", "t", 0) is None
+
+    def check(snapshot: Snapshot) -> None:
+        assert groups(snapshot) == []
+        assert committed(snapshot, "g", "t", 0) is None
+
+    store._engine.read(check)
 
 
 def test_members_are_found_by_their_files(store: Store) -> None:
@@ -162,9 +171,7 @@ def test_members_are_found_by_their_files(store: Store) -> None:
         one_group,
         same_group,
         other_group,
-        store._engine.reading,
-        store._engine.snapshot() as transaction,
     ):
-        found = members_of(transaction, store._engine.member_files.own)
+        found = store._engine.read(members_of, store._engine.member_files.own)
         assert {name: len(members) for name, members in found.items()} == {"g": 2, "h": 1}
-        assert members_of(transaction, {"0123456789abcde"}) == {}
+        assert store._engine.read(members_of, {"0123456789abcde"}) == {}

@@ -9,7 +9,6 @@ from unittest.mock import Mock
 import pytest
 
 from kafkalite import ConfigError, TopicPartition
-from kafkalite.local.groups.group_log import load
 from kafkalite.local.groups.heartbeat import LATE_MS, PROBE_SECONDS, QUIET_MS, Heartbeat, members_of_store
 from kafkalite.local.groups.member import Membership
 from kafkalite.storage.engine import Engine
@@ -204,9 +203,7 @@ def test_who_leaves_gives_the_group_its_target(pair: tuple[Store, Group, Group])
     _, stays, other = pair
     other.close()
     member = member_of(stays)
-    with member._engine.reading, member._engine.snapshot() as transaction:
-        positions = member._engine.positions(transaction)
-        group = load(transaction, positions.catalogue, "g", member._engine.member_files).group
+    group = member._engine.read(member._load).group
     assert group.target_epoch == group.epoch
     stays.poll(1, timeout=0)
     assert len(stays.assignment) == 2

@@ -16,8 +16,9 @@ from kafkalite.local.transactions.transaction_log import transactional_ids
 from kafkalite.storage import index, segment
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.maintenance import cleaner, compaction, published, segment_space
-from kafkalite.storage.maintenance.cleaner import cleaner_of, exceeding, expired
+from kafkalite.storage.maintenance.cleaner import exceeding, expired
 from kafkalite.storage.maintenance.log_start import remove_before
+from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.storage.place import resolve
 from kafkalite.system import clock, disk
 from kafkalite.system.locks import CleanerLock
@@ -46,7 +47,7 @@ VALUE = bytes(100_000)
 def cleans_when_told(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """No cleaning begins by itself because the journal grows."""
     if "grows" not in request.node.name:
-        monkeypatch.setattr(cleaner.Cleaner, "_clean_for_space", lambda _: None)
+        monkeypatch.setattr(cleaner.Cleaner, "clean_for_space", lambda _: None)
 
 
 def clean(store: kafkalite.Store) -> None:

@@ -8,7 +8,8 @@ import pytest
 
 import kafkalite
 from kafkalite.storage import segment
-from kafkalite.storage.maintenance.cleaner import Cleaner, cleaner_of
+from kafkalite.storage.maintenance.cleaner import Cleaner
+from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.storage.place import resolve
 from tests.default.storage.kit import abandon, append, reboot
 
@@ -130,7 +131,7 @@ def tell(path: Path, seed: int, monkeypatch: pytest.MonkeyPatch, steps: int) -> 
 def small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segment, "FIRST_SIZE", SMALL_SEGMENT)
     monkeypatch.setattr(segment, "next_size", lambda _, needed, __: -(-max(SMALL_SEGMENT, needed + 96) // 4096) * 4096)
-    monkeypatch.setattr(Cleaner, "_clean_for_space", lambda _: None)
+    monkeypatch.setattr(Cleaner, "clean_for_space", lambda _: None)
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -106,7 +106,7 @@ def test_a_key_s_last_record_stays_the_last_though_the_cleaner_has_moved_it(
     open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its earlier records are in another partition, and in a segment that stayed."""
-    monkeypatch.setattr(Cleaner, "_clean_for_space", lambda _: None)
+    monkeypatch.setattr(Cleaner, "clean_for_space", lambda _: None)
     store = open_store(path, segment_bytes=512 * 1024)
     topic, kept, gone = store.topic("t", partitions=1), store.topic("kept"), store.topic("gone")
     fill(topic, 50)

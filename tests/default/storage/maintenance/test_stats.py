@@ -6,7 +6,7 @@ import pytest
 
 import kafkalite
 from kafkalite.storage.maintenance import stats
-from kafkalite.storage.maintenance.cleaner import cleaner_of
+from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.storage.maintenance.stats import PartitionWatch
 from kafkalite.storage.place import resolve
 from kafkalite.system.locks import CleanerLock

@@ -79,7 +79,7 @@ def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The record that created it is still there, and so are some of its batches. The one that deleted it is gone."""
-    monkeypatch.setattr(Cleaner, "_clean_for_space", lambda _: None)
+    monkeypatch.setattr(Cleaner, "clean_for_space", lambda _: None)
     path = tmp_path / "s.klite"
     with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
         kept, gone, busy = store.topic("kept"), store.topic("gone"), store.topic("busy")

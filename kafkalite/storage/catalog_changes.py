@@ -1,0 +1,100 @@
+"""The records that create, alter and delete topics. Each function runs under the write lock, in `Engine.decide`."""
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
+from kafkalite.storage import catalogue, index
+from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
+from kafkalite.storage.commit import Append
+from kafkalite.storage.snapshot import Snapshot
+
+
+def create_topic(
+    snapshot: Snapshot, path: Path, name: str, partitions: int | None, settings: Mapping[str, Any]
+) -> list[Append]:
+    """Create a topic, unless it exists. `path` names the store in errors."""
+    if snapshot.topic(name) is not None:
+        return []
+    count = partitions or 1
+    first, next_log = _new_logs(snapshot, path, name, count)
+    return _appends(catalogue.topic_fact(name, [[first, count]], settings, is_unchosen=partitions is None), next_log)
+
+
+def alter_topic(
+    snapshot: Snapshot, path: Path, topic: TopicState, settings: Mapping[str, Any], partitions: int | None
+) -> list[Append]:
+    """Change the settings of an up-to-date topic, and raise its number of partitions to `partitions`."""
+    if partitions is None:
+        return _changed(snapshot, path, topic, 0, settings, is_unchosen=topic.is_unchosen)
+    added = topic.missing(partitions)
+    if (topic.settings | dict(settings))["key_index"] and _has_records(snapshot, topic):
+        raise InvalidPartitionsError(
+            f"topic {topic.name!r} has an index of its keys, and with {partitions} partitions keys would "
+            f"belong to others than those that they are in: topic.repartition({partitions}) moves them there"
+        )
+    return _changed(snapshot, path, topic, added, settings)
+
+
+def choose_partitions(snapshot: Snapshot, path: Path, topic: TopicState, partitions: int) -> list[Append]:
+    """Set the number of partitions of an empty topic, unless it was chosen before."""
+    catalogue.revalidate(snapshot.lmdb_transaction, topic, -1)
+    if not topic.is_unchosen or (partitions > 1 and snapshot.log_end_offset(topic.log_ids[0])):
+        return []
+    return _changed(snapshot, path, topic, partitions - 1, {})
+
+
+def delete_topic(snapshot: Snapshot, path: Path, name: str) -> list[Append]:
+    """Delete a topic, and the unfinished copies that a repartition has made of it."""
+    topic = snapshot.topic(name)
+    if topic is None:
+        raise UnknownTopicError(f"there is no topic {name!r} in {path}: store.topics() lists what there is")
+    copies = index.rows(snapshot.lmdb_transaction, index.topic_key(f"{catalogue.UNFINISHED}{topic.topic_id.hex()}."))
+    names = [name, *(key[1:].decode() for key, _ in copies)]
+    return _appends(*((("topic", one), None) for one in names))
+
+
+def alter_store(snapshot: Snapshot, settings: Mapping[str, Any]) -> list[Append]:
+    """Change the store's settings."""
+    return _appends((("store",), (index.fact(snapshot.lmdb_transaction, "store") or {}) | dict(settings)))
+
+
+def _changed(
+    snapshot: Snapshot,
+    path: Path,
+    topic: TopicState,
+    added: int,
+    settings: Mapping[str, Any],
+    *,
+    is_unchosen: bool = False,
+) -> list[Append]:
+    """The records that change a topic's settings, and add `added` partitions."""
+    extents, grown, next_log = topic.extents, topic.grown, []
+    if added:
+        first, fact = _new_logs(snapshot, path, topic.name, added)
+        extents, next_log = catalogue.extended(extents, first, added), [fact]
+        if _has_records(snapshot, topic):  # a repartition orders the records of a key by these
+            grown = [*grown, [snapshot.log_end_offset(one) for one in topic.log_ids]][-catalogue.MAX_GROWN :]
+    merged = topic.settings | dict(settings)
+    fact = catalogue.topic_fact(topic.name, extents, merged, topic, is_unchosen=is_unchosen, grown=grown)
+    return _appends(fact, *next_log)
+
+
+def _new_logs(snapshot: Snapshot, path: Path, name: str, count: int) -> tuple[int, catalogue.Fact]:
+    """The first of `count` unused log ids, and the record that marks them as used."""
+    first = index.fact(snapshot.lmdb_transaction, "next_log") or catalogue.FIRST_USER_LOG
+    if first + count > catalogue.LOG_ID_LIMIT:
+        raise UnsupportedError(
+            f"{path} has no {count} log ids left for topic {name!r}: it gave out {first} of "
+            f"{catalogue.LOG_ID_LIMIT}, and uses none again; copy its topics to a new store"
+        )
+    return first, (("next_log",), first + count)
+
+
+def _has_records(snapshot: Snapshot, topic: TopicState) -> bool:
+    return any(snapshot.log_end_offset(one) > snapshot.log_start_offset(one) for one in topic.log_ids)
+
+
+def _appends(*facts: catalogue.Fact) -> list[Append]:
+    return [Append(CATALOGUE_LOG, catalogue.batch_of(facts))]

@@ -1,0 +1,148 @@
+"""The index as the packages above `storage` see it: a typed snapshot that is passed to a function.
+
+`Engine.read(fn)` calls `fn` with a `Snapshot`. `Engine.decide(fn)` calls it with a `WritableSnapshot`, under the write
+lock. A snapshot, and every iterator that it returns, is valid only until `fn` returns. Keep `fn` short: the index
+cannot reuse a page that a snapshot may still see.
+"""
+
+from collections.abc import Iterable, Iterator
+
+import lmdb
+
+from kafkalite.storage import catalogue, index, internal, key_index
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState
+
+
+class Snapshot:
+    """The index at one moment. It includes what is appended but not yet published, unless a method says otherwise."""
+
+    __slots__ = ("lmdb_transaction", "positions")
+
+    def __init__(self, transaction: lmdb.Transaction, positions: Positions) -> None:
+        self.lmdb_transaction = transaction
+        """For `storage` only, which knows the layout of the rows."""
+        self.positions = positions
+        """Where the journal ends, and how much of it is published."""
+
+    def version(self) -> int:
+        """A number that grows with every change of the index. Under the write lock, that of the change in progress."""
+        return self.lmdb_transaction.id()
+
+    # Topics
+
+    def topic(self, name: str) -> TopicState | None:
+        """A topic's state, or None if it does not exist."""
+        return catalogue.read_topic(self.lmdb_transaction, name, self.positions.catalogue)
+
+    def topic_names(self) -> dict[bytes, str]:
+        """The name of every topic, by topic id."""
+        return catalogue.names_by_id(self.lmdb_transaction)
+
+    def refresh(self, topic: TopicState) -> None:
+        """Bring a topic's state up to date; raises `UnknownTopicError` if the topic was deleted."""
+        epoch = self.positions.catalogue
+        if topic.epoch != epoch:
+            catalogue.revalidate(self.lmdb_transaction, topic, epoch)
+
+    # Logs
+
+    def log_start_offset(self, log_id: int) -> int:
+        """The first offset that has not been removed."""
+        return index.log_bounds(self.lmdb_transaction, log_id)[0]
+
+    def log_end_offset(self, log_id: int) -> int:
+        """The offset of the next record to be appended."""
+        return index.log_end(self.lmdb_transaction, log_id)[0]
+
+    def high_watermark(self, log_id: int) -> int:
+        """The end offset of the published records."""
+        return index.published_end(self.lmdb_transaction, log_id, self.positions.published)
+
+    def bounds(self, log_ids: Iterable[int]) -> Iterator[tuple[int, int]]:
+        """The log start offset and the high watermark of each log; efficient for thousands of logs."""
+        return index.visible_bounds(self.lmdb_transaction, log_ids, self.positions.published)
+
+    def batches(self, log_id: int, offset: int) -> Iterator[BatchRow]:
+        """A log's batches in order, starting with the first whose last offset is at or after `offset`."""
+        return index.batches(self.lmdb_transaction, log_id, offset)
+
+    def first_batch_since(self, log_id: int, timestamp_ms: int, end: int) -> BatchRow | None:
+        """The first batch before offset `end` in which the log's maximum timestamp reaches `timestamp_ms`."""
+        return index.first_batch_since(self.lmdb_transaction, log_id, timestamp_ms, end)
+
+    def max_timestamp(self, log_id: int, end: int) -> int:
+        """The greatest timestamp of the batches before offset `end`, in milliseconds."""
+        return index.latest_before(self.lmdb_transaction, log_id, end)
+
+    def producers(self, log_id: int) -> dict[int, ProducerState]:
+        """The state of a log's idempotent producers, by producer id."""
+        rows = index.rows(self.lmdb_transaction, index.LOG_KEY.pack(index.PRODUCER, log_id))
+        return {index.PRODUCER_KEY.unpack(key)[2]: ProducerState.decode(value) for key, value in rows}
+
+    # The key index
+
+    def key_offset(self, log_id: int, key: bytes) -> int:
+        """The offset of a key's last record; `NO_RECORD` if there is none, or it is a tombstone."""
+        return key_index.latest(self.lmdb_transaction, log_id, key)
+
+    def key_end_offset(self, log_id: int, key: bytes) -> int | None:
+        """The offset after a key's last record, tombstone or not; None if the index does not have the key."""
+        row = index.get(self.lmdb_transaction, key_index.row_key(log_id, key))
+        return None if row is None else key_index.offset_of(row) + 1
+
+    def key_offsets(self, log_id: int, start: bytes = b"") -> Iterator[tuple[int, bytes]]:
+        """For each key, the offset of its last record (negative for a tombstone) and a token that stands for the key.
+
+        They are sorted by token, and begin at the token `start`.
+        """
+        unpack = key_index.ROW.unpack
+        rows = index.rows(self.lmdb_transaction, key_index.row_key(log_id, b""), start)
+        return ((unpack(value)[0], token) for token, value in rows)
+
+    # The internal logs
+
+    def state(self, log_id: int, key: bytes) -> bytes | None:
+        """The last value of a key in an internal log."""
+        return internal.state(self.lmdb_transaction, log_id, key)
+
+    def states(self, log_id: int, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """The keys of an internal log that start with `prefix`, in order, with their last values."""
+        return internal.states(self.lmdb_transaction, log_id, prefix)
+
+    # The volatile state of share groups, which is not in the journal
+
+    def share_locks(self, key: bytes) -> bytes | None:
+        """The encoded acquisition locks of the share partition with this record key."""
+        return index.get(self.lmdb_transaction, LOCKS + key)
+
+    def locked_share_partitions(self, prefix: bytes) -> list[bytes]:
+        """The record keys that start with `prefix`, of the share partitions that have acquisition locks."""
+        return [key[len(LOCKS) :] for key, _ in index.rows(self.lmdb_transaction, LOCKS + prefix)]
+
+    def share_members(self, prefix: bytes) -> list[tuple[bytes, bytes]]:
+        """The record keys that start with `prefix`, and the values, of the members of share groups."""
+        return [(key[len(MEMBERS) :], value) for key, value in index.rows(self.lmdb_transaction, MEMBERS + prefix)]
+
+
+class WritableSnapshot(Snapshot):
+    """A snapshot under the write lock, which can also set volatile state. All other changes are appended as records.
+
+    What is set stays even if the operation is refused afterward, so set it last.
+    """
+
+    __slots__ = ()
+
+    def set_share_locks(self, key: bytes, value: bytes | None) -> None:
+        """Replace the acquisition locks of a share partition; None removes them."""
+        self._set(LOCKS + key, value)
+
+    def set_share_member(self, key: bytes, value: bytes | None) -> None:
+        """Add or replace a member of a share group; None removes it."""
+        self._set(MEMBERS + key, value)
+
+    def _set(self, row: bytes, value: bytes | None) -> None:
+        if value is None:
+            self.lmdb_transaction.delete(row)
+        else:
+            self.lmdb_transaction.put(row, value)

@@ -1,0 +1,55 @@
+"""`Engine.read` and `Engine.decide` pass a typed snapshot to a function."""
+
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.errors import ClosedError, UnknownTopicError
+from kafkalite.storage.commit import Append
+from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
+
+
+def test_a_snapshot_shows_offsets_and_keys(store: kafkalite.Store) -> None:
+    topic = store.topic("t", key_index=True)
+    for key, value in [(b"a", b"1"), (b"b", b"2"), (b"a", b"3"), (b"b", None)]:
+        topic.append(value, key=key)
+    topic.delete_records({0: 1})
+    store._engine.flush()
+    log_id = store._engine.topic("t").log_id(0)
+
+    def check(snapshot: Snapshot) -> None:
+        assert list(snapshot.topic_names().values()) == ["t"]
+        assert snapshot.topic("missing") is None
+        assert (snapshot.log_start_offset(log_id), snapshot.high_watermark(log_id)) == (1, 4)
+        assert [row.last_offset for row in snapshot.batches(log_id, 2)] == [2, 3]
+        assert [snapshot.key_offset(log_id, key) for key in (b"a", b"b", b"c")] == [2, -1, -1]
+        assert [snapshot.key_end_offset(log_id, key) for key in (b"a", b"c")] == [3, None]
+
+    store._engine.read(check)
+
+
+def test_refreshing_a_deleted_topic_fails(store: kafkalite.Store) -> None:
+    state = store._engine.create_topic("t", 1, {**store.topic("model")._state.settings})
+    store.delete_topic("t")
+    with pytest.raises(UnknownTopicError, match="was deleted"):
+        store._engine.read(Snapshot.refresh, state)
+    assert not store._engine.is_interrupted()  # the error released the lock
+
+
+def test_only_a_decision_sets_volatile_state(store: kafkalite.Store) -> None:
+    def lock(snapshot: WritableSnapshot) -> list[Append]:
+        snapshot.set_share_locks(b"key", b"locks")
+        return []
+
+    store._engine.decide(lock)
+    assert store._engine.read(Snapshot.share_locks, b"key") == b"locks"
+    assert store._engine.read(Snapshot.locked_share_partitions, b"k") == [b"key"]
+    assert not store._engine.read(lambda snapshot: isinstance(snapshot, WritableSnapshot))
+
+
+def test_a_closed_engine_refuses_to_read(tmp_path: Path) -> None:
+    with kafkalite.connect(tmp_path / "s.klite") as store:
+        engine = store._engine
+    with pytest.raises(ClosedError):
+        engine.read(Snapshot.version)
