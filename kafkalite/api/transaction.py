@@ -52,7 +52,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
-from kafkalite.local.groups.admin import Committed
+from kafkalite.local.groups.group_log import Committed
 from kafkalite.local.transactions import offsets as group_transaction
 from kafkalite.local.transactions.transactional_id import Identity
 from kafkalite.model import GroupMetadata, Headers, Raw, RecordMetadata, TopicPartition

@@ -17,9 +17,8 @@ from kafkalite.errors import (
     TransactionStateError,
     UnknownTransactionalIdError,
 )
-from kafkalite.local.groups import admin
-from kafkalite.local.groups.admin import Committed
 from kafkalite.local.groups.classic_events import Code
+from kafkalite.local.groups.group_log import Committed, offset_records
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
@@ -48,7 +47,7 @@ def commit(
 
     def decide(snapshot: Snapshot) -> list[Append]:
         check(snapshot)
-        records = admin.offset_records(snapshot, group_id, accepted)  # also refuses stale offsets of a transaction
+        records = offset_records(snapshot, group_id, accepted)  # also refuses stale offsets of a transaction
         return [Append(OFFSETS_LOG, internal.batch_of(records))] if write is None else write(snapshot, accepted)
 
     try:

@@ -14,8 +14,7 @@ from typing import NamedTuple
 
 from kafkalite.errors import InvalidProducerEpochError, KafkaliteError, ProducerFencedError, TransactionStateError
 from kafkalite.formats.schemas.internal_records import TransactionLog
-from kafkalite.local.groups.admin import Committed
-from kafkalite.local.groups.group_log import Topics
+from kafkalite.local.groups.group_log import Committed, Topics
 from kafkalite.local.transactions.state_machine import (
     Add,
     Claim,

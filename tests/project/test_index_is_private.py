@@ -8,7 +8,7 @@ import pytest
 
 PACKAGE = Path(__file__).parents[2] / "kafkalite"
 
-VALUE_TYPES = {"BatchRow", "Positions", "ProducerState"}
+VALUES = {"OFFSET_MAX", "BatchRow", "Positions", "ProducerState"}
 """What a snapshot returns, and therefore all that others may import from `storage.index`."""
 ENGINE_INTERNALS = {"index", "reading", "snapshot"}
 
@@ -21,7 +21,7 @@ def uses_of_the_index(source: str) -> Iterator[str]:
             case ast.ImportFrom(module="kafkalite.storage", names=names) if any(one.name == "index" for one in names):
                 yield ast.unparse(node)
             case ast.ImportFrom(module="kafkalite.storage.index", names=names):
-                yield from (one.name for one in names if one.name not in VALUE_TYPES)
+                yield from (one.name for one in names if one.name not in VALUES)
             case ast.Attribute(attr="lmdb_transaction"):
                 yield ast.unparse(node)
             case ast.Attribute(value=owner, attr=name) if name in ENGINE_INTERNALS and "engine" in ast.unparse(owner):

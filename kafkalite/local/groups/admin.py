@@ -9,14 +9,13 @@ import contextlib
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from kafkalite.errors import (
     GroupNotEmptyError,
     GroupNotFoundError,
     OffsetOutOfRangeError,
     StoreBusyError,
-    UnknownTopicError,
 )
 from kafkalite.formats.schemas.group_records import (
     LOCAL_HOST,
@@ -26,15 +25,23 @@ from kafkalite.formats.schemas.group_records import (
     ShareGroupMemberMetadata,
 )
 from kafkalite.formats.schemas.internal_records import (
-    NO_EPOCH,
     OffsetCommit,
-    OffsetCommits,
     check_group_id,
     decode,
     group_prefix,
 )
 from kafkalite.local.groups import classic_log
-from kafkalite.local.groups.group_log import KINDS, Topics, groups, is_of, load, offsets_of
+from kafkalite.local.groups.group_log import (
+    KINDS,
+    Committed,
+    Topics,
+    existing_topic,
+    groups,
+    is_of,
+    living_group,
+    offset_records,
+    offsets_of,
+)
 from kafkalite.local.groups.heartbeat import members_of_store
 from kafkalite.local.groups.state_machine import Group
 from kafkalite.local.read import log_reader
@@ -49,7 +56,6 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.handle import StoreHandle, usable_engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
-from kafkalite.system import clock
 
 DESCRIBE_TIMEOUT: Final = 1.0
 """Seconds that a description waits for the write lock, to remove dead members."""
@@ -57,16 +63,6 @@ SHARE_EPOCH: Final = 1
 """The assignment epoch of every share group: its members have no assignments that could change."""
 STATEMENT_GROUP: Final = re.compile(r"sql-.+-[0-9a-f]{12}")
 """The ids of the groups in which streaming SQL statements keep their progress."""
-
-
-class Committed(NamedTuple):
-    """A committed offset: the next one to read, the metadata committed with it, and the leader epoch of the record
-    before it, which only Kafka clients give.
-    """
-
-    offset: int
-    metadata: str = ""
-    leader_epoch: int = NO_EPOCH
 
 
 def list_groups(store: StoreHandle) -> list[GroupInfo]:
@@ -127,7 +123,7 @@ def alter_offsets(store: StoreHandle, group_id: str, offsets: Mapping[TopicParti
         _refuse_members(engine, snapshot, group_id)
         if is_share_group(snapshot, group_id):
             topics = Topics(snapshot)
-            starts = {(_topic(topics, name), number): offset for (name, number), offset in offsets.items()}
+            starts = {(existing_topic(topics, name), number): offset for (name, number), offset in offsets.items()}
             return share_groups.restart(engine, snapshot, group_id, starts)
         committed = {place: Committed(offset) for place, offset in offsets.items()}
         records = offset_records(snapshot, group_id, committed)
@@ -231,7 +227,7 @@ def delete_offsets(store: StoreHandle, group_id: str, places: Iterable[TopicPart
         _refuse_members(engine, snapshot, group_id)
         if is_share_group(snapshot, group_id):
             topics = Topics(snapshot)
-            known = [(_topic(topics, name).topic_id, number) for name, number in places]
+            known = [(existing_topic(topics, name).topic_id, number) for name, number in places]
             return share_groups.forget_partitions(snapshot, group_id, known)
         keys = [OffsetCommit.key_of(group_id=group_id, topic=name, partition=number) for name, number in places]
         found = [(key, None) for key in keys if snapshot.state(OFFSETS_LOG, key) is not None]
@@ -261,29 +257,6 @@ def try_remove_dead(engine: Engine) -> None:
     if not engine.is_read_only:
         with contextlib.suppress(StoreBusyError):
             members_of_store(engine).expel_dead(DESCRIBE_TIMEOUT)
-
-
-def offset_records(snapshot: Snapshot, group_id: str, offsets: Mapping[TopicPartition, Committed]) -> list[KeyedRecord]:
-    """The records that commit offsets; raises `UnknownTopicError`, `UnknownPartitionError`, and
-    `OffsetOutOfRangeError` for an offset from before a repartition.
-    """
-    encoder, topics = OffsetCommits(group_id), Topics(snapshot)
-    stamp = clock.now_ms()
-    records: list[KeyedRecord] = []
-    for (name, number), (offset, metadata, leader_epoch) in offsets.items():
-        topic = _topic(topics, name)
-        topic.log_id(number)  # raises UnknownPartitionError
-        topic.refuse_stale(number, offset)
-        value = encoder.value(offset, stamp, metadata, leader_epoch, topic.topic_id)
-        records.append((encoder.key(name, number), value))
-    return records
-
-
-def _topic(topics: Topics, name: str) -> TopicState:
-    topic = topics.named(name)
-    if topic is None:
-        raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists what there is")
-    return topic
 
 
 def _info(engine: Engine, group_id: str) -> GroupInfo:
@@ -361,16 +334,6 @@ def _classic(engine: Engine, group: GroupMetadata) -> GroupInfo:
         members.append(GroupMember(one.member_id, one.client_id, host, instance_id, group.generation, places, places))
     state = "Stable" if members else "Empty"
     return GroupInfo(group.group_id, state, group.generation, group.protocol or "", tuple(members), (), "Classic")
-
-
-def living_group(engine: Engine, snapshot: Snapshot, group_id: str) -> tuple[Group, Topics]:
-    """A group without its dead members. In a read-only store they cannot be removed."""
-    loaded = load(snapshot, group_id, engine.member_files)
-    members = loaded.group.members
-    for member_id, member in list(members.items()):
-        if not (member.is_away or engine.member_files.is_alive(member_id)):
-            del members[member_id]
-    return loaded.group, loaded.topics
 
 
 def _member(group: Group, topics: Topics, member_id: str) -> GroupMember:

@@ -11,9 +11,10 @@ partitions are new to the group. Each begins at its start, whichever member gets
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import count, repeat
-from typing import Final
+from typing import Final, NamedTuple
 
 from kafkalite import config
+from kafkalite.errors import UnknownTopicError
 from kafkalite.formats.schemas.group_records import (
     LOCAL_HOST,
     ConsumerGroupCurrentMemberAssignment,
@@ -25,10 +26,19 @@ from kafkalite.formats.schemas.group_records import (
     GroupMetadata,
     TopicMetadata,
 )
-from kafkalite.formats.schemas.internal_records import NO_TOPIC_ID, OffsetCommit, OffsetCommits, decode, group_prefix
+from kafkalite.formats.schemas.internal_records import (
+    NO_EPOCH,
+    NO_TOPIC_ID,
+    OffsetCommit,
+    OffsetCommits,
+    decode,
+    group_prefix,
+)
 from kafkalite.formats.schemas.record import Record
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions, State
+from kafkalite.model import TopicPartition
 from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
@@ -337,3 +347,47 @@ def committed_offset(snapshot: Snapshot, commits: OffsetCommits, topic: TopicSta
 def is_of(found: OffsetCommit, topic: TopicState) -> bool:
     """Whether an offset belongs to this topic, not to an earlier one with its name. (Old versions have no topic id.)"""
     return found.topic_id in (NO_TOPIC_ID, topic.topic_id)
+
+
+class Committed(NamedTuple):
+    """A committed offset: the next one to read, the metadata committed with it, and the leader epoch of the record
+    before it, which only Kafka clients give.
+    """
+
+    offset: int
+    metadata: str = ""
+    leader_epoch: int = NO_EPOCH
+
+
+def offset_records(snapshot: Snapshot, group_id: str, offsets: Mapping[TopicPartition, Committed]) -> list[KeyedRecord]:
+    """The records that commit offsets; raises `UnknownTopicError`, `UnknownPartitionError`, and
+    `OffsetOutOfRangeError` for an offset from before a repartition.
+    """
+    encoder, topics = OffsetCommits(group_id), Topics(snapshot)
+    stamp = clock.now_ms()
+    records: list[KeyedRecord] = []
+    for (name, number), (offset, metadata, leader_epoch) in offsets.items():
+        topic = existing_topic(topics, name)
+        topic.log_id(number)  # raises UnknownPartitionError
+        topic.refuse_stale(number, offset)
+        value = encoder.value(offset, stamp, metadata, leader_epoch, topic.topic_id)
+        records.append((encoder.key(name, number), value))
+    return records
+
+
+def existing_topic(topics: Topics, name: str) -> TopicState:
+    """A topic by its name; raises `UnknownTopicError`."""
+    topic = topics.named(name)
+    if topic is None:
+        raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists what there is")
+    return topic
+
+
+def living_group(engine: Engine, snapshot: Snapshot, group_id: str) -> tuple[Group, Topics]:
+    """A group without its dead members. In a read-only store they cannot be removed."""
+    loaded = load(snapshot, group_id, engine.member_files)
+    members = loaded.group.members
+    for member_id, member in list(members.items()):
+        if not (member.is_away or engine.member_files.is_alive(member_id)):
+            del members[member_id]
+    return loaded.group, loaded.topics

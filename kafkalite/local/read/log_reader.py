@@ -21,10 +21,10 @@ from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import CONTROL, FIELDS, HEADER_SIZE, PREFIX_SIZE, TRANSACTIONAL, Envelope, parse
 from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns
-from kafkalite.storage import frame, index
+from kafkalite.storage import frame
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import BatchRow
+from kafkalite.storage.index import OFFSET_MAX, BatchRow
 from kafkalite.storage.internal import TRANSACTION_LOG
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
@@ -99,7 +99,7 @@ class LogReader:
     def __init__(self, engine: Engine, topic: TopicState, partition: int, offset: int, end: int | None = None) -> None:
         """`end` is where the caller will stop: batches behind it are not looked up together with those before."""
         self._engine = engine
-        self._end = index.OFFSET_MAX if end is None else end
+        self._end = OFFSET_MAX if end is None else end
         self._topic = topic
         self.partition = partition
         self.log_id = topic.log_id(partition)

@@ -22,9 +22,8 @@ from kafkalite.errors import (
     TransactionStateError,
 )
 from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.admin import Committed, offset_records
 from kafkalite.local.groups.classic_log import refuse_other_type
-from kafkalite.local.groups.group_log import load
+from kafkalite.local.groups.group_log import Committed, load, offset_records
 from kafkalite.local.groups.member import Membership, check_offsets
 from kafkalite.local.groups.state_machine import GroupError
 from kafkalite.model import GroupMetadata, TopicPartition

@@ -38,7 +38,7 @@ from kafkalite.errors import ProducerFencedError, TransactionStateError, Unknown
 from kafkalite.model import TopicPartition
 
 if TYPE_CHECKING:
-    from kafkalite.local.groups.admin import Committed
+    from kafkalite.local.groups.group_log import Committed
 
 LAST_EPOCH: Final = 2**15 - 2
 """The highest epoch of a claim. After it, the id gets another producer id. One more epoch is left for fencing."""

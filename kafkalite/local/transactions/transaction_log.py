@@ -16,8 +16,7 @@ from typing import Final
 from kafkalite.errors import CorruptRecordError, KafkaliteError, TransactionStateError
 from kafkalite.formats.records import control
 from kafkalite.formats.schemas.internal_records import TransactionLog, TransactionOffset, decode
-from kafkalite.local.groups.admin import Committed, living_group, offset_records
-from kafkalite.local.groups.group_log import Topics
+from kafkalite.local.groups.group_log import Committed, Topics, living_group, offset_records
 from kafkalite.local.transactions import state_machine as core
 from kafkalite.local.transactions.state_machine import Ended, Event, Expire, Offsets, State, TransactionalId
 from kafkalite.model import TopicPartition

@@ -13,9 +13,9 @@ from kafkalite.formats.schemas.apis.consumer_group_describe import (
 )
 from kafkalite.formats.schemas.apis.consumer_group_describe import Member as DescribedMember
 from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.admin import living_group, try_remove_dead
+from kafkalite.local.groups.admin import try_remove_dead
 from kafkalite.local.groups.classic_log import classic_group
-from kafkalite.local.groups.group_log import Topics
+from kafkalite.local.groups.group_log import Topics, living_group
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of

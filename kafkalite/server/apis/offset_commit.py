@@ -15,7 +15,7 @@ from kafkalite.formats.schemas.apis.offset_commit import (
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 )
-from kafkalite.local.groups.admin import Committed
+from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import code_of

@@ -18,7 +18,8 @@ from kafkalite.formats.schemas.apis.offset_fetch import (
     OffsetFetchResponsePartition,
     OffsetFetchResponseTopic,
 )
-from kafkalite.local.groups.admin import Committed, read_offsets
+from kafkalite.local.groups.admin import read_offsets
+from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of

@@ -14,7 +14,7 @@ from kafkalite.formats.schemas.apis.txn_offset_commit import (
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 )
-from kafkalite.local.groups.admin import Committed
+from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.coordinator import Groups

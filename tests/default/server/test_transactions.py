@@ -423,7 +423,7 @@ def test_a_repartition_waits_for_transactions_of_the_topic(
     with pytest.raises(UnsupportedError, match="topic 'in' is in an open transaction of transactional_id='t'"):
         store.topic("in").repartition(2)
     monkeypatch.setattr(transfer, "PATIENCE", 60)
-    monkeypatch.setattr(transfer, "pause", lambda _: producer.end(commit=True))
+    monkeypatch.setattr(transfer, "pause", lambda *_: producer.end(commit=True))
     store.topic("in").repartition(2)
     topic.repartition(2)
     assert producer.send(b"1") == 0

@@ -1,5 +1,6 @@
 """`Engine.read` and `Engine.decide` pass a typed snapshot to a function."""
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,11 @@ import kafkalite
 from kafkalite.errors import ClosedError, UnknownTopicError
 from kafkalite.storage.commit import Append
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
+
+
+@pytest.fixture
+def store(open_store: Callable[..., kafkalite.Store]) -> kafkalite.Store:
+    return open_store(":memory:")
 
 
 def test_a_snapshot_shows_offsets_and_keys(store: kafkalite.Store) -> None:
@@ -30,7 +36,7 @@ def test_a_snapshot_shows_offsets_and_keys(store: kafkalite.Store) -> None:
 
 
 def test_refreshing_a_deleted_topic_fails(store: kafkalite.Store) -> None:
-    state = store._engine.create_topic("t", 1, {**store.topic("model")._state.settings})
+    state = store._engine.topic(store.topic("t").name)
     store.delete_topic("t")
     with pytest.raises(UnknownTopicError, match="was deleted"):
         store._engine.read(Snapshot.refresh, state)

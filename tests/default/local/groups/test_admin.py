@@ -12,8 +12,8 @@ from kafkalite.formats.records import control
 from kafkalite.formats.schemas.group_records import ShareGroupMemberMetadata
 from kafkalite.local.groups.admin import alter_offsets, delete_group, describe_group, list_groups
 from kafkalite.local.share_groups.admin import topic_ids
-from kafkalite.local.share_groups.membership import MEMBERS
 from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.index import MEMBERS
 
 ZERO, ONE = TopicPartition("t", 0), TopicPartition("t", 1)
 

@@ -18,7 +18,8 @@ from kafkalite.errors import (
     UnknownPartitionError,
     UnknownTopicError,
 )
-from kafkalite.local.groups.admin import Committed, read_offsets
+from kafkalite.local.groups.admin import read_offsets
+from kafkalite.local.groups.group_log import Committed
 from tests.default.storage.kit import busy, values
 
 ZERO, ONE = TopicPartition("t", 0), TopicPartition("t", 1)

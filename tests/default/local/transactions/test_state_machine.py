@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 
 from kafkalite.errors import ProducerFencedError, TransactionStateError
-from kafkalite.local.groups.admin import Committed
+from kafkalite.local.groups.group_log import Committed
 from kafkalite.local.transactions.state_machine import (
     LAST_EPOCH,
     TRANSITIONS,

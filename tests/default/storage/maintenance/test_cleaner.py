@@ -455,8 +455,7 @@ def test_a_transactional_id_that_nobody_uses_is_forgotten_after_a_week(
             transaction.send(topic, value)
 
     def known() -> list[str]:
-        with store._engine.reading, store._engine.snapshot() as transaction:
-            return [one.name for one in transactional_ids(transaction)]
+        return store._engine.read(lambda snapshot: [one.name for one in transactional_ids(snapshot)])
 
     manual_clock.jump(6 * day)
     commit(used, b"1")

@@ -484,7 +484,7 @@ def test_ended_transactions_are_copied_as_readers_see_them(tmp_path: Path, monke
             kafkalite.copy_topics(source, target)
         one.end(control.ABORT)
         monkeypatch.undo()
-        monkeypatch.setattr(transfer, "pause", lambda _: two.end(control.COMMIT))
+        monkeypatch.setattr(transfer, "pause", lambda *_: two.end(control.COMMIT))
         kafkalite.copy_topics(source, target)
         copied = [(record.offset, record.value) for record in target.topic("a").read()]
         assert copied == [(record.offset, record.value) for record in topic.read()] == [(2, b"2a"), (3, b"plain")]

@@ -151,7 +151,7 @@ def test_only_committed_records_of_kafka_clients_move(store: Store, monkeypatch:
     with pytest.raises(UnsupportedError, match="open transaction of a Kafka client"):
         topic.repartition(2)
     monkeypatch.undo()
-    monkeypatch.setattr(transfer, "pause", lambda _: two.end(control.COMMIT))
+    monkeypatch.setattr(transfer, "pause", lambda *_: two.end(control.COMMIT))
     topic.repartition(2)
     found = by_key(topic)
     assert found.pop(None) == [b"committed"]
@@ -402,8 +402,7 @@ def test_what_a_member_commits_of_an_old_partition_is_dropped(store: Store) -> N
 
     def committed() -> dict[int, int]:
         engine = store._engine
-        with engine.reading, engine.snapshot() as transaction:
-            found = {number: group_log.committed(transaction, "g", "t", number) for number in range(5)}
+        found = {number: engine.read(group_log.committed, "g", "t", number) for number in range(5)}
         return {number: commit.offset for number, commit in found.items() if commit is not None}
 
     with store.consumer_group("g", [topic], enable_auto_commit=False) as group:

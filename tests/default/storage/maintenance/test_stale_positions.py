@@ -19,8 +19,9 @@ import kafkalite.aio
 from kafkalite import FencedMemberError, OffsetOutOfRangeError, Store, TopicPartition, UnknownTopicError
 from kafkalite.console import messages
 from kafkalite.formats.records import control, native
-from kafkalite.local.groups.admin import Committed, read_offsets
+from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.classic_events import Code
+from kafkalite.local.groups.group_log import Committed
 from kafkalite.metrics import StoreCollector
 from kafkalite.model import REPARTITION_GAP, GroupMetadata
 from kafkalite.registry.schema_log import SchemaLog
