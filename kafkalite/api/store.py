@@ -34,7 +34,7 @@ from kafkalite.model import Acl, Durability, Position, Raw, Record, TopicPartiti
 from kafkalite.storage.catalogue import TopicState, check_name, check_partitions
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.handle import StoreHandle
-from kafkalite.storage.maintenance.schedule import cleaner_of
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import background, disk, permissions
 from kafkalite.system.wakeup import Wait
 

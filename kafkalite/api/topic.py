@@ -21,7 +21,7 @@ from kafkalite.storage.catalogue import TopicState, check_partitions
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.handle import StoreHandle
-from kafkalite.storage.maintenance.schedule import cleaner_of
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.storage.snapshot import Snapshot
 
 if TYPE_CHECKING:

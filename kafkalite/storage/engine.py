@@ -50,7 +50,7 @@ from kafkalite.system.shared_page import ARMED_MASK
 from kafkalite.system.wakeup import Wakeup
 
 if TYPE_CHECKING:
-    from kafkalite.storage.maintenance.schedule import Schedule
+    from kafkalite.storage.schedule import Schedule
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")

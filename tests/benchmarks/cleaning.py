@@ -23,7 +23,7 @@ from unittest import mock
 import kafkalite
 from kafkalite.config import GIB, KIB, MIB
 from kafkalite.storage.maintenance import segment_space
-from kafkalite.storage.maintenance.schedule import cleaner_of
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock, disk
 from kafkalite.system.locks import CleanerLock
 

@@ -24,7 +24,7 @@ from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.storage import opening
 from kafkalite.storage.commit import Append
 from kafkalite.storage.frame import RELOCATED
-from kafkalite.storage.maintenance.schedule import cleaner_of
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock, disk
 from tests.default.storage import kit
 from tests.kit import damage, procs, small_store

@@ -10,7 +10,7 @@ A cleaning has five steps. It can be stopped after any write; the next cleaning 
     5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`, and
                    transactional ids that have been for `transactional_id_expiration_ms`
 
-`schedule` decides when a regular cleaning is due. A failure is logged, and affects neither other partitions
+`storage.schedule` decides when a regular cleaning is due. A failure is logged, and affects neither other partitions
 nor later cleanings.
 
 In a replicated store the leader's cleaner appends. The other copies get its records, and free their own space.

@@ -14,9 +14,9 @@ from kafkalite.log import log
 from kafkalite.storage import checkpoint, index, opening, recovery, segment
 from kafkalite.storage.maintenance.check import TABLE_NAMES
 from kafkalite.storage.maintenance.cleaner import Cleaner
-from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.storage.place import resolve
 from kafkalite.storage.recovery import Recovered
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import background, disk
 from tests.default.storage.kit import Fault, Killed, abandon, flip, reboot, values
 from tests.kit.manual_clock import ManualClock, until

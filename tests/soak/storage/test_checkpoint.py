@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.local.groups import admin
-from kafkalite.storage.maintenance.schedule import cleaner_of
+from kafkalite.storage.schedule import cleaner_of
 from tests.default.storage.test_checkpoint import Recoveries, cut, recoveries, rows, take
 from tests.kit import LONG_SECONDS
 

@@ -21,8 +21,8 @@ from typing import Any, NamedTuple
 import kafkalite
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.storage import checkpoint, superblock
-from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.storage.place import resolve
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.storage.superblock import State as StoreState
 from tests.default.storage.kit import abandon, abandon_at
 from tests.kit.ledger import LEDGER

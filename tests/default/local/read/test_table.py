@@ -14,7 +14,7 @@ from kafkalite.storage import checkpoint
 from kafkalite.storage.commit import Append
 from kafkalite.storage.key_index import ROW, row_key
 from kafkalite.storage.maintenance.compaction import compact
-from kafkalite.storage.maintenance.schedule import cleaner_of
+from kafkalite.storage.schedule import cleaner_of
 from tests.default.storage.kit import abandon, reboot
 
 OpenStore = Callable[..., Store]

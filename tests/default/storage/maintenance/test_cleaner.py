@@ -18,8 +18,8 @@ from kafkalite.storage.index import BatchRow
 from kafkalite.storage.maintenance import cleaner, compaction, published, segment_space
 from kafkalite.storage.maintenance.cleaner import exceeding, expired
 from kafkalite.storage.maintenance.log_start import remove_before
-from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.storage.place import resolve
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock, disk
 from kafkalite.system.locks import CleanerLock
 from tests.default.storage.kit import (

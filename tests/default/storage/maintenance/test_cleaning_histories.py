@@ -9,8 +9,8 @@ import pytest
 import kafkalite
 from kafkalite.storage import segment
 from kafkalite.storage.maintenance.cleaner import Cleaner
-from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.storage.place import resolve
+from kafkalite.storage.schedule import cleaner_of
 from tests.default.storage.kit import abandon, append, reboot
 
 SMALL_SEGMENT = 16 * 1024

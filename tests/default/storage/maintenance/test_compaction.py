@@ -20,7 +20,7 @@ from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.maintenance import compaction, published
 from kafkalite.storage.maintenance.compaction import Batch, Latest, compacted, rest_of
-from kafkalite.storage.maintenance.schedule import cleaner_of
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock
 from tests.default.storage.kit import LOG, Fault, Killed, abandon, append, copied, flip, frames_of, reboot
 from tests.kit.manual_clock import ManualClock

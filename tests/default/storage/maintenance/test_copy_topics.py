@@ -16,7 +16,7 @@ from kafkalite.storage.catalogue import UNFINISHED
 from kafkalite.storage.commit import Append
 from kafkalite.storage.maintenance import copy_topics as copying
 from kafkalite.storage.maintenance import transfer
-from kafkalite.storage.maintenance.schedule import cleaner_of
+from kafkalite.storage.schedule import cleaner_of
 from tests.default.local.read.test_log_reader_isolation import Wire
 from tests.default.storage import kit
 

@@ -5,8 +5,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import kafkalite
-from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.storage.maintenance.segment_space import Usage, worth_anew, worth_moving
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import disk
 from tests.default.storage.kit import copied, values
 

@@ -6,9 +6,9 @@ import pytest
 
 import kafkalite
 from kafkalite.storage.maintenance import stats
-from kafkalite.storage.maintenance.schedule import cleaner_of
 from kafkalite.storage.maintenance.stats import PartitionWatch
 from kafkalite.storage.place import resolve
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system.locks import CleanerLock
 from tests.default.storage import kit
 
