@@ -746,5 +746,15 @@ def _close_all() -> None:
 
 
 def engine_of(store: Store) -> Engine:
-    """The engine of a local store, for the server and for replication."""
+    """Return the engine of a local store, for the packages that serve or replicate it."""
     return store._engine
+
+
+def check_writable(store: Store) -> None:
+    """Raise `ClosedError` if the store is closed, or `StorePermissionError` if it is read-only."""
+    store._use_to_write()
+
+
+def close_with(store: Store, resource: object) -> None:
+    """Call `resource.close()` when the store is closed. The store keeps only a weak reference."""
+    store._made.add(resource)

@@ -58,7 +58,7 @@ class Authentication:
     async def check(self, what: str, *, may_expire: bool = True) -> None:
         """Raise `AuthenticationError` unless the client has a valid login, or needs none; `what` names its request."""
         if self._stream.user is None and not self._broker.authorizer.had_users:
-            await self._broker.host.until_may_look()
+            await self._broker.until_readable()
         is_expired = may_expire and self._end_ms and clock.boot_ms() >= self._end_ms
         if is_expired or (self._stream.user is None and self._broker.authorizer.requires_login()):
             raise AuthenticationError(
@@ -76,7 +76,7 @@ class Authentication:
 
         Raises `AuthenticationError`; the client must then connect again.
         """
-        await self._broker.host.until_may_look()
+        await self._broker.until_readable()
         try:
             if not self._mechanism:
                 raise ValueError("no mechanism was chosen")
@@ -93,7 +93,7 @@ class Authentication:
         acts_for, self._name, password = message.decode().split("\0")
         check = partial(is_password, self._broker.engine, self._name, password)
         with self._stream.patience():
-            is_right = await self._broker.host.threads.call_unless_canceled(check, LOGINS)
+            is_right = await self._broker.threads.call_unless_canceled(check, LOGINS)
         if not is_right or acts_for not in ("", self._name):
             raise ValueError("the password is wrong")
         return self._succeed(b"")

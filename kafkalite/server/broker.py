@@ -1,11 +1,14 @@
 """The broker: what all connections to a store share."""
 
-from typing import Any
+import asyncio
+from collections.abc import Sequence
+from typing import Any, Final
 
-from kafkalite.aio.host import Host
-from kafkalite.aio.threads import Threads
-from kafkalite.api.store import Store
+from kafkalite.aio.threads import READS, Threads
+from kafkalite.aio.waiting import Watch
+from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import ConfigError
+from kafkalite.formats.schemas.apis.api_versions import ApiVersion
 from kafkalite.server.appending import Appender
 from kafkalite.server.authorizer import Authorizer
 from kafkalite.server.brokers import Cluster
@@ -17,26 +20,31 @@ from kafkalite.server.share_groups import ShareGroups
 from kafkalite.server.throttle import Throttle
 from kafkalite.server.topics import Topics
 
+READ_TURNS: Final = 3
+"""Event loop iterations that a read waits for the index before a thread waits instead. Only a backup holds it long."""
+
 
 class Broker:
     """A store as Kafka's clients see it. Made and used in one loop, by the process that holds SERVER."""
 
-    def __init__(self, store: Store, settings: dict[str, Any], cluster: Cluster | None = None) -> None:
+    def __init__(
+        self, store: Store, settings: dict[str, Any], api_versions: Sequence[ApiVersion], cluster: Cluster | None = None
+    ) -> None:
         self.store = store
         self.settings = settings
-        self.host = Host(store, Threads())
-        self.engine = self.host.engine
+        self.api_versions = api_versions
+        self.engine = engine_of(store)
+        self.threads = Threads()
+        self.watch = Watch(self.engine, asyncio.get_running_loop())
         self.topics = Topics(store)
         self.authorizer = Authorizer(self.engine, settings["super_users"])
         self.throttle = Throttle(self.authorizer)
         self.logs = PartitionLogs(self.engine, None if cluster is None else cluster.on_damage)
         self.transactions = self.logs.transactions
-        self.appender = Appender(self.logs, self.host.threads)
+        self.appender = Appender(self.logs, self.threads)
         is_leading = cluster is None or cluster.is_leading
-        self.coordinator = Coordinator(
-            self.engine, self.host.threads, settings, self.transactions, is_leading=is_leading
-        )
-        self.share_groups = ShareGroups(self.host, self.logs, settings)
+        self.coordinator = Coordinator(self.engine, self.threads, settings, self.transactions, is_leading=is_leading)
+        self.share_groups = ShareGroups(self.engine, self.threads, self.logs, settings)
         self.advertised = _address(settings["advertised_listeners"])
         """Host and port for clients to connect to; None for the address that they used."""
         self.request_count = 0
@@ -45,7 +53,7 @@ class Broker:
         self.leader_epoch = self.engine.positions().era if is_leading else NOT_LEADING
         """The leader epoch of all partitions; see `leader_epoch`."""
         self.cluster_id = store.cluster_id
-        self.host.watch().enter()
+        self.watch.enter()
 
     @property
     def is_coordinator(self) -> bool:
@@ -57,13 +65,25 @@ class Broker:
         if not self.is_coordinator:
             raise RefusalError(NOT_COORDINATOR, "this host does not lead the cluster: ask for the coordinator again")
 
+    def can_read(self) -> bool:
+        """Whether the event loop can read the index without blocking."""
+        return self.engine.can_read_now()
+
+    async def until_readable(self) -> None:
+        """Wait until `can_read` is true."""
+        for _ in range(READ_TURNS):
+            if self.can_read():
+                return
+            await asyncio.sleep(0)
+        while not self.can_read():
+            await self.threads.call(self.engine.wait_until_readable, READS)
+
     def close(self) -> None:
         """Return when its threads have ended: they write what only the process that holds SERVER may write."""
         self.coordinator.close()
         self.share_groups.close()
-        self.host.watch().leave()
-        self.host.close()
-        self.host.threads.close(waits=True)
+        self.watch.leave()
+        self.threads.close(waits=True)
 
 
 def _address(listener: str | None) -> tuple[str, int] | None:

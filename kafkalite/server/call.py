@@ -7,12 +7,12 @@ from typing import Any, NamedTuple, TypeVar
 from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import UnknownTopicError
 from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.local.groups.classic_events import Event
 from kafkalite.model import AclOperation, ResourceType
 from kafkalite.server.authentication import Authentication
 from kafkalite.server.authorizer import Client
 from kafkalite.server.broker import Broker
 from kafkalite.server.brokers import NODE_ID, Brokers
+from kafkalite.server.classic_events import Event
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.rights import OPERATIONS, REFUSALS, Rights
@@ -126,15 +126,15 @@ class Call(NamedTuple):
 
     async def run(self, work: Callable[..., T], *arguments: object) -> T:
         """Call something in a thread of the request's pool. It runs to its end even if the client disconnects."""
-        return await self.broker.host.threads.call(lambda: work(*arguments), self.pool)
+        return await self.broker.threads.call(lambda: work(*arguments), self.pool)
 
     async def write(self, work: Callable[..., T], *arguments: object) -> T:
         """As `run`, for a step that waits for the write lock in a request that otherwise reads."""
-        return await self.broker.host.threads.call(lambda: work(*arguments))
+        return await self.broker.threads.call(lambda: work(*arguments))
 
     async def ask_group(self, group_id: str, event_for: Callable[[asyncio.Future[Any]], Event]) -> Any:
         """Pass on a group member's request, and wait for its answer as long as the client is connected."""
-        await self.broker.host.until_may_look()
+        await self.broker.until_readable()
         self.check("GROUP", group_id)
         self.broker.check_coordinates()
         answer = self.broker.coordinator.ask(group_id, event_for, self.stream)

@@ -12,7 +12,12 @@ from functools import partial
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups import admin, classic_log
-from kafkalite.local.groups.classic_events import (
+from kafkalite.local.groups.member import beginning
+from kafkalite.local.share_groups.membership import is_share_group
+from kafkalite.log import Guard
+from kafkalite.model import TopicPartition
+from kafkalite.server.admission import Admission, MemberKey, Peer
+from kafkalite.server.classic_events import (
     Answer,
     Code,
     Event,
@@ -26,12 +31,7 @@ from kafkalite.local.groups.classic_events import (
     Tick,
     refused,
 )
-from kafkalite.local.groups.classic_group import ClassicGroup
-from kafkalite.local.groups.member import beginning
-from kafkalite.local.share_groups.membership import is_share_group
-from kafkalite.log import Guard
-from kafkalite.model import TopicPartition
-from kafkalite.server.admission import Admission, MemberKey, Peer
+from kafkalite.server.classic_group import ClassicGroup
 from kafkalite.server.offsets import Offsets, Write, commit
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append

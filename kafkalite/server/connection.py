@@ -13,30 +13,20 @@ from typing import Any, Final, NamedTuple
 from kafkalite.aio.threads import READS
 from kafkalite.config import KIB
 from kafkalite.errors import AuthenticationError, InvalidRequestError, KafkaliteError, UnsupportedError
-from kafkalite.formats.schemas.api import Api
-from kafkalite.formats.schemas.apis import APIS
 from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.formats.schemas.apis.fetch import FETCH
-from kafkalite.formats.schemas.apis.produce import PRODUCE
-from kafkalite.formats.schemas.apis.sasl_authenticate import SASL_AUTHENTICATE
-from kafkalite.formats.schemas.apis.sasl_handshake import SASL_HANDSHAKE
-from kafkalite.formats.schemas.apis.share_fetch import SHARE_FETCH
 from kafkalite.formats.schemas.message import Chunk
 from kafkalite.formats.schemas.request_header import decode_header
 from kafkalite.log import log
-from kafkalite.server.apis import HANDLERS
+from kafkalite.server import forwarding
+from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.authentication import Authentication
 from kafkalite.server.broker import Broker
 from kafkalite.server.call import Call
-from kafkalite.server.limits import LIMITS, without_repeats
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import without_repeats
 from kafkalite.server.request_stream import RequestStream
-from kafkalite.server.rights import RIGHTS
-from kafkalite.storage.quotas import CONSUMER, PRODUCER
+from kafkalite.storage.quotas import PRODUCER
 
-BEFORE_LOGIN: Final = {API_VERSIONS.key, SASL_HANDSHAKE.key, SASL_AUTHENTICATE.key}
-"""The requests that a client may send before it has logged in, if it must."""
-LIMITED: Final = {PRODUCE.key: PRODUCER, FETCH.key: CONSUMER, SHARE_FETCH.key: CONSUMER}
-"""The APIs that have a quota, and which one."""
 MOST_PENDING: Final = 1024 * 1024
 """Most bytes of requests that are appended together."""
 MAX_LOGIN_REQUESTS: Final = 16
@@ -49,7 +39,7 @@ class _Pending(NamedTuple):
     """A response to send, or a function that waits for it."""
 
     response: Any
-    api: Api
+    endpoint: Endpoint
     version: int
     correlation_id: int
     client_id: str
@@ -57,7 +47,7 @@ class _Pending(NamedTuple):
 
     def encode(self, response: Any) -> list[Chunk]:
         """The response as bytes."""
-        return self.api.encode_response(response, self.version, self.correlation_id)
+        return self.endpoint.api.encode_response(response, self.version, self.correlation_id)
 
 
 class Connection:
@@ -94,23 +84,22 @@ class Connection:
 
     async def _answer(self, request: bytes | memoryview) -> None:
         header, at = decode_header(request)
-        api, version = APIS.get(header.api_key), header.api_version
-        if api is None or api.key not in HANDLERS:
+        endpoint, version = ENDPOINTS.get(header.api_key), header.api_version
+        if endpoint is None:
             raise UnsupportedError(f"it sent a request of API {header.api_key}, which is not served")
-        is_known = api.first <= version <= api.last
+        api, is_known = endpoint.api, endpoint.serves(version)
         if not is_known and api is not API_VERSIONS:
-            raise UnsupportedError(
-                f"it sent {api.request.__name__} {version}, where {api.first} to {api.last} are served"
-            )
-        await self._check_login(api)
-        message, pool = self._decode(api, request, at, version) if is_known else (ApiVersionsRequest(), READS)
-        if api is not PRODUCE:
+            first, last = endpoint.versions
+            raise UnsupportedError(f"it sent {api.request.__name__} {version}, where {first} to {last} are served")
+        await self._check_login(endpoint)
+        message, pool = self._decode(endpoint, request, at, version) if is_known else (ApiVersionsRequest(), READS)
+        if not endpoint.is_pipelined:
             await self._respond()
         try:
             client_id = header.client_id or ""
-            call = Call(self._broker, self._stream, self._authentication, version, client_id, RIGHTS[api.key], pool)
-            response = await HANDLERS[api.key](message, call)
-            if api is FETCH or api is SHARE_FETCH:  # the first user may have been added while it waited
+            call = Call(self._broker, self._stream, self._authentication, version, client_id, endpoint.rights, pool)
+            response = await forwarding.handle(endpoint, message, call)
+            if endpoint.is_long_poll:
                 await self._authentication.check(api.request.__name__, may_expire=False)
         except asyncio.CancelledError:
             if not self._stream.is_over:
@@ -119,19 +108,19 @@ class Connection:
         self._broker.request_count += 1
         if response is not None:
             version = version if is_known else 0
-            self._pending.append(_Pending(response, api, version, header.correlation_id, call.client_id, len(request)))
+            self._pending.append(_Pending(response, endpoint, version, header.correlation_id, client_id, len(request)))
 
-    async def _check_login(self, api: Api) -> None:
-        if api.key not in BEFORE_LOGIN:
-            await self._authentication.check(api.request.__name__)
+    async def _check_login(self, endpoint: Endpoint) -> None:
+        if endpoint.needs_login:
+            await self._authentication.check(endpoint.api.request.__name__)
         elif not self._stream.is_trusted:
             self._login_requests += 1
             if self._login_requests > MAX_LOGIN_REQUESTS:
                 raise AuthenticationError(f"it sent {MAX_LOGIN_REQUESTS} requests without logging in")
 
-    def _decode(self, api: Api, request: bytes | memoryview, at: int, version: int) -> tuple[Any, str]:
+    def _decode(self, endpoint: Endpoint, request: bytes | memoryview, at: int, version: int) -> tuple[Any, str]:
         """A request's message, and the pool in which it runs; raises `InvalidRequestError` if it exceeds a limit."""
-        limits = LIMITS[api.key]
+        api, limits = endpoint.api, endpoint.limits
         if limits.max_bytes is not None and len(request) > limits.max_bytes:
             raise InvalidRequestError(
                 f"it sent a {api.request.__name__} of {len(request)} bytes, where {limits.max_bytes} are allowed"
@@ -149,7 +138,7 @@ class Connection:
             one = self._pending.popleft()
             response = await one.response() if callable(one.response) else one.response
             chunks = [] if response is None else one.encode(response)
-            wait_ms = self._wait_ms(one, chunks) if one.api.key in LIMITED else 0
+            wait_ms = self._wait_ms(one, chunks)
             if wait_ms and response is not None:
                 response.throttle_time_ms = wait_ms
                 chunks = one.encode(response)
@@ -160,11 +149,12 @@ class Connection:
 
     def _wait_ms(self, one: _Pending, chunks: list[Chunk]) -> int:
         """How long the client has to wait by its quota: for what it sent, or for what it receives."""
-        if not self._broker.authorizer.known.quotas:
+        quota = one.endpoint.quota
+        if quota is None or not self._broker.authorizer.known.quotas:
             return 0
-        size = one.request_size if one.api is PRODUCE else sum(map(len, chunks))
+        size = one.request_size if quota == PRODUCER else sum(map(len, chunks))
         user = self._authentication.client.user
-        return self._broker.throttle.wait_ms(LIMITED[one.api.key], user, one.client_id, size)
+        return self._broker.throttle.wait_ms(quota, user, one.client_id, size)
 
     async def _pause(self, wait_ms: int) -> None:
         """Handle no request for a while; end this when the client disconnects, or the server ends."""

@@ -24,7 +24,6 @@ from kafkalite import config
 from kafkalite.errors import ConfigError, FencedMemberError, KafkaliteError, StaleMemberEpochError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from kafkalite.formats.schemas.internal_records import MAX_MEMBER_ID_SIZE, check_group_id
-from kafkalite.local.groups.classic_events import Code
 from kafkalite.local.groups.group_log import groups_with_clients, load
 from kafkalite.local.groups.heartbeat import LATE_MS, members_of_store
 from kafkalite.local.groups.member import Membership
@@ -32,6 +31,7 @@ from kafkalite.local.groups.state_machine import LEAVE_EPOCH, NONE, STATIC_LEAVE
 from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
 from kafkalite.server.admission import Admission, MemberKey, Peer, subscription_bytes
+from kafkalite.server.classic_events import Code
 from kafkalite.server.classic_groups import new_member_id
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.limits import descriptors

@@ -10,9 +10,9 @@ from concurrent.futures import Future
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kafkalite.aio.threads import GROUPS, Threads, outcome, tell_loop
-from kafkalite.local.groups.classic_events import Answer, Event
 from kafkalite.log import Guard
 from kafkalite.server.admission import Peer
+from kafkalite.server.classic_events import Answer, Event
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.consumer_groups import ConsumerGroups
 from kafkalite.server.transactions import Transactions

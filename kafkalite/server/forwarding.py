@@ -4,20 +4,16 @@ The leader handles the request as if the client had sent it there, with that cli
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, cast
 
 from kafkalite.errors import NotLeaderError
 from kafkalite.formats.schemas.api import Api
-from kafkalite.formats.schemas.apis import APIS
 from kafkalite.formats.schemas.message import decode, encode
 from kafkalite.server.authorizer import Client
 from kafkalite.server.broker import Broker
 from kafkalite.server.brokers import Envelope
 from kafkalite.server.call import Call
-from kafkalite.server.rights import RIGHTS
-
-Handler = Callable[[Any, Call], Awaitable[Any]]
+from kafkalite.server.endpoint import Endpoint
 
 
 class _Login(NamedTuple):
@@ -38,24 +34,23 @@ async def forward(api: Api, request: Any, call: Call) -> Any:
     return None if response is None else decode(api.response, response, 0, call.version, is_flexible=is_flexible)[0]
 
 
-def forwarded(api: Api, handler: Handler) -> Handler:
-    """A handler that runs on the leader. If that does not answer, the client is disconnected, and tries elsewhere."""
+async def handle(endpoint: Endpoint, request: Any, call: Call) -> Any:
+    """Run a request's handler, on the leader if the API is forwarded.
 
-    async def handle(request: Any, call: Call) -> Any:
-        if call.broker.is_coordinator:
-            return await handler(request, call)
-        response = await forward(api, request, call)
-        if response is None:
-            raise NotLeaderError(f"{api.request.__name__} could not be forwarded to the cluster's leader")
-        return response
+    If the leader does not respond, this raises `NotLeaderError`: the client is disconnected and tries another broker.
+    """
+    if not endpoint.is_forwarded or call.broker.is_coordinator:
+        return await endpoint.handler(request, call)
+    response = await forward(endpoint.api, request, call)
+    if response is None:
+        raise NotLeaderError(f"{endpoint.api.request.__name__} could not be forwarded to the cluster's leader")
+    return response
 
-    return handle
 
-
-async def answer(broker: Broker, handler: Handler, envelope: Envelope) -> bytes:
+async def answer(broker: Broker, endpoint: Endpoint, envelope: Envelope) -> bytes:
     """On the leader: the body of the response to a forwarded request. Its handler must not use `Call.stream`."""
-    api, version = APIS[envelope.api_key], envelope.version
+    api, version = endpoint.api, envelope.version
     login = _Login(Client(envelope.principal, envelope.host))
-    call = Call(broker, cast("Any", None), cast("Any", login), version, envelope.client_id, RIGHTS[api.key])
-    response = await handler(api.decode_request(envelope.body, 0, version), call)
+    call = Call(broker, cast("Any", None), cast("Any", login), version, envelope.client_id, endpoint.rights)
+    response = await handle(endpoint, api.decode_request(envelope.body, 0, version), call)
     return b"".join(encode(response, version, is_flexible=version >= api.flexible))

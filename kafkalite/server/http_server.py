@@ -20,7 +20,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
-from kafkalite.api.store import Store
+from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import ConfigError
 from kafkalite.model import AclOperation, ResourceType
 from kafkalite.server.authentication import ANONYMOUS, is_password
@@ -73,7 +73,7 @@ class HttpServer(ThreadingHTTPServer):
     daemon_threads = True
 
     def __init__(self, store: Store, address: tuple[str, int], handler: "type[Handler]", access: Access) -> None:
-        self._engine = store._engine
+        self._engine = engine_of(store)
         self.authorizer = Authorizer(self._engine, access.super_users)
         has_tls, has_users = access.tls is not None, self.authorizer.had_users
         listening = listen(*address, has_tls=has_tls, has_users=has_users, insecure=access.insecure)

@@ -1,4 +1,4 @@
-"""What a request may cost, and where it runs: one table with a row for each API, and the budget of descriptors.
+"""What a request may cost, and where it runs: the limits that each API declares, and the budget of descriptors.
 
 Three rules bound the work of a request:
 
@@ -11,12 +11,11 @@ Three rules bound the work of a request:
 """
 
 import resource
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from kafkalite.aio.threads import CHORES, COMMITS, READS, SCANS
 from kafkalite.config import MIB
-from kafkalite.formats.schemas.apis import APIS
 from kafkalite.formats.schemas.fields import Array, Struct, fields_of
 from kafkalite.storage.journal import MAX_MAPS
 
@@ -52,36 +51,6 @@ class Limits(NamedTuple):
         """The pool for a request with this many items and bytes."""
         return FOR_LARGE.get(self.pool, self.pool) if items > LARGE_ITEMS or size > LARGE_BYTES else self.pool
 
-
-_ROWS: Final[Mapping[Limits, str]] = {
-    Limits(READS, MAX_PRODUCE_ITEMS, None): "Produce",
-    Limits(READS, MAX_FILTERS, MAX_JOIN_BYTES): (
-        "ApiVersions SaslHandshake SaslAuthenticate DescribeCluster InitProducerId JoinGroup Heartbeat"
-    ),
-    Limits(READS, max_bytes=MAX_JOIN_BYTES): "ConsumerGroupHeartbeat ShareGroupHeartbeat",
-    Limits(READS, MAX_ENTRIES): "SyncGroup LeaveGroup",
-    Limits(READS): "ListOffsets FindCoordinator OffsetCommit TxnOffsetCommit DescribeTopicPartitions",
-    Limits(READS, merges_repeats=True): "Fetch Metadata OffsetFetch OffsetForLeaderEpoch",
-    Limits(SCANS, merges_repeats=True): (
-        "DescribeConfigs DescribeLogDirs DescribeProducers DescribeQuorum DescribeTransactions ElectLeaders "
-        "DescribeUserScramCredentials"
-    ),
-    Limits(SCANS, MAX_ENTRIES, merges_repeats=True): (
-        "DescribeGroups ConsumerGroupDescribe ShareGroupDescribe DescribeShareGroupOffsets"
-    ),
-    Limits(SCANS, MAX_FILTERS): "ListGroups ListTransactions ListConfigResources DescribeAcls DescribeClientQuotas",
-    Limits(COMMITS): "AddPartitionsToTxn AddOffsetsToTxn EndTxn ShareFetch ShareAcknowledge",
-    Limits(CHORES): "CreateTopics DeleteRecords OffsetDelete AlterShareGroupOffsets",
-    Limits(CHORES, MAX_ENTRIES): (
-        "CreatePartitions DeleteTopics AlterConfigs IncrementalAlterConfigs CreateAcls AlterClientQuotas "
-        "AlterUserScramCredentials"
-    ),
-    Limits(CHORES, MAX_ENTRIES, merges_repeats=True): "DeleteGroups DeleteShareGroupOffsets",
-    Limits(CHORES, MAX_FILTERS): "DeleteAcls",
-}
-_KEYS: Final = {api.request.__name__.removesuffix("Request"): key for key, api in APIS.items()}
-LIMITS: Final[Mapping[int, Limits]] = {_KEYS[name]: row for row, names in _ROWS.items() for name in names.split()}
-"""By the key of the API."""
 
 _NAMING: Final = {
     *("name", "topic", "topic_name", "topic_id", "partition", "partition_index"),

@@ -116,7 +116,7 @@ class Listener:
         """Whether the store has users, as far as that is known without waiting. Each request checks it again."""
         authorizer = self._broker.authorizer
         with contextlib.suppress(KafkaliteError):
-            if not authorizer.had_users and self._broker.host.may_look():
+            if not authorizer.had_users and self._broker.can_read():
                 return authorizer.requires_login()
         return authorizer.had_users
 

@@ -17,9 +17,9 @@ from kafkalite.errors import (
     TransactionStateError,
     UnknownTransactionalIdError,
 )
-from kafkalite.local.groups.classic_events import Code
 from kafkalite.local.groups.group_log import Committed, offset_records
 from kafkalite.model import TopicPartition
+from kafkalite.server.classic_events import Code
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine

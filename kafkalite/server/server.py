@@ -16,12 +16,13 @@ from typing import Any, Final, Self, Unpack
 
 from kafkalite import config as settings_table
 from kafkalite.aio.threads import tell_loop
-from kafkalite.api.store import Store, connect
+from kafkalite.api.store import Store, check_writable, close_with, connect, engine_of
 from kafkalite.config import ConfigMapping, ServerSettings
 from kafkalite.errors import ConfigError, StoreBusyError, noted_on
 from kafkalite.formats.records.checksum import crc32c
+from kafkalite.formats.schemas.apis.api_versions import ApiVersion
 from kafkalite.server import forwarding
-from kafkalite.server.apis import HANDLERS
+from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.broker import Broker
 from kafkalite.server.brokers import Cluster, Envelope
 from kafkalite.server.listener import Listener
@@ -88,9 +89,10 @@ class Server:
         closes_store: bool = False,
         cluster: Cluster | None = None,
     ) -> None:
-        store._use_to_write()
+        check_writable(store)
         crc32c(b"", b"")  # raises without the extra `wire`: no client could read a record
         self._store = store
+        self._engine = engine_of(store)
         self._closes_store = closes_store
         self._is_closed = False
         self._tls = tls
@@ -103,13 +105,13 @@ class Server:
         )
         with contextlib.ExitStack() as on_error:
             on_error.callback(listening.close)
-            _claim(store._engine)
-            on_error.callback(_let_go, store._engine)
+            _claim(self._engine)
+            on_error.callback(_let_go, self._engine)
             self._thread.start()
             started.result()
             on_error.pop_all()
-        store._engine.after_fork(self._abandon)
-        store._made.add(self)
+        self._engine.after_fork(self._abandon)
+        close_with(store, self)
         if cluster is not None:
             cluster.on_start(self._answer)
 
@@ -148,13 +150,13 @@ class Server:
             tell_loop(self._loop, self._ending.set)
             self._thread.join()
         finally:
-            _let_go(self._store._engine)
+            _let_go(self._engine)
             if self._closes_store:
                 self._store.close()
 
     def _answer(self, envelope: Envelope) -> "Future[bytes]":
         """Handle a request that a follower forwarded. Raises `RuntimeError` if the server is closed."""
-        answering = forwarding.answer(self._broker, HANDLERS[envelope.api_key], envelope)
+        answering = forwarding.answer(self._broker, ENDPOINTS[envelope.api_key], envelope)
         try:
             return asyncio.run_coroutine_threadsafe(answering, self._loop)
         except RuntimeError:
@@ -171,7 +173,11 @@ class Server:
 
     async def _serve(self, listening: socket.socket, settings: dict[str, Any], started: "Future[None]") -> None:
         self._loop, self._ending = asyncio.get_running_loop(), asyncio.Event()
-        self._broker = Broker(self._store, settings, self._cluster)
+        versions = [
+            ApiVersion(api_key=key, min_version=one.versions[0], max_version=one.versions[1])
+            for key, one in ENDPOINTS.items()
+        ]
+        self._broker = Broker(self._store, settings, versions, self._cluster)
         try:
             self._listener = Listener(listening, self._broker, self._tls)
             started.set_result(None)

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from kafkalite.aio.host import Host
+from kafkalite.aio.threads import Threads
 from kafkalite.errors import KafkaliteError, UnknownTopicError
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.share_groups.membership import Client
@@ -23,6 +23,7 @@ from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.share_member import Place, ServedMember
 from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 
 SESSION_TIMEOUT_S: Final = 45.0
@@ -70,9 +71,9 @@ class Session:
 class ShareGroups:
     """The members of all share groups that a server serves. For one loop."""
 
-    def __init__(self, host: Host, logs: PartitionLogs, settings: Mapping[str, Any]) -> None:
-        self._engine = host.engine
-        self._threads = host.threads
+    def __init__(self, engine: Engine, threads: Threads, logs: PartitionLogs, settings: Mapping[str, Any]) -> None:
+        self._engine = engine
+        self._threads = threads
         self._logs = logs
         self._settings = settings
         self._sessions: dict[tuple[str, str], Session] = {}

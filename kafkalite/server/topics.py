@@ -8,7 +8,7 @@ import threading
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from kafkalite.api.store import Store
+from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import TopicSettingsError, UnknownTopicError, UnknownTopicIdError
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.error_code import RefusalError
@@ -48,7 +48,7 @@ class Topics:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._engine = store._engine
+        self._engine = engine_of(store)
         self._creating = threading.Lock()
         self._names: dict[bytes, str] = {}
         self._epoch = -1

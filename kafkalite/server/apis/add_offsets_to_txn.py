@@ -2,11 +2,18 @@
 
 from typing import Final
 
+from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
+from kafkalite.formats.schemas.apis.add_offsets_to_txn import (
+    ADD_OFFSETS_TO_TXN,
+    AddOffsetsToTxnRequest,
+    AddOffsetsToTxnResponse,
+)
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import fencing_code_of
+from kafkalite.server.limits import Limits
 from kafkalite.server.transactions import ProducerOf
 
 KNOWS_FENCING: Final = 2
@@ -28,3 +35,12 @@ async def add_offsets_to_txn(request: AddOffsetsToTxnRequest, call: Call) -> Add
         code = fencing_code_of(error, knows_fencing=call.version >= KNOWS_FENCING)
         return AddOffsetsToTxnResponse(error_code=code)
     return AddOffsetsToTxnResponse(error_code=0)
+
+
+ENDPOINT = Endpoint(
+    ADD_OFFSETS_TO_TXN,
+    add_offsets_to_txn,
+    versions=(0, 4),
+    rights={"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ"},
+    limits=Limits(COMMITS),
+)

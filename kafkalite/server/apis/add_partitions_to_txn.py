@@ -5,8 +5,10 @@ Either all partitions are added or none.
 
 from typing import Final
 
+from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.add_partitions_to_txn import (
+    ADD_PARTITIONS_TO_TXN,
     AddPartitionsToTxnPartitionResult,
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
@@ -14,7 +16,9 @@ from kafkalite.formats.schemas.apis.add_partitions_to_txn import (
 )
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of, fencing_code_of
+from kafkalite.server.limits import Limits
 from kafkalite.server.transactions import ProducerOf
 
 KNOWS_FENCING: Final = 2
@@ -65,3 +69,12 @@ def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition,
     except KafkaliteError as error:
         return dict.fromkeys(places, fencing_code_of(error, knows_fencing=call.version >= KNOWS_FENCING))
     return codes
+
+
+ENDPOINT = Endpoint(
+    ADD_PARTITIONS_TO_TXN,
+    add_partitions_to_txn,
+    versions=(0, 5),
+    rights={"TRANSACTIONAL_ID": "WRITE", "TOPIC": "WRITE"},
+    limits=Limits(COMMITS),
+)

@@ -4,8 +4,10 @@
 of its controller; there is nothing like them here, so they are refused.
 """
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.formats.schemas.apis.alter_client_quotas import (
+    ALTER_CLIENT_QUOTAS,
     AlterClientQuotasRequest,
     AlterClientQuotasResponse,
     AlteredEntry,
@@ -13,7 +15,9 @@ from kafkalite.formats.schemas.apis.alter_client_quotas import (
 )
 from kafkalite.server.apis.describe_configs import INVALID_REQUEST
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage.quotas import alter_quotas
 
 
@@ -34,3 +38,13 @@ def _alter(wanted: AlteredEntry, call: Call, *, is_trial: bool) -> EntryData:
     except KafkaliteError as error:
         code, message = INVALID_REQUEST if isinstance(error, ConfigError) else forwarded_code_of(error), str(error)
     return EntryData(error_code=code, error_message=message, entity=wanted.entity)
+
+
+ENDPOINT = Endpoint(
+    ALTER_CLIENT_QUOTAS,
+    alter_client_quotas,
+    versions=(0, 1),
+    rights={"CLUSTER": "ALTER_CONFIGS"},
+    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    is_forwarded=True,
+)

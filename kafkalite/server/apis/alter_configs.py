@@ -7,8 +7,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kafkalite import config
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.alter_configs import (
+    ALTER_CONFIGS,
     AlterConfigsRequest,
     AlterConfigsResource,
     AlterConfigsResourceResponse,
@@ -17,7 +19,9 @@ from kafkalite.formats.schemas.apis.alter_configs import (
 from kafkalite.server import topic_config
 from kafkalite.server.apis.describe_configs import INVALID_REQUEST, TOPIC
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, forwarded_code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage.catalogue import TopicState
 
 OURS: Final = ("key_index",)
@@ -62,3 +66,13 @@ def change(
     except KafkaliteError as error:
         return forwarded_code_of(error), str(error)
     return 0, None
+
+
+ENDPOINT = Endpoint(
+    ALTER_CONFIGS,
+    alter_configs,
+    versions=(0, 2),
+    rights={"TOPIC": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
+    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    is_forwarded=True,
+)

@@ -1,7 +1,9 @@
 """AlterShareGroupOffsets, version 0: a share group without members begins again at other offsets."""
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.alter_share_group_offsets import (
+    ALTER_SHARE_GROUP_OFFSETS,
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsResponse,
     ResponsePartition,
@@ -11,7 +13,9 @@ from kafkalite.local.groups.admin import alter_offsets
 from kafkalite.model import TopicPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
+from kafkalite.server.limits import Limits
 
 
 async def alter_share_group_offsets(
@@ -41,3 +45,12 @@ def _alter(request: AlterShareGroupOffsetsRequest, call: Call) -> AlterShareGrou
     except KafkaliteError as error:
         return AlterShareGroupOffsetsResponse(error_code=coordinator_code_of(error), error_message=str(error))
     return AlterShareGroupOffsetsResponse(responses=topics)
+
+
+ENDPOINT = Endpoint(
+    ALTER_SHARE_GROUP_OFFSETS,
+    alter_share_group_offsets,
+    versions=(0, 0),
+    rights={"GROUP": "READ", "TOPIC": "READ"},
+    limits=Limits(CHORES),
+)

@@ -4,8 +4,10 @@ import hashlib
 from collections.abc import Sequence
 from typing import Final
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
+    ALTER_USER_SCRAM_CREDENTIALS,
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult,
@@ -14,7 +16,9 @@ from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
 )
 from kafkalite.server.apis.describe_user_scram_credentials import NUMBERS, RESOURCE_NOT_FOUND
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage.users import ITERATIONS, MECHANISMS, Credential, change_user, check_user_name, of_salted
 
 Change = ScramCredentialDeletion | ScramCredentialUpsertion
@@ -82,3 +86,12 @@ def _credential(change: Change) -> Credential | None:
         return None
     salt, salted = bytes(change.salt), bytes(change.salted_password)
     return of_salted(salted, BY_NUMBER[change.mechanism], salt, change.iterations)
+
+
+ENDPOINT = Endpoint(
+    ALTER_USER_SCRAM_CREDENTIALS,
+    alter_user_scram_credentials,
+    versions=(0, 0),
+    rights={"CLUSTER": "ALTER"},
+    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+)

@@ -7,42 +7,44 @@ The feature `transaction.version` 2 makes clients use the second version of the 
 `group.version` 1 announces consumer groups (KIP-848), `share.version` 1 share groups (KIP-932).
 """
 
-from collections.abc import Iterable
-
-from kafkalite.formats.schemas.api import Api
+from kafkalite.aio.threads import READS
 from kafkalite.formats.schemas.apis.api_versions import (
     API_VERSIONS,
-    ApiVersion,
     ApiVersionsRequest,
     ApiVersionsResponse,
     FinalizedFeatureKey,
     SupportedFeatureKey,
 )
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 
 UNSUPPORTED_VERSION = 35
 FEATURES = {"group.version": 1, "share.version": 1, "transaction.version": 2}
 """The features that are in use, and their levels."""
 
 
-class ApiVersions:
-    """The handler. It gets the APIs that have a handler."""
+async def api_versions(_request: ApiVersionsRequest, call: Call) -> ApiVersionsResponse:
+    """The same response for every client, with an error if the request's version is unknown."""
+    return ApiVersionsResponse(
+        error_code=0 if ENDPOINT.serves(call.version) else UNSUPPORTED_VERSION,
+        api_keys=call.broker.api_versions,
+        supported_features=[
+            SupportedFeatureKey(name=name, min_version=0, max_version=level) for name, level in FEATURES.items()
+        ],
+        finalized_features_epoch=0,
+        finalized_features=[
+            FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level)
+            for name, level in FEATURES.items()
+        ],
+    )
 
-    def __init__(self, apis: Iterable[Api]) -> None:
-        self._versions = [ApiVersion(api_key=api.key, min_version=api.first, max_version=api.last) for api in apis]
 
-    async def __call__(self, request: ApiVersionsRequest, call: Call) -> ApiVersionsResponse:  # noqa: ARG002
-        """The same answer for every client, with an error if the request's version is unknown."""
-        is_known = call.version <= API_VERSIONS.last
-        return ApiVersionsResponse(
-            error_code=0 if is_known else UNSUPPORTED_VERSION,
-            api_keys=self._versions,
-            supported_features=[
-                SupportedFeatureKey(name=name, min_version=0, max_version=level) for name, level in FEATURES.items()
-            ],
-            finalized_features_epoch=0,
-            finalized_features=[
-                FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level)
-                for name, level in FEATURES.items()
-            ],
-        )
+ENDPOINT: Endpoint = Endpoint(
+    API_VERSIONS,
+    api_versions,
+    versions=(0, 4),
+    rights={},
+    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
+    needs_login=False,
+)

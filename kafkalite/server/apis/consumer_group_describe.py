@@ -3,8 +3,10 @@
 Of a classic group it says that it is no consumer group. Tools then ask with DescribeGroups.
 """
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
 from kafkalite.formats.schemas.apis.consumer_group_describe import (
+    CONSUMER_GROUP_DESCRIBE,
     Assignment,
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
@@ -18,7 +20,9 @@ from kafkalite.local.groups.classic_log import classic_group
 from kafkalite.local.groups.group_log import Topics, living_group
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage.snapshot import Snapshot
 
 CONSUMER_TYPE = 1
@@ -91,3 +95,12 @@ def _assignment(logs: Partitions, topics: Topics) -> Assignment:
         if topic is not None:
             found.append(TopicPartitions(topic_id=topic_id, topic_name=topic.name, partitions=partitions))
     return Assignment(topic_partitions=found)
+
+
+ENDPOINT = Endpoint(
+    CONSUMER_GROUP_DESCRIBE,
+    consumer_group_describe,
+    versions=(0, 1),
+    rights={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
+)

@@ -3,8 +3,10 @@
 from collections.abc import Sequence
 from functools import partial
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
+    CONSUMER_GROUP_HEARTBEAT,
     Assignment,
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
@@ -12,7 +14,9 @@ from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.consumer_groups import Access
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
+from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
 from kafkalite.server.topics import check_subscription
 
 
@@ -49,3 +53,12 @@ async def consumer_group_heartbeat(
 def _check_topics(names: Sequence[str], call: Call) -> None:
     for name in names:
         call.check("TOPIC", name)
+
+
+ENDPOINT = Endpoint(
+    CONSUMER_GROUP_HEARTBEAT,
+    consumer_group_heartbeat,
+    versions=(0, 1),
+    rights={"GROUP": "READ", "TOPIC": "DESCRIBE"},
+    limits=Limits(READS, max_bytes=MAX_JOIN_BYTES),
+)

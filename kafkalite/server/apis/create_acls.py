@@ -3,8 +3,10 @@
 The first ones forbid everything else. A client that would lose the right to change them with that is refused.
 """
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.formats.schemas.apis.create_acls import (
+    CREATE_ACLS,
     AclCreation,
     AclCreationResult,
     CreateAclsRequest,
@@ -14,7 +16,9 @@ from kafkalite.model import Acl
 from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, known_word
 from kafkalite.server.apis.describe_configs import INVALID_REQUEST
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, forwarded_code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.server.rights import OPERATIONS
 from kafkalite.storage.acls import add_acls, check_acl
 
@@ -67,3 +71,13 @@ def _acl(wanted: AclCreation, call: Call) -> Acl | KafkaliteError:
     except KafkaliteError as error:
         return error
     return acl
+
+
+ENDPOINT = Endpoint(
+    CREATE_ACLS,
+    create_acls,
+    versions=(1, 3),
+    rights={"CLUSTER": "ALTER"},
+    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    is_forwarded=True,
+)

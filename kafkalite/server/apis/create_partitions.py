@@ -1,14 +1,18 @@
 """CreatePartitions, versions 0 to 3: add partitions to topics; `count` is the new total."""
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.create_partitions import (
+    CREATE_PARTITIONS,
     CreatePartitionsRequest,
     CreatePartitionsResponse,
     CreatePartitionsTopic,
     CreatePartitionsTopicResult,
 )
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.server.topics import PartitionBudget, check_count
 
 
@@ -31,3 +35,12 @@ def _outcome(
             name=wanted.name, error_code=controller_code_of(error), error_message=str(error)
         )
     return CreatePartitionsTopicResult(name=wanted.name, error_code=0)
+
+
+ENDPOINT = Endpoint(
+    CREATE_PARTITIONS,
+    create_partitions,
+    versions=(0, 3),
+    rights={"TOPIC": "ALTER"},
+    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+)

@@ -6,8 +6,10 @@ Without a number of partitions a topic gets `num_partitions`. Kafka's settings t
 from collections.abc import Collection
 
 from kafkalite import config
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.create_topics import (
+    CREATE_TOPICS,
     CreatableTopic,
     CreatableTopicConfigs,
     CreatableTopicResult,
@@ -17,7 +19,9 @@ from kafkalite.formats.schemas.apis.create_topics import (
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server import topic_config
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
+from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
 from kafkalite.server.topics import PartitionBudget, check_count
 from kafkalite.storage.catalogue import check_name
@@ -84,3 +88,12 @@ def _partitions(wanted: CreatableTopic, default: int, brokers: Collection[int]) 
     if wanted.assignments:
         return check_count(len(wanted.assignments))
     return default if wanted.num_partitions == -1 else check_count(wanted.num_partitions)
+
+
+ENDPOINT = Endpoint(
+    CREATE_TOPICS,
+    create_topics,
+    versions=(2, 7),
+    rights={"TOPIC": "CREATE", "CLUSTER": "CREATE"},
+    limits=Limits(CHORES),
+)

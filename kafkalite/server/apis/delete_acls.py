@@ -1,7 +1,9 @@
 """DeleteAcls, versions 1 to 3: delete the ACLs that pass filters."""
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.delete_acls import (
+    DELETE_ACLS,
     DeleteAclsFilter,
     DeleteAclsFilterResult,
     DeleteAclsMatchingAcl,
@@ -11,7 +13,9 @@ from kafkalite.formats.schemas.apis.delete_acls import (
 from kafkalite.model import Acl
 from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, passes
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
+from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.server.rights import OPERATIONS
 from kafkalite.storage.acls import delete_acls as delete
 
@@ -42,3 +46,13 @@ def _described(acl: Acl) -> DeleteAclsMatchingAcl:
         operation=OPERATIONS[acl.operation],
         permission_type=PERMISSIONS[acl.permission],
     )
+
+
+ENDPOINT = Endpoint(
+    DELETE_ACLS,
+    delete_acls,
+    versions=(1, 3),
+    rights={"CLUSTER": "ALTER"},
+    limits=Limits(CHORES, max_items=MAX_FILTERS),
+    is_forwarded=True,
+)

@@ -1,10 +1,18 @@
 """DeleteGroups, versions 0 to 2: delete groups without members, of any type, with their committed offsets."""
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
+from kafkalite.formats.schemas.apis.delete_groups import (
+    DELETE_GROUPS,
+    DeletableGroupResult,
+    DeleteGroupsRequest,
+    DeleteGroupsResponse,
+)
 from kafkalite.local.groups.admin import delete_group
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 
 async def delete_groups(request: DeleteGroupsRequest, call: Call) -> DeleteGroupsResponse:
@@ -20,3 +28,12 @@ def _delete(group_id: str, call: Call) -> DeletableGroupResult:
     except KafkaliteError as error:
         return DeletableGroupResult(group_id=group_id, error_code=coordinator_code_of(error))
     return DeletableGroupResult(group_id=group_id, error_code=0)
+
+
+ENDPOINT = Endpoint(
+    DELETE_GROUPS,
+    delete_groups,
+    versions=(0, 2),
+    rights={"GROUP": "DELETE"},
+    limits=Limits(CHORES, max_items=MAX_ENTRIES, merges_repeats=True),
+)

@@ -2,8 +2,10 @@
 
 from collections.abc import Sequence
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError
 from kafkalite.formats.schemas.apis.delete_records import (
+    DELETE_RECORDS,
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,
@@ -12,7 +14,9 @@ from kafkalite.formats.schemas.apis.delete_records import (
 )
 from kafkalite.local.read.log_reader import bounds
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import Limits
 from kafkalite.storage.catalogue import TopicState
 
 ALL = -1
@@ -63,3 +67,6 @@ def _refused(wanted: DeleteRecordsPartition, error: KafkaliteError) -> DeleteRec
     return DeleteRecordsPartitionResult(
         partition_index=wanted.partition_index, low_watermark=-1, error_code=code_of(error)
     )
+
+
+ENDPOINT = Endpoint(DELETE_RECORDS, delete_records, versions=(0, 2), rights={"TOPIC": "DELETE"}, limits=Limits(CHORES))

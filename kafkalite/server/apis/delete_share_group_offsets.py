@@ -1,7 +1,9 @@
 """DeleteShareGroupOffsets, version 0: a share group without members forgets topics, and would deliver them anew."""
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.delete_share_group_offsets import (
+    DELETE_SHARE_GROUP_OFFSETS,
     DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsResponse,
     ResponseTopic,
@@ -11,7 +13,9 @@ from kafkalite.local.groups.admin import delete_offsets
 from kafkalite.model import TopicPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 
 async def delete_share_group_offsets(
@@ -40,3 +44,12 @@ def _delete(request: DeleteShareGroupOffsetsRequest, call: Call) -> DeleteShareG
     except KafkaliteError as error:
         return DeleteShareGroupOffsetsResponse(error_code=coordinator_code_of(error), error_message=str(error))
     return DeleteShareGroupOffsetsResponse(responses=responses)
+
+
+ENDPOINT = Endpoint(
+    DELETE_SHARE_GROUP_OFFSETS,
+    delete_share_group_offsets,
+    versions=(0, 0),
+    rights={"GROUP": "DELETE", "TOPIC": "READ"},
+    limits=Limits(CHORES, max_items=MAX_ENTRIES, merges_repeats=True),
+)

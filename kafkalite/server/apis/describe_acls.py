@@ -4,9 +4,11 @@ from collections.abc import Callable, Mapping
 from itertools import groupby
 from typing import Final, TypeVar
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.delete_acls import DeleteAclsFilter
 from kafkalite.formats.schemas.apis.describe_acls import (
+    DESCRIBE_ACLS,
     AclDescription,
     DescribeAclsRequest,
     DescribeAclsResource,
@@ -15,7 +17,9 @@ from kafkalite.formats.schemas.apis.describe_acls import (
 from kafkalite.model import Acl, PatternType, Permission, ResourceType
 from kafkalite.server.apis.describe_configs import INVALID_REQUEST
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.server.rights import OPERATIONS
 from kafkalite.storage.acls import acls_of, has_name
 
@@ -97,3 +101,12 @@ def known_word(numbers: Mapping[W, int], number: int, what: str) -> W:
 
 def _chosen(numbers: Mapping[W, int], number: int, what: str) -> W | None:
     return None if number == ANYTHING else known_word(numbers, number, what)
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_ACLS,
+    describe_acls,
+    versions=(1, 3),
+    rights={"CLUSTER": "DESCRIBE"},
+    limits=Limits(SCANS, max_items=MAX_FILTERS),
+)

@@ -2,8 +2,10 @@
 
 from typing import Final
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.describe_client_quotas import (
+    DESCRIBE_CLIENT_QUOTAS,
     ComponentData,
     DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,
@@ -12,7 +14,9 @@ from kafkalite.formats.schemas.apis.describe_client_quotas import (
     ValueData,
 )
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.storage.quotas import Entity, Quotas, quotas_of
 
 EXACTLY: Final = 0
@@ -54,3 +58,12 @@ def _fits(part: tuple[str, str | None], wanted: ComponentData) -> bool:
     if wanted.match_type == EXACTLY:
         return name is not None and name == wanted.match
     return name is None or wanted.match_type != DEFAULT
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_CLIENT_QUOTAS,
+    describe_client_quotas,
+    versions=(0, 1),
+    rights={"CLUSTER": "DESCRIBE_CONFIGS"},
+    limits=Limits(SCANS, max_items=MAX_FILTERS),
+)

@@ -2,12 +2,16 @@
 
 from typing import Final
 
+from kafkalite.aio.threads import READS
 from kafkalite.formats.schemas.apis.describe_cluster import (
+    DESCRIBE_CLUSTER,
     DescribeClusterBroker,
     DescribeClusterRequest,
     DescribeClusterResponse,
 )
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 from kafkalite.server.rights import NOT_ASKED
 
 BROKERS: Final = 1
@@ -32,3 +36,12 @@ async def describe_cluster(request: DescribeClusterRequest, call: Call) -> Descr
             for node_id, (host, port) in brokers.online.items()
         ],
     )  # fmt: skip
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_CLUSTER,
+    describe_cluster,
+    versions=(0, 2),
+    rights={},
+    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
+)

@@ -3,9 +3,11 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.config import Scope
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.describe_configs import (
+    DESCRIBE_CONFIGS,
     DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResourceResult,
@@ -15,7 +17,9 @@ from kafkalite.formats.schemas.apis.describe_configs import (
 )
 from kafkalite.server import topic_config
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.limits import Limits
 
 TOPIC: Final = 2
 BROKER: Final = 4
@@ -74,3 +78,12 @@ def _config(one: topic_config.Described, *, is_fixed: bool, has_synonyms: bool) 
         synonyms=[synonym] if has_synonyms else (),
         config_type=one.type, documentation=one.documentation,
     )  # fmt: skip
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_CONFIGS,
+    describe_configs,
+    versions=(1, 4),
+    rights={"TOPIC": "DESCRIBE_CONFIGS", "CLUSTER": "DESCRIBE_CONFIGS"},
+    limits=Limits(SCANS, merges_repeats=True),
+)

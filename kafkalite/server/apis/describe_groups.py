@@ -5,8 +5,10 @@ Consumer groups are also described, in the form of classic groups, so that every
 
 from collections import defaultdict
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
 from kafkalite.formats.schemas.apis.describe_groups import (
+    DESCRIBE_GROUPS,
     DescribedGroup,
     DescribedGroupMember,
     DescribeGroupsRequest,
@@ -15,12 +17,14 @@ from kafkalite.formats.schemas.apis.describe_groups import (
 from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups.admin import not_found, outline, try_remove_dead
-from kafkalite.local.groups.classic_group import ClassicGroup
 from kafkalite.model import GroupInfo
 from kafkalite.model import GroupMember as Embedded
 from kafkalite.server.call import Call
+from kafkalite.server.classic_group import ClassicGroup
 from kafkalite.server.classic_groups import ClassicGroups
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 
 async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:
@@ -92,3 +96,12 @@ def _assignment(member: Embedded, call: Call) -> bytes:
         partitions[topic].append(number)
     visible = {name: numbers for name, numbers in partitions.items() if call.allows("TOPIC", name, "DESCRIBE")}
     return ConsumerProtocolAssignment(partitions=visible).write()
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_GROUPS,
+    describe_groups,
+    versions=(0, 6),
+    rights={"GROUP": "DESCRIBE"},
+    limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
+)

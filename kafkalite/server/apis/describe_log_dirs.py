@@ -2,7 +2,9 @@
 
 from itertools import groupby
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.formats.schemas.apis.describe_log_dirs import (
+    DESCRIBE_LOG_DIRS,
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
@@ -10,6 +12,8 @@ from kafkalite.formats.schemas.apis.describe_log_dirs import (
     DescribeLogDirsTopic,
 )
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
 from kafkalite.storage.maintenance.stats import PartitionWatch
 from kafkalite.system import disk
@@ -44,3 +48,12 @@ def _answer(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsRespo
         error_code=0, log_dir=str(path), topics=topics, usable_bytes=disk.free_bytes(path.parent)
     )
     return DescribeLogDirsResponse(results=[result])
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_LOG_DIRS,
+    describe_log_dirs,
+    versions=(1, 5),
+    rights={"CLUSTER": "DESCRIBE"},
+    limits=Limits(SCANS, merges_repeats=True),
+)

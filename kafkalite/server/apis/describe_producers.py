@@ -3,8 +3,10 @@
 from collections.abc import Mapping
 from typing import Final
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.describe_producers import (
+    DESCRIBE_PRODUCERS,
     DescribeProducersRequest,
     DescribeProducersResponse,
     PartitionResponse,
@@ -13,7 +15,9 @@ from kafkalite.formats.schemas.apis.describe_producers import (
 )
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import Limits
 from kafkalite.storage.index import ProducerState as StoredProducerState
 
 NOBODY: Final = -1
@@ -58,3 +62,12 @@ def _producer(producer_id: int, state: StoredProducerState, begins: Mapping[int,
         producer_id=producer_id, producer_epoch=state.epoch, last_sequence=state.batches[-1][1],
         coordinator_epoch=NOBODY, current_txn_start_offset=begins.get(producer_id, NO_TRANSACTION),
     )  # fmt: skip
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_PRODUCERS,
+    describe_producers,
+    versions=(0, 0),
+    rights={"TOPIC": "READ"},
+    limits=Limits(SCANS, merges_repeats=True),
+)

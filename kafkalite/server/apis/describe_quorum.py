@@ -2,7 +2,9 @@
 
 from typing import Final
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.formats.schemas.apis.describe_quorum import (
+    DESCRIBE_QUORUM,
     DescribeQuorumRequest,
     DescribeQuorumResponse,
     Listener,
@@ -13,7 +15,9 @@ from kafkalite.formats.schemas.apis.describe_quorum import (
 )
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.limits import Limits
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.system import clock
 
@@ -67,3 +71,12 @@ def _partition(number: int, end: int, brokers: Brokers) -> QuorumPartition:
         partition_index=number, error_code=0, leader_id=brokers.leader, leader_epoch=brokers.epoch, high_watermark=end,
         current_voters=voters,
     )  # fmt: skip
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_QUORUM,
+    describe_quorum,
+    versions=(0, 2),
+    rights={"CLUSTER": "DESCRIBE"},
+    limits=Limits(SCANS, merges_repeats=True),
+)

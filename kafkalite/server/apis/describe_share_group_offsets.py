@@ -3,8 +3,10 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
+    DESCRIBE_SHARE_GROUP_OFFSETS,
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsResponse,
     RequestGroup,
@@ -16,7 +18,9 @@ from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.model import GroupPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 NOT_KNOWN: Final = -1
 """The start offset of a partition from which the group has taken nothing."""
@@ -64,3 +68,12 @@ def _topic(known: Mapping[int, GroupPartition], name: str, numbers: Sequence[int
             )
         )  # fmt: skip
     return ResponseTopic(topic_name=name, topic_id=topic_id, partitions=partitions)
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_SHARE_GROUP_OFFSETS,
+    describe_share_group_offsets,
+    versions=(0, 1),
+    rights={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
+)

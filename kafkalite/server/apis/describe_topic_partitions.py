@@ -3,8 +3,10 @@
 from collections.abc import Sequence
 from typing import Final
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.describe_topic_partitions import (
+    DESCRIBE_TOPIC_PARTITIONS,
     Cursor,
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsResponse,
@@ -13,7 +15,9 @@ from kafkalite.formats.schemas.apis.describe_topic_partitions import (
 )
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import Limits
 from kafkalite.server.rights import NOT_ASKED
 
 MOST_PARTITIONS: Final = 2000
@@ -76,3 +80,12 @@ def _topic(
         error_code=code, name=name, topic_id=topic_id, partitions=partitions,
         topic_authorized_operations=NOT_ASKED if code else call.authorized_operations("TOPIC", name),
     )  # fmt: skip
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_TOPIC_PARTITIONS,
+    describe_topic_partitions,
+    versions=(0, 0),
+    rights={"TOPIC": "DESCRIBE"},
+    limits=Limits(READS),
+)

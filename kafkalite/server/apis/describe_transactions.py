@@ -2,7 +2,9 @@
 
 from itertools import groupby
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.formats.schemas.apis.describe_transactions import (
+    DESCRIBE_TRANSACTIONS,
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
     TopicData,
@@ -10,6 +12,8 @@ from kafkalite.formats.schemas.apis.describe_transactions import (
 )
 from kafkalite.local.transactions.transaction_log import read
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
 
 TRANSACTIONAL_ID_NOT_FOUND = 105
@@ -44,3 +48,12 @@ def _state(name: str, call: Call) -> TransactionState:
         producer_epoch=found.epoch,
         topics=topics,
     )
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_TRANSACTIONS,
+    describe_transactions,
+    versions=(0, 0),
+    rights={"TRANSACTIONAL_ID": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    limits=Limits(SCANS, merges_repeats=True),
+)

@@ -2,14 +2,18 @@
 
 from typing import Final
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.formats.schemas.apis.describe_user_scram_credentials import (
+    DESCRIBE_USER_SCRAM_CREDENTIALS,
     CredentialInfo,
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 )
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.limits import Limits
 from kafkalite.storage.users import credentials, user_names
 
 NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
@@ -41,3 +45,12 @@ def _described(name: str, call: Call) -> DescribeUserScramCredentialsResult:
         )
     infos = [CredentialInfo(mechanism=NUMBERS[one], iterations=each.iterations) for one, each in found.items()]
     return DescribeUserScramCredentialsResult(user=name, error_code=0, credential_infos=infos)
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_USER_SCRAM_CREDENTIALS,
+    describe_user_scram_credentials,
+    versions=(0, 0),
+    rights={"CLUSTER": "DESCRIBE"},
+    limits=Limits(SCANS, merges_repeats=True),
+)

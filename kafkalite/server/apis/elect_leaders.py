@@ -2,15 +2,19 @@
 
 from typing import Final
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.elect_leaders import (
+    ELECT_LEADERS,
     ElectLeadersRequest,
     ElectLeadersResponse,
     PartitionResult,
     ReplicaElectionResult,
 )
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.limits import Limits
 
 ELECTION_NOT_NEEDED: Final = 84
 
@@ -42,3 +46,12 @@ def _partition(name: str, number: int, call: Call) -> PartitionResult:
     return PartitionResult(
         partition_id=number, error_code=ELECTION_NOT_NEEDED, error_message="its only replica leads it"
     )
+
+
+ENDPOINT = Endpoint(
+    ELECT_LEADERS,
+    elect_leaders,
+    versions=(0, 2),
+    rights={"CLUSTER": "ALTER"},
+    limits=Limits(SCANS, merges_repeats=True),
+)

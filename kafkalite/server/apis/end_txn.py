@@ -6,11 +6,14 @@ answer, it gets the same one.
 
 from typing import Final
 
+from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.end_txn import EndTxnRequest, EndTxnResponse
+from kafkalite.formats.schemas.apis.end_txn import END_TXN, EndTxnRequest, EndTxnResponse
 from kafkalite.local.transactions.state_machine import TransactionalId
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import fencing_code_of
+from kafkalite.server.limits import Limits
 from kafkalite.server.transactions import ProducerOf
 
 KNOWS_FENCING: Final = 2
@@ -31,3 +34,6 @@ async def end_txn(request: EndTxnRequest, call: Call) -> EndTxnResponse:
     except KafkaliteError as error:
         return EndTxnResponse(error_code=fencing_code_of(error, knows_fencing=call.version >= KNOWS_FENCING))
     return EndTxnResponse(error_code=0, producer_id=found.producer_id, producer_epoch=found.epoch)
+
+
+ENDPOINT = Endpoint(END_TXN, end_txn, versions=(0, 5), rights={"TRANSACTIONAL_ID": "WRITE"}, limits=Limits(COMMITS))

@@ -9,8 +9,10 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.fetch import (
+    FETCH,
     AbortedTransaction,
     FetchableTopicResponse,
     FetchRequest,
@@ -20,10 +22,13 @@ from kafkalite.formats.schemas.apis.fetch import (
 )
 from kafkalite.server.broker import Broker
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.leader_epoch import mismatch
+from kafkalite.server.limits import Limits
 from kafkalite.server.partition_log import MAX_FETCHED_BATCHES, Fetched, Wanted
 from kafkalite.server.request_stream import SMALL_BYTES
+from kafkalite.storage.quotas import CONSUMER
 from kafkalite.system.clock import Deadline
 
 FETCH_SESSION_ID_NOT_FOUND: Final = 70
@@ -68,7 +73,7 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
             if found.size:
                 await asyncio.sleep(min(PAUSE + PAUSE_PER_BATCH * (count + len(found.ends)), deadline.left()))
             await _change(call.broker, found, deadline)
-        if len(found.ends) <= FEW and not found.size and call.broker.host.may_look():
+        if len(found.ends) <= FEW and not found.size and call.broker.can_read():
             found = _read(request, call, SMALL_BYTES)
         else:
             found = await _read_in_thread(request, call)
@@ -128,7 +133,7 @@ async def _change(broker: Broker, found: _Found, deadline: Deadline) -> None:
     engine = broker.engine
 
     def is_different() -> bool:
-        if not broker.host.may_look():
+        if not broker.can_read():
             return True  # this thread can wait for the index
         return engine.read(
             lambda snapshot: (
@@ -137,7 +142,7 @@ async def _change(broker: Broker, found: _Found, deadline: Deadline) -> None:
             )
         )
 
-    await broker.host.watch().until(list(found.ends), is_different, deadline)
+    await broker.watch.until(list(found.ends), is_different, deadline)
 
 
 def _response(partition: int, outcome: Fetched | int) -> PartitionData:
@@ -151,3 +156,14 @@ def _response(partition: int, outcome: Fetched | int) -> PartitionData:
         last_stable_offset=outcome.last_stable_offset, log_start_offset=outcome.log_start_offset,
         aborted_transactions=aborted, records=outcome.batches,
     )  # fmt: skip
+
+
+ENDPOINT = Endpoint(
+    FETCH,
+    fetch,
+    versions=(4, 18),
+    rights={"TOPIC": "READ"},
+    limits=Limits(READS, merges_repeats=True),
+    quota=CONSUMER,
+    is_long_poll=True,
+)

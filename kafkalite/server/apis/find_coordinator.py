@@ -3,11 +3,19 @@
 from collections.abc import Sequence
 from typing import Final
 
-from kafkalite.formats.schemas.apis.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
+from kafkalite.aio.threads import READS
+from kafkalite.formats.schemas.apis.find_coordinator import (
+    FIND_COORDINATOR,
+    Coordinator,
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+)
 from kafkalite.model import ResourceType
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError
+from kafkalite.server.limits import Limits
 
 KINDS: Final[Sequence[ResourceType]] = ("GROUP", "TRANSACTIONAL_ID")
 """What a key is, by its type."""
@@ -44,3 +52,12 @@ def _found(key_type: int, key: str, brokers: Brokers, call: Call) -> Coordinator
         return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=error.kafka_code, error_message=str(error))
     code = 0 if host else COORDINATOR_NOT_AVAILABLE
     return Coordinator(key=key, node_id=brokers.leader, host=host, port=port, error_code=code, error_message=None)
+
+
+ENDPOINT = Endpoint(
+    FIND_COORDINATOR,
+    find_coordinator,
+    versions=(0, 6),
+    rights={"GROUP": "DESCRIBE", "TRANSACTIONAL_ID": "DESCRIBE"},
+    limits=Limits(READS),
+)

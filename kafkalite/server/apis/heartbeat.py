@@ -1,10 +1,13 @@
 """Heartbeat, versions 0 to 4: a member of a classic group is alive, and learns whether it must join again."""
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.heartbeat import HeartbeatRequest, HeartbeatResponse
-from kafkalite.local.groups.classic_events import Beaten, Heartbeat
+from kafkalite.formats.schemas.apis.heartbeat import HEARTBEAT, HeartbeatRequest, HeartbeatResponse
 from kafkalite.server.call import Call
+from kafkalite.server.classic_events import Beaten, Heartbeat
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 
 
 async def heartbeat(request: HeartbeatRequest, call: Call) -> HeartbeatResponse:
@@ -17,3 +20,12 @@ async def heartbeat(request: HeartbeatRequest, call: Call) -> HeartbeatResponse:
     except KafkaliteError as error:
         return HeartbeatResponse(error_code=code_of(error))
     return HeartbeatResponse(error_code=beaten.code)
+
+
+ENDPOINT = Endpoint(
+    HEARTBEAT,
+    heartbeat,
+    versions=(0, 4),
+    rights={"GROUP": "READ"},
+    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
+)

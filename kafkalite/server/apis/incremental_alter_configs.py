@@ -6,8 +6,10 @@ the only list.
 
 from typing import Any, Final
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import ConfigError
 from kafkalite.formats.schemas.apis.incremental_alter_configs import (
+    INCREMENTAL_ALTER_CONFIGS,
     AlterableConfig,
     AlterConfigsResource,
     AlterConfigsResourceResponse,
@@ -17,6 +19,8 @@ from kafkalite.formats.schemas.apis.incremental_alter_configs import (
 from kafkalite.server import topic_config
 from kafkalite.server.apis.alter_configs import change
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage.catalogue import TopicState
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
@@ -56,3 +60,13 @@ def _value(wanted: AlterableConfig, topic: TopicState) -> str | None:
         raise ConfigError(f"operation {operation} is not valid for {wanted.name!r}: only {LIST} is a list, so set it")
     has, given = set(topic.settings["cleanup_policy"].split(",")), set(text.split(","))
     return ",".join(has | given if operation == APPEND else has - given)
+
+
+ENDPOINT = Endpoint(
+    INCREMENTAL_ALTER_CONFIGS,
+    incremental_alter_configs,
+    versions=(0, 1),
+    rights={"TOPIC": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
+    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    is_forwarded=True,
+)

@@ -7,10 +7,17 @@ producer before it, and aborts its open transaction.
 
 from typing import Final
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from kafkalite.formats.schemas.apis.init_producer_id import (
+    INIT_PRODUCER_ID,
+    InitProducerIdRequest,
+    InitProducerIdResponse,
+)
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import fencing_code_of
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 from kafkalite.server.rights import REFUSALS
 from kafkalite.storage.commit import new_producer_id
 
@@ -50,3 +57,12 @@ def _refusal(name: str | None, call: Call) -> int:
         call.client, call.rights["TOPIC"], "TOPIC"
     )
     return 0 if is_allowed else REFUSALS["CLUSTER"]
+
+
+ENDPOINT = Endpoint(
+    INIT_PRODUCER_ID,
+    init_producer_id,
+    versions=(0, 5),
+    rights={"TRANSACTIONAL_ID": "WRITE", "CLUSTER": "IDEMPOTENT_WRITE", "TOPIC": "WRITE"},
+    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
+)

@@ -1,11 +1,19 @@
 """JoinGroup, versions 0 to 9: become a member of a classic group; the answer comes when all members have joined."""
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
-from kafkalite.local.groups.classic_events import Join, Joined, Protocol
+from kafkalite.formats.schemas.apis.join_group import (
+    JOIN_GROUP,
+    JoinGroupRequest,
+    JoinGroupResponse,
+    JoinGroupResponseMember,
+)
 from kafkalite.server.call import Call
+from kafkalite.server.classic_events import Join, Joined, Protocol
 from kafkalite.server.classic_groups import new_member_id
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 
 
 async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse:
@@ -37,3 +45,12 @@ async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse
             for one in joined.members
         ],
     )
+
+
+ENDPOINT = Endpoint(
+    JOIN_GROUP,
+    join_group,
+    versions=(0, 9),
+    rights={"GROUP": "READ"},
+    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
+)

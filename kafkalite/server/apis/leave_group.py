@@ -1,15 +1,19 @@
 """LeaveGroup, versions 0 to 5: members leave a classic group; from version 3 on several at once."""
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.leave_group import (
+    LEAVE_GROUP,
     LeaveGroupRequest,
     LeaveGroupResponse,
     MemberIdentity,
     MemberResponse,
 )
-from kafkalite.local.groups.classic_events import Leave, Leaving, Left
 from kafkalite.server.call import Call
+from kafkalite.server.classic_events import Leave, Leaving, Left
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 
 async def leave_group(request: LeaveGroupRequest, call: Call) -> LeaveGroupResponse:
@@ -26,3 +30,8 @@ async def leave_group(request: LeaveGroupRequest, call: Call) -> LeaveGroupRespo
         for one, code in zip(members, left.codes, strict=True)
     ]
     return LeaveGroupResponse(error_code=0 if has_several else left.codes[0], members=outcomes)
+
+
+ENDPOINT = Endpoint(
+    LEAVE_GROUP, leave_group, versions=(0, 5), rights={"GROUP": "READ"}, limits=Limits(READS, max_items=MAX_ENTRIES)
+)

@@ -2,14 +2,18 @@
 metrics; there are none.
 """
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.formats.schemas.apis.list_config_resources import (
+    LIST_CONFIG_RESOURCES,
     ConfigResource,
     ListConfigResourcesRequest,
     ListConfigResourcesResponse,
 )
 from kafkalite.server.apis.describe_configs import BROKER, TOPIC
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.storage.catalogue import UNFINISHED
 
 
@@ -30,3 +34,12 @@ async def list_config_resources(request: ListConfigResourcesRequest, call: Call)
         ConfigResource(resource_name=name, resource_type=kind) for kind, name in found if not types or kind in types
     ]
     return ListConfigResourcesResponse(error_code=0, config_resources=resources)
+
+
+ENDPOINT = Endpoint(
+    LIST_CONFIG_RESOURCES,
+    list_config_resources,
+    versions=(0, 1),
+    rights={"CLUSTER": "DESCRIBE_CONFIGS"},
+    limits=Limits(SCANS, max_items=MAX_FILTERS),
+)

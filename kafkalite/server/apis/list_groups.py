@@ -2,11 +2,14 @@
 
 from collections.abc import Iterator
 
-from kafkalite.formats.schemas.apis.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
+from kafkalite.aio.threads import SCANS
+from kafkalite.formats.schemas.apis.list_groups import LIST_GROUPS, ListedGroup, ListGroupsRequest, ListGroupsResponse
 from kafkalite.local.groups.admin import group_ids, outline, try_remove_dead
 from kafkalite.model import GroupInfo
 from kafkalite.server.call import Call
 from kafkalite.server.classic_groups import ClassicGroups
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import MAX_FILTERS, Limits
 
 
 async def list_groups(request: ListGroupsRequest, call: Call) -> ListGroupsResponse:
@@ -38,3 +41,12 @@ def _listed(info: GroupInfo, groups: ClassicGroups) -> ListedGroup:
         group = groups.get(info.group_id)
         state, protocol = group.state, group.protocol_type
     return ListedGroup(group_id=info.group_id, protocol_type=protocol, group_state=state, group_type=info.type)
+
+
+ENDPOINT = Endpoint(
+    LIST_GROUPS,
+    list_groups,
+    versions=(0, 5),
+    rights={"GROUP": "DESCRIBE", "CLUSTER": "DESCRIBE"},
+    limits=Limits(SCANS, max_items=MAX_FILTERS),
+)

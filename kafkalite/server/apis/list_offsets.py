@@ -6,9 +6,10 @@ A store has no remote tier. So the earliest local offset is the earliest one, an
 from collections import Counter
 from typing import Final
 
-from kafkalite.aio.threads import SCANS
+from kafkalite.aio.threads import READS, SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.list_offsets import (
+    LIST_OFFSETS,
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
@@ -16,8 +17,10 @@ from kafkalite.formats.schemas.apis.list_offsets import (
     ListOffsetsTopicResponse,
 )
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.leader_epoch import mismatch
+from kafkalite.server.limits import Limits
 from kafkalite.server.partition_log import EARLIEST, LATEST
 from kafkalite.system import clock
 
@@ -77,3 +80,6 @@ def _one(
         partition_index=number, error_code=0, timestamp=found.timestamp_ms, offset=found.offset,
         leader_epoch=call.broker.leader_epoch,
     )  # fmt: skip
+
+
+ENDPOINT = Endpoint(LIST_OFFSETS, list_offsets, versions=(1, 11), rights={"TOPIC": "DESCRIBE"}, limits=Limits(READS))

@@ -1,7 +1,9 @@
 """ListTransactions, versions 0 to 2: the transactional ids of the store, including those of embedded producers."""
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.list_transactions import (
+    LIST_TRANSACTIONS,
     ListTransactionsRequest,
     ListTransactionsResponse,
     TransactionState,
@@ -9,7 +11,9 @@ from kafkalite.formats.schemas.apis.list_transactions import (
 from kafkalite.local.transactions.state_machine import State, TransactionalId
 from kafkalite.local.transactions.transaction_log import transactional_ids
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.server.patterns import matching
 from kafkalite.system import clock
 
@@ -44,3 +48,12 @@ def _listed(request: ListTransactionsRequest, call: Call) -> list[TransactionalI
     }
     pattern = request.transactional_id_pattern
     return [by_name[name] for name in (matching(pattern, by_name) if pattern else by_name)]
+
+
+ENDPOINT = Endpoint(
+    LIST_TRANSACTIONS,
+    list_transactions,
+    versions=(0, 2),
+    rights={"TRANSACTIONAL_ID": "DESCRIBE"},
+    limits=Limits(SCANS, max_items=MAX_FILTERS),
+)

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from kafkalite.aio.threads import COMMITS
+from kafkalite.aio.threads import COMMITS, READS
 from kafkalite.errors import KafkaliteError, NotLeaderError, TopicSettingsError, UnknownTopicError, UnknownTopicIdError
 from kafkalite.formats.schemas.apis.metadata import (
     METADATA,
@@ -23,8 +23,10 @@ from kafkalite.formats.schemas.apis.metadata import (
 )
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.forwarding import forward
+from kafkalite.server.limits import Limits
 from kafkalite.server.rights import NOT_ASKED
 from kafkalite.server.topics import MOST_PARTITIONS, PartitionBudget
 from kafkalite.storage.catalogue import TopicState, check_name
@@ -69,7 +71,7 @@ async def _topics_with_new_ones(request: MetadataRequest, call: Call) -> Sequenc
         return topics
     try:
         async with asyncio.timeout(CREATION_SECONDS):
-            errors = await call.broker.host.threads.call_unless_canceled(lambda: _create(missing, call), COMMITS)
+            errors = await call.broker.threads.call_unless_canceled(lambda: _create(missing, call), COMMITS)
     except TimeoutError:
         return topics
     return await call.run(_topics, request, call, errors)
@@ -150,3 +152,8 @@ def _described(topic: TopicState, brokers: Brokers, rights: int) -> MetadataResp
         partitions=partitions,
         topic_authorized_operations=rights,
     )
+
+
+ENDPOINT = Endpoint(
+    METADATA, metadata, versions=(0, 13), rights={"TOPIC": "DESCRIBE"}, limits=Limits(READS, merges_repeats=True)
+)

@@ -7,8 +7,10 @@ offsets: each continues where the other stopped.
 
 from collections.abc import Mapping
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.offset_commit import (
+    OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
@@ -18,7 +20,9 @@ from kafkalite.formats.schemas.apis.offset_commit import (
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
 
 
@@ -73,3 +77,8 @@ def _response(
         for one in topic.partitions
     ]
     return OffsetCommitResponseTopic(name=topic.name, topic_id=topic.topic_id, partitions=partitions)
+
+
+ENDPOINT = Endpoint(
+    OFFSET_COMMIT, offset_commit, versions=(2, 10), rights={"GROUP": "READ", "TOPIC": "READ"}, limits=Limits(READS)
+)

@@ -3,8 +3,10 @@
 Kafka also allows this in a group with members, for topics to which none subscribes. Here such a request is refused.
 """
 
+from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.offset_delete import (
+    OFFSET_DELETE,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetDeleteResponsePartition,
@@ -13,7 +15,9 @@ from kafkalite.formats.schemas.apis.offset_delete import (
 from kafkalite.local.groups.admin import delete_offsets
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of, coordinator_code_of
+from kafkalite.server.limits import Limits
 
 
 async def offset_delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:
@@ -52,3 +56,8 @@ def _delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:
         for topic in request.topics
     ]
     return OffsetDeleteResponse(error_code=0, topics=topics)
+
+
+ENDPOINT = Endpoint(
+    OFFSET_DELETE, offset_delete, versions=(0, 0), rights={"GROUP": "DELETE", "TOPIC": "READ"}, limits=Limits(CHORES)
+)

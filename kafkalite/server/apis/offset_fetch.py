@@ -8,9 +8,10 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 
-from kafkalite.aio.threads import SCANS
+from kafkalite.aio.threads import READS, SCANS
 from kafkalite.errors import KafkaliteError, UnknownTopicError
 from kafkalite.formats.schemas.apis.offset_fetch import (
+    OFFSET_FETCH,
     OffsetFetchRequest,
     OffsetFetchRequestTopic,
     OffsetFetchResponse,
@@ -22,7 +23,9 @@ from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.limits import Limits
 
 NOTHING = Committed(-1)
 UNSTABLE = Committed(-1)
@@ -109,3 +112,12 @@ def _partition(number: int, committed: Committed, code: int = 0) -> OffsetFetchR
         committed_leader_epoch=committed.leader_epoch,
         error_code=UNSTABLE_OFFSET_COMMIT if committed is UNSTABLE else code,
     )  # fmt: skip
+
+
+ENDPOINT = Endpoint(
+    OFFSET_FETCH,
+    offset_fetch,
+    versions=(1, 10),
+    rights={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    limits=Limits(READS, merges_repeats=True),
+)

@@ -1,7 +1,9 @@
 """OffsetForLeaderEpoch, versions 2 to 4: the end offset of an epoch in a partition; see `leader_epoch`."""
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.offset_for_leader_epoch import (
+    OFFSET_FOR_LEADER_EPOCH,
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
@@ -9,8 +11,10 @@ from kafkalite.formats.schemas.apis.offset_for_leader_epoch import (
     OffsetForLeaderTopicResult,
 )
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.leader_epoch import end_of, mismatch
+from kafkalite.server.limits import Limits
 
 
 async def offset_for_leader_epoch(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeaderEpochResponse:
@@ -36,3 +40,12 @@ def _end(name: str, wanted: OffsetForLeaderPartition, call: Call) -> EpochEndOff
     except KafkaliteError as error:
         return EpochEndOffset(error_code=code_of(error), partition=number)
     return EpochEndOffset(error_code=0, partition=number, leader_epoch=epoch, end_offset=end)
+
+
+ENDPOINT = Endpoint(
+    OFFSET_FOR_LEADER_EPOCH,
+    offset_for_leader_epoch,
+    versions=(2, 4),
+    rights={"TOPIC": "DESCRIBE"},
+    limits=Limits(READS, merges_repeats=True),
+)

@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from kafkalite.aio.threads import SCANS
+from kafkalite.aio.threads import READS, SCANS
 from kafkalite.errors import (
     InvalidRequestError,
     InvalidTopicError,
@@ -21,6 +21,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.envelope import CODEC_BITS, PREFIX_SIZE
 from kafkalite.formats.schemas.apis.produce import (
+    PRODUCE,
     PartitionProduceResponse,
     ProduceRequest,
     ProduceResponse,
@@ -28,10 +29,13 @@ from kafkalite.formats.schemas.apis.produce import (
     TopicProduceResponse,
 )
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.limits import MAX_PRODUCE_ITEMS, Limits
 from kafkalite.server.partition_log import Appended, Produced, check_all, check_quickly
 from kafkalite.server.producer_order import Sequenced
 from kafkalite.storage.catalogue import check_name
+from kafkalite.storage.quotas import PRODUCER
 
 INVALID_REQUIRED_ACKS: Final = 21
 UNSUPPORTED_FOR_MESSAGE_FORMAT: Final = 43
@@ -46,7 +50,7 @@ LARGE_COMPRESSED_BYTES: Final = 64 * 1024
 async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable[ProduceResponse | None]]:
     """Queue all batches, to be appended in one transaction; the returned function waits for the outcomes."""
     broker = call.broker
-    await broker.host.until_may_look()
+    await broker.until_readable()
     refusal = _refusal(request, call)
     found = [one for topic in request.topic_data for one in _produced(call, topic, refusal, request.transactional_id)]
     appending = broker.appender.append(await _checked([one for one in found if isinstance(one, Produced)], call))
@@ -65,7 +69,7 @@ async def _checked(batches: Sequence[Produced], call: Call) -> list[Produced]:
     at = PREFIX_SIZE + 1  # the low byte of the attributes
     compressed = sum(len(one.batch) for one in batches if len(one.batch) > at and one.batch[at] & CODEC_BITS)
     pool = SCANS if compressed > LARGE_COMPRESSED_BYTES else call.pool
-    return await call.broker.host.threads.call(lambda: check_all(batches), pool)
+    return await call.broker.threads.call(lambda: check_all(batches), pool)
 
 
 def _response(request: ProduceRequest, outcomes: Sequence[Appended | KafkaliteError]) -> ProduceResponse | None:
@@ -129,3 +133,14 @@ def _partition(partition: int, outcome: Appended | KafkaliteError) -> PartitionP
     return PartitionProduceResponse(
         index=partition, error_code=0, base_offset=outcome.base_offset, log_append_time_ms=outcome.log_append_time_ms
     )
+
+
+ENDPOINT = Endpoint(
+    PRODUCE,
+    produce,
+    versions=(0, 13),
+    rights={"TOPIC": "WRITE", "TRANSACTIONAL_ID": "WRITE"},
+    limits=Limits(READS, max_items=MAX_PRODUCE_ITEMS, max_bytes=None),
+    quota=PRODUCER,
+    is_pipelined=True,
+)

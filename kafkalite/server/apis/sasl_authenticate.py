@@ -1,10 +1,17 @@
 """SaslAuthenticate, versions 0 to 2: the messages by which a client logs in. A failure ends the connection."""
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import AuthenticationError
-from kafkalite.formats.schemas.apis.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
+from kafkalite.formats.schemas.apis.sasl_authenticate import (
+    SASL_AUTHENTICATE,
+    SaslAuthenticateRequest,
+    SaslAuthenticateResponse,
+)
 from kafkalite.log import log
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 
 
 async def sasl_authenticate(request: SaslAuthenticateRequest, call: Call) -> SaslAuthenticateResponse:
@@ -19,3 +26,13 @@ async def sasl_authenticate(request: SaslAuthenticateRequest, call: Call) -> Sas
     return SaslAuthenticateResponse(
         error_code=0, error_message=None, auth_bytes=answer, session_lifetime_ms=login.lifetime_ms
     )
+
+
+ENDPOINT = Endpoint(
+    SASL_AUTHENTICATE,
+    sasl_authenticate,
+    versions=(0, 2),
+    rights={},
+    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
+    needs_login=False,
+)

@@ -5,8 +5,11 @@ Version 0, of clients before Kafka 1.0, would continue with messages without a h
 
 from typing import Final
 
-from kafkalite.formats.schemas.apis.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from kafkalite.aio.threads import READS
+from kafkalite.formats.schemas.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest, SaslHandshakeResponse
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 
 UNSUPPORTED_SASL_MECHANISM: Final = 33
 UNSUPPORTED_VERSION: Final = 35
@@ -19,3 +22,13 @@ async def sasl_handshake(request: SaslHandshakeRequest, call: Call) -> SaslHands
         return SaslHandshakeResponse(error_code=UNSUPPORTED_VERSION, mechanisms=login.mechanisms)
     error_code = 0 if login.begin(request.mechanism) else UNSUPPORTED_SASL_MECHANISM
     return SaslHandshakeResponse(error_code=error_code, mechanisms=login.mechanisms)
+
+
+ENDPOINT = Endpoint(
+    SASL_HANDSHAKE,
+    sasl_handshake,
+    versions=(0, 1),
+    rights={},
+    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
+    needs_login=False,
+)

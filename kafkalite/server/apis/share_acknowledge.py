@@ -1,7 +1,9 @@
 """ShareAcknowledge, versions 1 and 2: acknowledge records of a share group, without taking more."""
 
+from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.share_acknowledge import (
+    SHARE_ACKNOWLEDGE,
     PartitionData,
     ShareAcknowledgeRequest,
     ShareAcknowledgeResponse,
@@ -9,7 +11,9 @@ from kafkalite.formats.schemas.apis.share_acknowledge import (
 )
 from kafkalite.server.apis.share_fetch import acknowledgements
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.limits import Limits
 from kafkalite.server.share_groups import CLOSE, INVALID_SHARE_SESSION_EPOCH, OPEN
 
 
@@ -40,3 +44,12 @@ async def share_acknowledge(request: ShareAcknowledgeRequest, call: Call) -> Sha
         for topic in request.topics
     ]
     return ShareAcknowledgeResponse(acquisition_lock_timeout_ms=session.member.lock_ms, responses=responses)
+
+
+ENDPOINT = Endpoint(
+    SHARE_ACKNOWLEDGE,
+    share_acknowledge,
+    versions=(1, 2),
+    rights={"GROUP": "READ", "TOPIC": "READ"},
+    limits=Limits(COMMITS),
+)

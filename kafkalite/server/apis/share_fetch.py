@@ -9,9 +9,11 @@ from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
+from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.share_acknowledge import AcknowledgeTopic
 from kafkalite.formats.schemas.apis.share_fetch import (
+    SHARE_FETCH,
     AcknowledgementBatch,
     AcquiredRecords,
     FetchTopic,
@@ -23,10 +25,13 @@ from kafkalite.formats.schemas.apis.share_fetch import (
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.state_machine import Acknowledgement, Verb
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.leader_epoch import NOT_LEADER_OR_FOLLOWER, NOT_LEADING
+from kafkalite.server.limits import Limits
 from kafkalite.server.share_groups import CLOSE, INVALID_REQUEST, OPEN, Session
 from kafkalite.server.share_member import Found, Place, Taken
+from kafkalite.storage.quotas import CONSUMER
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
@@ -136,11 +141,11 @@ async def _take(request: ShareFetchRequest, session: Session, call: Call) -> Fou
 
 async def _change(found: Found, session: Session, call: Call, deadline: Deadline) -> None:
     """Return when there may be records, or the deadline has passed."""
-    member, host = session.member, call.broker.host
+    member, broker = session.member, call.broker
     ends = {key: found.ends[key] for key in found.idle}
 
     def is_different() -> bool:
-        if not host.may_look():
+        if not broker.can_read():
             return True  # a thread can wait for the index
         return member.has_records(found.idle) if len(ends) <= FEW else member.ends(ends) != ends
 
@@ -148,7 +153,7 @@ async def _change(found: Found, session: Session, call: Call, deadline: Deadline
     if found.look_again is not None:
         seconds = min(seconds, max(0, found.look_again - clock.boot_ms() + 1) / 1000)
     with call.stream.patience():
-        await host.watch().until([key.log_id for key in ends], is_different, Deadline(seconds))
+        await broker.watch.until([key.log_id for key in ends], is_different, Deadline(seconds))
 
 
 async def _not_leading(request: ShareFetchRequest) -> ShareFetchResponse:
@@ -186,3 +191,14 @@ def _response(
         topics.setdefault(topic_id, []).append(data)
     responses = [ShareFetchableTopicResponse(topic_id=topic_id, partitions=some) for topic_id, some in topics.items()]
     return ShareFetchResponse(acquisition_lock_timeout_ms=session.member.lock_ms, responses=responses)
+
+
+ENDPOINT = Endpoint(
+    SHARE_FETCH,
+    share_fetch,
+    versions=(1, 2),
+    rights={"GROUP": "READ", "TOPIC": "READ"},
+    limits=Limits(COMMITS),
+    quota=CONSUMER,
+    is_long_poll=True,
+)

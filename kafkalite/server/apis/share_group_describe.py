@@ -2,8 +2,10 @@
 
 from collections import defaultdict
 
+from kafkalite.aio.threads import SCANS
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
 from kafkalite.formats.schemas.apis.share_group_describe import (
+    SHARE_GROUP_DESCRIBE,
     Assignment,
     DescribedGroup,
     Member,
@@ -15,7 +17,9 @@ from kafkalite.formats.schemas.group_records import LOCAL_HOST
 from kafkalite.local.groups.admin import describe_group
 from kafkalite.model import GroupInfo, GroupMember
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.server.share_member import chosen_id
 
 
@@ -67,3 +71,12 @@ def _member(member: GroupMember, call: Call) -> Member:
         client_id=member.client_id, client_host=member.host, subscribed_topic_names=sorted(partitions),
         assignment=Assignment(topic_partitions=assignment),
     )  # fmt: skip
+
+
+ENDPOINT = Endpoint(
+    SHARE_GROUP_DESCRIBE,
+    share_group_describe,
+    versions=(1, 1),
+    rights={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
+)

@@ -1,7 +1,9 @@
 """ShareGroupHeartbeat, version 1: a Kafka client joins a share group, stays in it, or leaves it."""
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.share_group_heartbeat import (
+    SHARE_GROUP_HEARTBEAT,
     Assignment,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
@@ -9,7 +11,9 @@ from kafkalite.formats.schemas.apis.share_group_heartbeat import (
 )
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
+from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
 from kafkalite.server.share_groups import JOIN, LEAVE
 from kafkalite.server.topics import check_subscription
 
@@ -47,3 +51,12 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
             ]
         ),
     )  # fmt: skip
+
+
+ENDPOINT = Endpoint(
+    SHARE_GROUP_HEARTBEAT,
+    share_group_heartbeat,
+    versions=(1, 1),
+    rights={"GROUP": "READ", "TOPIC": "DESCRIBE"},
+    limits=Limits(READS, max_bytes=MAX_JOIN_BYTES),
+)

@@ -1,10 +1,13 @@
 """SyncGroup, versions 0 to 5: a member's assignment; the answer comes when the leader has sent all of them."""
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.sync_group import SyncGroupRequest, SyncGroupResponse
-from kafkalite.local.groups.classic_events import Sync, Synced
+from kafkalite.formats.schemas.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupResponse
 from kafkalite.server.call import Call
+from kafkalite.server.classic_events import Sync, Synced
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 
 async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse:
@@ -26,3 +29,8 @@ async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse
         protocol_name=synced.protocol,
         assignment=synced.assignment,
     )
+
+
+ENDPOINT = Endpoint(
+    SYNC_GROUP, sync_group, versions=(0, 5), rights={"GROUP": "READ"}, limits=Limits(READS, max_items=MAX_ENTRIES)
+)

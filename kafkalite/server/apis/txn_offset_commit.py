@@ -7,8 +7,10 @@ the member that read the records, which must still be in the group (KIP-447).
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.txn_offset_commit import (
+    TXN_OFFSET_COMMIT,
     TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
     TxnOffsetCommitResponsePartition,
@@ -18,7 +20,9 @@ from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.coordinator import Groups
+from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import fencing_code_of
+from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
 from kafkalite.server.transactions import ProducerOf
 
@@ -74,3 +78,12 @@ def _refused(places: Iterable[TopicPartition], call: Call) -> dict[TopicPartitio
     """The partitions of topics that the client may not read."""
     forbidden = {name for name in {place.topic for place in places} if not call.allows("TOPIC", name)}
     return {place: REFUSALS["TOPIC"] for place in places if place.topic in forbidden}
+
+
+ENDPOINT = Endpoint(
+    TXN_OFFSET_COMMIT,
+    txn_offset_commit,
+    versions=(0, 5),
+    rights={"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ", "TOPIC": "READ"},
+    limits=Limits(READS),
+)

@@ -11,9 +11,9 @@ import pytest
 import kafkalite
 from kafkalite.errors import ConfigError, GroupNotEmptyError, InvalidGroupIdError
 from kafkalite.local.groups import admin
-from kafkalite.local.groups.classic_events import Answer, Code, Heartbeat, Join, Joined, Leave, Leaving, Protocol, Sync
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
+from kafkalite.server.classic_events import Answer, Code, Heartbeat, Join, Joined, Leave, Leaving, Protocol, Sync
 from kafkalite.server.classic_groups import ClassicGroups, new_member_id
 from kafkalite.system import clock
 from tests.default.storage.kit import Fault, abandon, reboot

@@ -9,7 +9,7 @@ from kafkalite.formats.schemas.apis.fetch import FETCH
 from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
 from kafkalite.formats.schemas.apis.produce import PRODUCE
 from kafkalite.server import request_stream
-from kafkalite.server.apis import HANDLERS
+from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.server import Server, serve
 from tests.default.server.kit import BY_NAME, fetch_request, produce, produce_request, sent
 from tests.kit.wire_client import SIZE, WireClient
@@ -26,7 +26,7 @@ def is_closed(client: WireClient) -> bool:
 
 def test_a_client_learns_what_is_served(client: WireClient) -> None:
     found = client.call(API_VERSIONS, ASK)
-    assert {one.api_key for one in found.api_keys} == set(HANDLERS)
+    assert {one.api_key for one in found.api_keys} == set(ENDPOINTS)
     assert all((one.min_version, one.max_version) == APIS[one.api_key][3:5] for one in found.api_keys)
 
 

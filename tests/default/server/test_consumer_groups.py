@@ -13,9 +13,9 @@ from kafkalite import GroupNotEmptyError, StoreBusyError, TopicPartition
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
 from kafkalite.local.groups import admin
 from kafkalite.local.groups.assignors import range_assignor
-from kafkalite.local.groups.classic_events import Code
 from kafkalite.local.groups.group_log import Committed, groups_with_clients
 from kafkalite.server import patterns
+from kafkalite.server.classic_events import Code
 from kafkalite.server.consumer_groups import Answer, ConsumerGroups
 from kafkalite.server.error_code import RefusalError
 from tests.default.local.groups.kit import FIRST, SECOND, filled, offsets

@@ -18,7 +18,7 @@ from kafkalite.formats.schemas.apis.produce import ProduceRequest
 from kafkalite.formats.schemas.apis.sasl_authenticate import SASL_AUTHENTICATE
 from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
 from kafkalite.formats.schemas.fields import Struct
-from kafkalite.server.apis import HANDLERS
+from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.server import Server
 from tests.kit.messages import generated
 from tests.kit.wire_client import WireClient
@@ -44,7 +44,7 @@ def _no_defect(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> Iter
     assert [record.getMessage() for record in caplog.get_records("call")] == []
 
 
-@pytest.mark.parametrize("key", sorted(HANDLERS), ids=lambda key: APIS[key].request.__name__)
+@pytest.mark.parametrize("key", sorted(ENDPOINTS), ids=lambda key: APIS[key].request.__name__)
 def test_a_request_with_any_values_is_answered(server: Server, client: WireClient, key: int) -> None:
     for version in range(APIS[key].first, APIS[key].last + 1):
         for request in requests(key, version):
@@ -73,7 +73,7 @@ def test_a_damaged_request_does_no_harm(server: Server, seed: int) -> None:
     rng = random.Random(seed)
     client = WireClient(server.host, server.port)
     for _ in range(MUTATIONS):
-        api = APIS[rng.choice(sorted(HANDLERS))]
+        api = APIS[rng.choice(sorted(ENDPOINTS))]
         version = rng.randint(api.first, api.last)
         raw = bytearray(client.encoded(api, rng.choice(list(requests(api.key, version))), version))
         for _ in range(rng.randint(1, 3)):

@@ -32,8 +32,7 @@ from kafkalite.formats.schemas.encoder import put_varint
 from kafkalite.formats.schemas.fields import Array, Struct, fields_of
 from kafkalite.local.read import log_reader
 from kafkalite.server import admission, listener, partition_log, request_stream, topics
-from kafkalite.server.apis import HANDLERS
-from kafkalite.server.limits import LIMITS
+from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.partition_log import PartitionLogs, Produced, Wanted
 from kafkalite.server.server import Server, serve
 from kafkalite.server.transactions import ProducerOf
@@ -76,13 +75,13 @@ def with_headers(count: int) -> bytes:
     return kafka_v2._varints[len(record)] + record
 
 
-def test_every_api_has_its_limits() -> None:
-    assert LIMITS.keys() == HANDLERS.keys()
+def test_every_table_has_an_endpoint() -> None:
+    assert APIS.keys() == ENDPOINTS.keys()
 
 
 def test_a_resource_that_is_named_again_is_not_described_again(store: kafkalite.Store, client: WireClient) -> None:
     store.topic("t", partitions=3)
-    for key in (key for key, limits in LIMITS.items() if limits.merges_repeats):
+    for key in (key for key, one in ENDPOINTS.items() if one.limits.merges_repeats):
         client.send(APIS[key], sample(store, key))
         once = len(client.receive_frame())
         client.send(APIS[key], tripled(sample(store, key)))
@@ -93,7 +92,7 @@ def test_a_resource_that_is_named_again_is_not_described_again(store: kafkalite.
 
 
 def test_tagged_fields_count_as_items(server: Server) -> None:
-    for count, is_accepted in ((100, True), (LIMITS[API_VERSIONS.key].max_items + 1, False)):
+    for count, is_accepted in ((100, True), (ENDPOINTS[API_VERSIONS.key].limits.max_items + 1, False)):
         with WireClient(server.host, server.port) as client:
             body = bytearray(client.encoded(API_VERSIONS, ASK)[4:-1])
             put_varint(body, count)
@@ -188,7 +187,7 @@ def test_reads_are_answered_while_writes_wait(
         "ShareGroupD",
     )
     reads = [(api, sample(store, key)) for key, api in APIS.items() if api.request.__name__.startswith(names)]
-    assert {LIMITS[api.key].pool for api, _ in reads} == {READS, SCANS}
+    assert {ENDPOINTS[api.key].limits.pool for api, _ in reads} == {READS, SCANS}
     with contextlib.ExitStack() as stack:
         writers = [stack.enter_context(WireClient(server.host, server.port)) for _ in writes]
         with holding_write(store):

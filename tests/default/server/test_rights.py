@@ -28,8 +28,8 @@ from kafkalite.formats.schemas.apis.share_group_describe import SHARE_GROUP_DESC
 from kafkalite.formats.schemas.apis.txn_offset_commit import TXN_OFFSET_COMMIT
 from kafkalite.formats.schemas.fields import MISSING, NO_UUID, Array, Field, Fixed, Struct, Text, fields_of
 from kafkalite.model import ResourceType
-from kafkalite.server.apis import HANDLERS
-from kafkalite.server.rights import REFUSALS, RIGHTS
+from kafkalite.server.apis import ENDPOINTS
+from kafkalite.server.rights import REFUSALS
 from kafkalite.storage.acls import CLUSTER
 from tests.default.server.kit import sent
 from tests.kit.wire_client import WireClient
@@ -101,13 +101,8 @@ def granted(operation: Any, kind: ResourceType) -> Acl:
     return Acl("User:ANONYMOUS", operation, kind, CLUSTER if kind == "CLUSTER" else "*")
 
 
-def test_every_api_has_its_rights() -> None:
-    """An API without a row in `rights.RIGHTS` ends the connection of each client that uses it."""
-    assert HANDLERS.keys() <= RIGHTS.keys()
-
-
 @pytest.mark.parametrize(
-    "key", [key for key in sorted(HANDLERS) if RIGHTS.get(key)], ids=lambda key: str(APIS[key].request.__name__)
+    "key", [key for key in sorted(ENDPOINTS) if ENDPOINTS[key].rights], ids=lambda key: str(APIS[key].request.__name__)
 )
 def test_a_request_is_refused_without_its_rights_and_only_then(
     store: kafkalite.Store, client: WireClient, key: int
@@ -119,7 +114,7 @@ def test_a_request_is_refused_without_its_rights_and_only_then(
     found = codes(client.call(api, request, version))
     assert found & refusals or key in LEAVES_OUT
     assert found <= refusals | {0}
-    store.add_acls(*(granted(operation, kind) for kind, operation in RIGHTS[key].items()))
+    store.add_acls(*(granted(operation, kind) for kind, operation in ENDPOINTS[key].rights.items()))
     assert not codes(client.call(api, request, version)) & refusals
     store.clear_acls()
     assert not codes(client.call(api, request, version)) & refusals
@@ -135,7 +130,7 @@ def test_a_request_about_several_resources_needs_all_its_rights(
 ) -> None:
     version = LAST_FOR_CLIENTS.get(api.key, api.last)
     request = request_of(api.request, version, store._engine.topic("t").topic_id)
-    rights = [granted(operation, kind) for kind, operation in RIGHTS[api.key].items()]
+    rights = [granted(operation, kind) for kind, operation in ENDPOINTS[api.key].rights.items()]
     for missing in rights:
         store.add_acls(*(one for one in rights if one != missing))
         assert REFUSALS[missing.resource_type] in codes(client.call(api, request, version))
@@ -151,7 +146,7 @@ def test_no_response_depends_on_resources_that_the_client_may_not_see(
 
     def responses() -> dict[str, Any]:
         found = {}
-        for api in (APIS[key] for key in sorted(HANDLERS) if RIGHTS[key]):
+        for api in (APIS[key] for key in sorted(ENDPOINTS) if ENDPOINTS[key].rights):
             for version in {api.first, min(LAST_FOR_CLIENTS.get(api.key, api.last), api.last)}:
                 request = request_of(api.request, version, NO_UUID)
                 found[f"{api.request.__name__} {version}"] = client.call(api, request, version)

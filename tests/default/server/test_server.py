@@ -13,7 +13,7 @@ from kafkalite import UnsupportedError
 from kafkalite.formats.schemas.apis.fetch import FETCH
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from kafkalite.formats.schemas.apis.produce import PRODUCE
-from kafkalite.local.groups.classic_events import Answer
+from kafkalite.server.classic_events import Answer
 from kafkalite.server.classic_groups import ClassicGroups
 from tests.conftest import OpenStore
 from tests.default.server.kit import BY_NAME, fetch_request, produce_request, sent

@@ -21,7 +21,7 @@ from kafkalite.formats.records.envelope import MAGIC_V2, seal
 from kafkalite.formats.schemas.apis import APIS
 from kafkalite.formats.schemas.fields import Array, Blob, Chunks, Fixed, Struct, Table, Text, fields_of
 from kafkalite.mirror import Mirror
-from kafkalite.server.apis import HANDLERS
+from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.server import Server, serve
 from kafkalite.system import clock
 from tests.default.formats.records.test_batch import whole
@@ -160,7 +160,7 @@ def test_extreme_values_in_plausible_requests_break_nothing(
 ) -> None:
     caplog.set_level(logging.ERROR, "kafkalite")
     rng, store = random.Random(seed + round_), open_store(tmp_path / "s.klite", durability="none")
-    apis = [APIS[key] for key in sorted(HANDLERS) if not APIS[key].request.__name__.startswith(LEFT_OUT)]
+    apis = [APIS[key] for key in sorted(ENDPOINTS) if not APIS[key].request.__name__.startswith(LEFT_OUT)]
     names = [api.request.__name__ for api in apis]
     weights = [0.05 if name.startswith(RARE) else 4 if any(map(name.count, FREQUENT)) else 1 for name in names]
     client = Client(store, rng)

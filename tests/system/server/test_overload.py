@@ -24,8 +24,7 @@ from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, In
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
 from kafkalite.formats.schemas.fields import NO_UUID, Array, Struct, fields_of
-from kafkalite.server.apis import HANDLERS
-from kafkalite.server.limits import LIMITS
+from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.topics import MOST_PARTITIONS
 from tests.default.server.kit import fetch, produce, sent
 from tests.default.server.test_authentication import log_in
@@ -164,7 +163,7 @@ COSTLIEST: Final = {
     ),
     "DeleteShareGroupOffsets": Row("topics", lambda _: {}, {"group_id": "s"}),
 }
-BY_NAME: Final = {APIS[key].request.__name__.removesuffix("Request"): APIS[key] for key in HANDLERS}
+BY_NAME: Final = {APIS[key].request.__name__.removesuffix("Request"): APIS[key] for key in ENDPOINTS}
 
 
 def items_of(value: Any) -> int:
@@ -193,7 +192,7 @@ def most_expensive(api: Api, version: int, row: Row, topic_id: bytes) -> Any:
         return found
 
     setattr(parent, last, ())
-    count = (LIMITS[api.key].max_items - items_of(request)) // (1 + items_of(entry(0)))
+    count = (ENDPOINTS[api.key].limits.max_items - items_of(request)) // (1 + items_of(entry(0)))
     setattr(parent, last, [entry(number) for number in range(min(count, row.max_count or count))])
     return request
 
@@ -274,7 +273,7 @@ def test_one_more_item_is_refused(tmp_path: Path) -> None:
     with served(tmp_path / "shop.klite") as (_, connect):
         for name, row in COSTLIEST.items():
             api = BY_NAME[name]
-            if row.path and "." not in row.path and not row.max_count and LIMITS[api.key].max_items <= 10_000:
+            if row.path and "." not in row.path and not row.max_count and ENDPOINTS[api.key].limits.max_items <= 10_000:
                 request, client = most_expensive(api, api.last, row, NO_UUID), connect()
                 getattr(request, row.path).append(getattr(request, row.path)[0])
                 client.send(api, request)

@@ -12,7 +12,7 @@ from tests.kit.wire_client import WireClient
 
 
 def until_a_fetch_waits(server: kafkalite.Server) -> None:
-    watch = server._broker.host._watch
+    watch = server._broker.watch
     assert watch is not None
     until(lambda: watch._asleep, "a fetch waits")
 

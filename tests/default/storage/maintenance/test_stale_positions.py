@@ -20,12 +20,12 @@ from kafkalite import FencedMemberError, OffsetOutOfRangeError, Store, TopicPart
 from kafkalite.console import messages
 from kafkalite.formats.records import control, native
 from kafkalite.local.groups.admin import read_offsets
-from kafkalite.local.groups.classic_events import Code
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.metrics import StoreCollector
 from kafkalite.model import REPARTITION_GAP, GroupMetadata
 from kafkalite.registry.schema_log import SchemaLog
 from kafkalite.server import offsets
+from kafkalite.server.classic_events import Code
 from kafkalite.server.partition_log import PartitionLogs, Wanted
 from kafkalite.storage.maintenance import copy_topics
 from kafkalite.storage.maintenance.repartition import REPEATS

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kafkalite.local.groups.classic_events import (
+from kafkalite.server.classic_events import (
     Answer,
     Code,
     Heartbeat,
@@ -23,7 +23,7 @@ from kafkalite.local.groups.classic_events import (
     Synced,
     Tick,
 )
-from kafkalite.local.groups.classic_group import ClassicGroup
+from kafkalite.server.classic_group import ClassicGroup
 
 RANGE = (Protocol("range", b"topics"),)
 

@@ -29,7 +29,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 from kafkalite.formats.schemas.group_records import ClassicMember, GroupMetadata
-from kafkalite.local.groups.classic_events import (
+from kafkalite.server.classic_events import (
     TRANSITIONS,
     Answer,
     Beaten,

@@ -1,0 +1,44 @@
+"""The declaration with which each module of `server.apis` ends: everything the server knows about one API."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
+from typing import Any
+
+from kafkalite.formats.schemas.api import Api
+from kafkalite.server.call import Call
+from kafkalite.server.limits import Limits
+from kafkalite.server.rights import Rights
+
+Handler = Callable[[Any, Call], Awaitable[Any]]
+"""Takes a request and returns its response, or None to send no response."""
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """An API as the server serves it."""
+
+    api: Api
+    handler: Handler
+    _: KW_ONLY
+    versions: tuple[int, int]
+    """The first and the last version that the handler implements. ApiVersions advertises them."""
+    rights: Rights
+    """The operation that the API needs on each type of resource. The handler names the resources (`Call.check`)."""
+    limits: Limits
+    quota: str | None = None
+    """The quota that the API counts against: request bytes for `PRODUCER`, response bytes for `CONSUMER`."""
+    needs_login: bool = True
+    is_forwarded: bool = False
+    """Whether clients may send it to any broker, so that a follower passes it on to the leader (`forwarding`)."""
+    is_pipelined: bool = False
+    """Whether the handler returns a function that awaits the response, while the connection reads the next request."""
+    is_long_poll: bool = False
+    """Whether the handler waits for records. The login is checked again afterward: a first user may have been added."""
+
+    def __post_init__(self) -> None:
+        first, last = self.versions
+        assert self.api.first <= first <= last <= self.api.last, f"{self.api.request.__name__} lacks a version"
+
+    def serves(self, version: int) -> bool:
+        """Whether the handler implements this version."""
+        return self.versions[0] <= version <= self.versions[1]
