@@ -11,11 +11,12 @@ import re
 import weakref
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar, Unpack, overload
 
 from kafkalite import config as settings_table
-from kafkalite.aio.appending import Appender
+from kafkalite.aio.batching import BatchQueue
 from kafkalite.aio.consumer_group import Callback, ConsumerGroup
 from kafkalite.aio.host import Host
 from kafkalite.aio.iteration import RecordIterator, ThreadFeed
@@ -36,6 +37,8 @@ from kafkalite.local.groups.subscription import given_group_settings, subscripti
 from kafkalite.local.read import iterators
 from kafkalite.local.read.iterators import source
 from kafkalite.model import Acl, Durability, GroupInfo, Position, Raw, Record, TopicPartition, Until
+from kafkalite.storage.commit import Operation
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.maintenance.backup import BackupReport, Progress
 from kafkalite.storage.maintenance.check import Report
 from kafkalite.storage.maintenance.cleaner import CompactReport
@@ -56,7 +59,8 @@ class Store:
     def __init__(self, store: sync.Store, threads: Threads | None = None) -> None:
         self._sync = store
         self._host = self._host_of(store, threads or Threads())
-        self._appender = Appender(self._host.engine, self._host.threads)
+        self._appender = BatchQueue(partial(_commit_all, self._host.engine), self._host.threads)
+        self._host.engine.after_fork(self._appender.reset)
         self._made: weakref.WeakSet[Producer | Transaction | ConsumerGroup[Any, Any] | ShareGroup[Any, Any]]
         self._made = weakref.WeakSet()
         self._closing: Future[None] | None = None
@@ -523,6 +527,15 @@ class Store:
     def _close_in_thread(self) -> None:
         self._appender.finish()
         self._sync.close()
+
+
+def _commit_all(engine: Engine, operations: Sequence[Operation]) -> list[BaseException | None]:
+    """Commit operations with a shared flush, and return the error of each."""
+    try:
+        engine.commit_all(operations)
+    except BaseException as failure:  # noqa: BLE001  (raised in every task)
+        return [operation.error or failure for operation in operations]
+    return [operation.error for operation in operations]
 
 
 class _Progress:

@@ -100,7 +100,7 @@ class Topic(Generic[K, V]):
         operation = Operation([Append(state.chosen_log(log_ids, number), batch, state, expected_end_offset)])
         if expected_key_offset is not None:
             topic._expect(operation, (key,), expected_key_offset)
-        await self._appender.commit(operation)
+        await self._appender.submit(operation, sum(len(one.batch.payload) for one in operation.appends))
         number = state.log_ids.index(operation.appends[0].log_id)
         return RecordMetadata(self.name, number, operation.offsets[0], batch.max_timestamp)
 
@@ -137,7 +137,7 @@ class Topic(Generic[K, V]):
         operation = Operation(appends)
         if expected_key_offset is not None:
             topic._expect(operation, keys, expected_key_offset)
-        await self._appender.commit(operation)
+        await self._appender.submit(operation, sum(len(one.batch.payload) for one in operation.appends))
         return topic._ranges(operation)
 
     def _use_to_write(self) -> None:

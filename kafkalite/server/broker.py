@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
-from kafkalite.aio.threads import READS, Threads
+from kafkalite.aio.batching import BatchQueue
+from kafkalite.aio.threads import APPENDS, READS, Threads
 from kafkalite.aio.waiting import Watch
 from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import ConfigError
 from kafkalite.formats.schemas.apis.api_versions import ApiVersion
-from kafkalite.server.appending import Appender
 from kafkalite.server.authorizer import Authorizer
 from kafkalite.server.brokers import Cluster
 from kafkalite.server.coordinator import Coordinator
@@ -41,7 +41,7 @@ class Broker:
         self.throttle = Throttle(self.authorizer)
         self.logs = PartitionLogs(self.engine, None if cluster is None else cluster.on_damage)
         self.transactions = self.logs.transactions
-        self.appender = Appender(self.logs, self.threads)
+        self.produce_queue = BatchQueue(self.logs.append_requests, self.threads, APPENDS)
         is_leading = cluster is None or cluster.is_leading
         self.coordinator = Coordinator(self.engine, self.threads, settings, self.transactions, is_leading=is_leading)
         self.share_groups = ShareGroups(self.engine, self.threads, self.logs, settings)

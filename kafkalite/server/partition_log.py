@@ -16,6 +16,7 @@ transactions, which the client skips.
 
 import threading
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import Final, NamedTuple, TypeVar
 
 from kafkalite.errors import (
@@ -208,6 +209,11 @@ class PartitionLogs:
             for number, batch in enumerate(sealed)
         ]
         return list(map(self._in_order, sequenced, outcomes))
+
+    def append_requests(self, requests: Sequence[Sequence[Produced]]) -> list[list[Appended | KafkaliteError]]:
+        """Append the batches of several requests with a shared flush, and return the outcomes by request."""
+        outcomes = iter(self.append([batch for request in requests for batch in request]))
+        return [list(islice(outcomes, len(request))) for request in requests]
 
     def _in_order(self, batch: Sequenced | None, outcome: Appended | KafkaliteError) -> Appended | KafkaliteError:
         if batch is None:

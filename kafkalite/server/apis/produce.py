@@ -53,7 +53,8 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
     await broker.until_readable()
     refusal = _refusal(request, call)
     found = [one for topic in request.topic_data for one in _produced(call, topic, refusal, request.transactional_id)]
-    appending = broker.appender.append(await _checked([one for one in found if isinstance(one, Produced)], call))
+    batches = await _checked([one for one in found if isinstance(one, Produced)], call)
+    appending = broker.produce_queue.submit(batches, sum(len(one.batch) for one in batches))
 
     async def response() -> ProduceResponse | None:
         appended = iter(await appending)

@@ -1,0 +1,28 @@
+"""The batching queue of asyncio and the server."""
+
+import asyncio
+from collections.abc import Sequence
+
+from kafkalite.aio.batching import MAX_BATCH_BYTES, BatchQueue
+from kafkalite.aio.threads import Threads
+
+
+def test_batches_are_limited_and_each_item_has_its_own_outcome() -> None:
+    batches: list[list[int]] = []
+    refused, broken = ValueError("item 1"), OSError("batch of item 3")
+
+    def process(items: Sequence[int]) -> list[int | BaseException]:
+        batches.append(list(items))
+        if 3 in items:
+            raise broken
+        return [refused if item == 1 else 10 * item for item in items]
+
+    async def run() -> list[int | BaseException]:
+        queue: BatchQueue[int, int] = BatchQueue(process, threads)
+        sizes = [1, MAX_BATCH_BYTES - 1, 2 * MAX_BATCH_BYTES, 1, 1]
+        return await asyncio.gather(*(queue.submit(*one) for one in enumerate(sizes)), return_exceptions=True)
+
+    threads = Threads()
+    assert asyncio.run(run()) == [0, refused, 20, broken, broken]
+    threads.close(waits=True)
+    assert batches == [[0, 1], [2], [3, 4]]
