@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from kafkalite.api.copying import copy_topics
 from kafkalite.api.delivery import Delivery
 from kafkalite.api.producer import Producer
+from kafkalite.api.query_result import QueryResult
 from kafkalite.api.store import Store, connect
 from kafkalite.api.topic import Topic
 from kafkalite.errors import (
@@ -91,14 +92,13 @@ if TYPE_CHECKING:
     from kafkalite.api.transaction import Transaction
     from kafkalite.local.share_groups.records import ShareRecord
     from kafkalite.server.server import Server, serve
-    from kafkalite.sql.result import QueryResult
     from kafkalite.storage.maintenance.backup import BackupReport
     from kafkalite.storage.maintenance.check import Report
     from kafkalite.storage.maintenance.cleaner import CompactReport
     from kafkalite.storage.maintenance.copy_topics import CopiedTopic
     from kafkalite.storage.maintenance.repair import RepairReport, repair
     from kafkalite.storage.maintenance.repair import check_store as check
-    from kafkalite.storage.maintenance.stats import Stats
+    from kafkalite.storage.maintenance.stats import PartitionStats, Stats
     from kafkalite.storage.maintenance.vacuum import VacuumReport, vacuum
 
 __version__ = "0.1.0"
@@ -143,6 +143,7 @@ __all__ = [
     "OffsetConflictError",
     "OffsetOutOfRangeError",
     "OutcomeUnknownError",
+    "PartitionStats",
     "Producer",
     "ProducerFencedError",
     "QueryError",
@@ -200,7 +201,7 @@ _LATER = {
     "CompactReport": "kafkalite.storage.maintenance.cleaner",
     "ConsumerGroup": "kafkalite.api.consumer_group",
     "CopiedTopic": "kafkalite.storage.maintenance.copy_topics",
-    "QueryResult": "kafkalite.sql.result",
+    "PartitionStats": "kafkalite.storage.maintenance.stats",
     "RepairReport": "kafkalite.storage.maintenance.repair",
     "VacuumReport": "kafkalite.storage.maintenance.vacuum",
     "Report": "kafkalite.storage.maintenance.check",

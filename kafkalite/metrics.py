@@ -15,11 +15,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
+from kafkalite import GroupInfo, PartitionStats, Stats, Store
 from kafkalite.errors import missing_extra
-from kafkalite.local.groups.admin import list_groups
-from kafkalite.model import GroupInfo
-from kafkalite.storage.handle import StoreHandle
-from kafkalite.storage.maintenance.stats import PartitionStats, PartitionWatch, Stats, gather
 
 try:
     from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily
@@ -82,37 +79,33 @@ _Sample = tuple[Any, ...]
 class StoreCollector(Collector):
     """A collector of prometheus-client for one `kafkalite.Store`. Once the store is closed a scrape fails."""
 
-    def __init__(self, store: StoreHandle) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
-        self._partitions = PartitionWatch(store)
         self._one_at_a_time = threading.Lock()
 
     def collect(self) -> Iterable[Metric]:
         """The figures of this moment; raises `ClosedError`."""
         with self._one_at_a_time:
-            partitions = self._partitions.look()
-            skipped = self._partitions.skipped_offsets()
-            groups = list_groups(self._store)
-            stats = gather(self._store._engine)
+            partitions, groups, stats = self._store.partition_stats(), self._store.groups(), self._store.stats()
         found = {name: kind(name, meaning, labels=labels.split()) for name, (kind, meaning, labels) in FAMILIES.items()}
-        for name, labels, *values in (*_of_topics(partitions, skipped), *_of_groups(groups), *_of_store(stats)):
+        for name, labels, *values in (*_of_topics(partitions), *_of_groups(groups), *_of_store(stats)):
             found[name].add_metric(labels, *values)
         return found.values()
 
 
-def _of_topics(partitions: Sequence[PartitionStats], skipped: dict[str, int]) -> Iterator[_Sample]:
+def _of_topics(partitions: Sequence[PartitionStats]) -> Iterator[_Sample]:
     counts, records, appended = Counter[str](), Counter[str](), Counter[str]()
-    for topic, partition, start, end, size, appended_bytes in partitions:
+    for topic, partition, start, end, size, appended_bytes, skipped_offsets in partitions:
         place = topic, str(partition)
         yield "kafka_topic_partition_current_offset", place, end
         yield "kafka_topic_partition_oldest_offset", place, start
         yield "kafka_log_log_size", place, size
         counts[topic] += 1
-        records[topic] += end
+        records[topic] += end - skipped_offsets
         appended[topic] += appended_bytes
     for topic, count in counts.items():
         yield "kafka_topic_partitions", [topic], count
-        yield "kafka_server_brokertopicmetrics_messagesin_total", [topic], records[topic] - skipped.get(topic, 0)
+        yield "kafka_server_brokertopicmetrics_messagesin_total", [topic], records[topic]
         yield "kafka_server_brokertopicmetrics_bytesin_total", [topic], appended[topic]
 
 

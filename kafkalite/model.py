@@ -28,6 +28,8 @@ Durability = Literal["commit", "interval", "none"]
 
 REPARTITION_GAP: Final = 500_000_000
 """After a repartition, every partition starts at least this many offsets above the end of every old partition."""
+REPEATS: Final = "repartitioned: processed records may follow"
+"""The metadata of a committed offset after a repartition, if the group will receive some records again."""
 INTERNAL_TOPICS: Final = ("__cluster_metadata", "__consumer_offsets", "__transaction_state", "__share_group_state")
 """The internal logs, by log id. Everything but users' records is a record in one of these."""
 
@@ -114,6 +116,8 @@ class GroupPartition(NamedTuple):
     lag: int | None
     in_flight: int | None = None
     start: int = 0
+    metadata: str = ""
+    """The metadata that was committed with the offset."""
 
 
 class GroupInfo(NamedTuple):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from kafkalite.aio.iteration import ThreadFeed
 from kafkalite.aio.threads import OwnThread, outcome
-from kafkalite.sql import result as sync
+from kafkalite.api import query_result as sync
 
 if TYPE_CHECKING:
     import pandas as pd

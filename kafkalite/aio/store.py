@@ -39,7 +39,7 @@ from kafkalite.model import Acl, Durability, GroupInfo, Position, Raw, Record, T
 from kafkalite.storage.maintenance.backup import BackupReport, Progress
 from kafkalite.storage.maintenance.check import Report
 from kafkalite.storage.maintenance.cleaner import CompactReport
-from kafkalite.storage.maintenance.stats import Stats
+from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -455,6 +455,26 @@ class Store:
         """Kafka's cluster id, as `kafkalite.Store.cluster_id`."""
         self._host.use()
         return self._sync.cluster_id
+
+    @property
+    def location(self) -> str:
+        """The store's path or URL."""
+        return self._sync.location
+
+    async def ping(self) -> None:
+        """Check that the store is still at its location; raises `StoreGoneError`."""
+        self._host.use()
+        await self._host.threads.call(self._sync.ping, pool=CHORES)
+
+    async def copy_permissions(self, source: "Store") -> None:
+        """Set the mode, group and owner of this store's files to those of `source`."""
+        self._host.use()
+        await self._host.threads.call(lambda: self._sync.copy_permissions(source._sync), pool=CHORES)
+
+    async def partition_stats(self) -> list[PartitionStats]:
+        """Return the offsets and sizes of all partitions."""
+        self._host.use()
+        return await self._host.threads.call(self._sync.partition_stats, pool=CHORES)
 
     async def flush(self, timeout: float | None = 60.0) -> None:
         """Return when everything committed so far is on the disk; raises `StoreFailedError`."""

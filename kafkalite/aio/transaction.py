@@ -142,6 +142,7 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        validate: bool = True,
     ) -> Delivery[dict[int, range]]: ...
     @overload
     async def send_many(
@@ -155,6 +156,7 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        validate: bool = True,
     ) -> Delivery[dict[int, range]]: ...
     async def send_many(
         self,
@@ -167,6 +169,7 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        validate: bool = True,
     ) -> Delivery[dict[int, range]]:
         """Add records to the transaction, the fast path. If this raises, none of them is added. Like `send`."""
         handle = handle_of(topic)
@@ -181,6 +184,7 @@ class Transaction:
             headers=headers,
             expected_end_offset=expected_end_offset,
             expected_key_offset=expected_key_offset,
+            validate=validate,
         )
 
     async def _added(self, add: Callable[..., Delivery[Any]], *given: Any, **more: Any) -> Delivery[Any]:

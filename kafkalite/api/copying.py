@@ -67,5 +67,5 @@ def _opened_or_created(path: str | os.PathLike[str], source: Store) -> Store:
         defaults = config.defaults("store")
         chosen: dict[str, Any] = {name: value for name, value in source.settings.items() if value != defaults[name]}
         created = connect(path, **chosen)
-        created._take_access_of(source)
+        created.copy_permissions(source)
         return created

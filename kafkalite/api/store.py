@@ -6,6 +6,7 @@ It is thin: it checks arguments, creates topics and producers that share the eng
 import atexit
 import base64
 import contextlib
+import copy
 import os
 import re
 import threading
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, overload
 
 from kafkalite import config
 from kafkalite.api.producer import Producer
+from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic
 from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
 from kafkalite.errors import (
@@ -44,12 +46,11 @@ if TYPE_CHECKING:  # imported when first used, with the groups: half of what thi
     from kafkalite.api.transaction import Transaction
     from kafkalite.local.transactions.transactional_id import Identity
     from kafkalite.model import GroupInfo
-    from kafkalite.sql.result import QueryResult
     from kafkalite.storage.maintenance.backup import BackupReport
     from kafkalite.storage.maintenance.check import Report
     from kafkalite.storage.maintenance.cleaner import CompactReport
     from kafkalite.storage.maintenance.salvage import Progress
-    from kafkalite.storage.maintenance.stats import Stats
+    from kafkalite.storage.maintenance.stats import PartitionStats, PartitionWatch, Stats
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -136,6 +137,7 @@ class Store(StoreHandle):
         self._made: weakref.WeakSet[Any] = weakref.WeakSet()
         """What is closed with the store: producers, transactions, groups, servers."""
         self._identities: dict[str, Identity] = {}
+        self._watch: PartitionWatch | None = None
         super().__init__(engine, read_only=read_only)
         _open_stores.add(self)
 
@@ -282,7 +284,7 @@ class Store(StoreHandle):
         parameters: "Sequence[object] | Mapping[str, object]" = (),
         *,
         topics: Sequence[Topic[Any, Any]] = (),
-    ) -> "QueryResult":
+    ) -> QueryResult:
         """Run an SQL query over topics, on DuckDB: `store.sql("SELECT item, count(*) FROM orders GROUP BY item")`.
 
         Each topic is a table. Its columns are the fields of its JSON values, and `_key`, `_partition`, `_offset`,
@@ -303,7 +305,7 @@ class Store(StoreHandle):
             from kafkalite.sql.query import run  # noqa: PLC0415  (it needs the extra)
         except ModuleNotFoundError as error:
             raise UnsupportedError(missing_extra("SQL", "sql", error)) from error
-        return run(self, query, parameters, topics)
+        return QueryResult(run(self, query, parameters, topics))
 
     # Users
 
@@ -605,6 +607,20 @@ class Store(StoreHandle):
         self._use()
         return base64.urlsafe_b64encode(self._engine.journal.store_id).decode().rstrip("=")
 
+    @property
+    def location(self) -> str:
+        """The store's path or URL."""
+        return self._name
+
+    def ping(self) -> None:
+        """Check that the store is still at its location.
+
+        Raises:
+            StoreGoneError: The store was deleted, moved, or replaced by a backup. Connect again.
+        """
+        self._use()
+        self._engine.refuse_replaced()
+
     def flush(self, timeout: float | None = 60.0) -> None:
         """Return when everything committed so far is on the disk; raises `StoreFailedError`."""
         self._use()
@@ -616,6 +632,15 @@ class Store(StoreHandle):
         from kafkalite.storage.maintenance.stats import gather  # noqa: PLC0415  (rarely used, and not cheap to import)
 
         return gather(self._engine)
+
+    def partition_stats(self) -> "list[PartitionStats]":
+        """Return the offsets and sizes of all partitions. After the first call, only new batches are counted."""
+        from kafkalite.storage.maintenance.stats import PartitionWatch  # noqa: PLC0415  (as above)
+
+        watch = copy.copy(self._watch) or PartitionWatch(weakref.proxy(self))  # a copy, so threads need no lock
+        partitions = watch.look()
+        self._watch = watch
+        return partitions
 
     def check(self, *, progress: "Progress | None" = None) -> "Report":
         """Read the whole journal and compare the index with it; see `report.ok`, `print(report)`.
@@ -682,9 +707,13 @@ class Store(StoreHandle):
             for made in sorted(self._made, key=lambda made: hasattr(made, "group_id")):
                 stack.callback(made.close)
 
-    def _take_access_of(self, source: "Store") -> None:
-        """Give this new store the mode, group and owner of the local store whose records it will receive."""
-        if isinstance(source._engine, Engine) and source._private_pid is None:
+    def copy_permissions(self, source: "Store") -> None:
+        """Set the mode, group and owner of this store's files to those of `source`, before copying its records here.
+
+        Does nothing unless both stores are files or directories.
+        """
+        self._use_to_write()
+        if all(isinstance(one._engine, Engine) and one._private_pid is None for one in (self, source)):
             permissions.correct(self.path, source._engine.here().access())
             self._engine.place.correct_access(self._engine.place.access())
 

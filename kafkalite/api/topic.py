@@ -5,16 +5,16 @@ stored nor compared. A handle is cheap to create, works in a forked child, and c
 may share it.
 """
 
+import base64
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import config
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError, UnsupportedError, missing_extra
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.local.read import log_reader, table
-from kafkalite.local.read.chunk import ChunkIterator
 from kafkalite.local.read.iterators import Batches, BatchIterator, RecordBatch, Source, records, source
 from kafkalite.model import Headers, Position, Record, RecordMetadata, Until
 from kafkalite.storage.catalogue import TopicState, check_partitions
@@ -26,6 +26,8 @@ from kafkalite.storage.snapshot import Snapshot
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+    from kafkalite.formats.tables.readers import StoreReader
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -55,6 +57,11 @@ class Topic(Generic[K, V]):
     def partition_count(self) -> int:
         """How many partitions there are now. They are numbered from 0."""
         return self._now().partition_count
+
+    @property
+    def topic_id(self) -> str:
+        """Kafka's topic id, in base64."""
+        return base64.urlsafe_b64encode(self._state.topic_id).decode().rstrip("=")
 
     def _now(self) -> TopicState:
         self._store._use()
@@ -258,9 +265,12 @@ class Topic(Generic[K, V]):
         key: K | None = None,
         start: Position = "earliest",
         until: Until = "end",
+        timeout: float | None = None,
     ) -> Iterator[RecordBatch[K, V]]:
         """Like `read`, but in batches: sequences of records, with their parts as columns."""
-        return self._batches(partition, key, start, until)
+        batches: Any = self._batches(partition, key, start, until)
+        batches.timeout = timeout
+        return cast("Iterator[RecordBatch[K, V]]", batches)
 
     def to_arrow(self, *, start: Position = "earliest", until: Until = "end") -> "pa.RecordBatchReader":
         """The topic's records as a stream of Arrow, with the columns that `Store.sql` has.
@@ -268,17 +278,10 @@ class Topic(Generic[K, V]):
         `start` and `until` are those of `read`. Raises as `read`, and `UnsupportedError` without the extra `sql`.
         """
         try:
-            import pyarrow as pa  # noqa: PLC0415  (it needs the extra)
-
-            from kafkalite.local.read import arrow  # noqa: PLC0415  (likewise)
+            from kafkalite.api.arrow import to_arrow  # noqa: PLC0415  (it needs the extra)
         except ModuleNotFoundError as error:
             raise UnsupportedError(missing_extra("to_arrow()", "sql", error)) from error
-        self._store._use()
-        wanted = self._source(None, None, start, until)
-        columns = arrow.layout(self._engine, self._source(None, None, "earliest", "end"), self._store)
-        chunks = ChunkIterator(self._engine, [wanted], follow=until is None, store=self._store)
-        names = columns.schema.names
-        return pa.RecordBatchReader.from_batches(columns.schema, (columns.batch(chunk, names) for chunk in chunks))
+        return to_arrow(cast("StoreReader", self._store), self, start, until)
 
     def _batches(self, partition: int | None, key: K | None, start: Position, until: Until) -> Batches[K, V]:
         self._store._use()
@@ -305,10 +308,14 @@ class Topic(Generic[K, V]):
         """The offset of the first record, by partition."""
         return {partition: start for partition, (start, _) in self._bounds().items()}
 
-    def end_offsets(self) -> dict[int, int]:
+    def end_offsets(
+        self, isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed"
+    ) -> dict[int, int]:
         """The offset after the last visible record, by partition. An open transaction of a Kafka client hides all
         records behind its beginning.
         """
+        if isolation_level == "read_uncommitted":
+            return self._high_watermarks()
         return {partition: end for partition, (_, end) in self._bounds().items()}
 
     def delete_records(self, before: Mapping[int, int]) -> None:

@@ -376,6 +376,7 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        validate: bool = True,
     ) -> Delivery[dict[int, range]]: ...
     @overload
     def send_many(
@@ -389,6 +390,7 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        validate: bool = True,
     ) -> Delivery[dict[int, range]]: ...
     def send_many(
         self,
@@ -401,8 +403,14 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        validate: bool = True,
     ) -> Delivery[dict[int, range]]:
-        """Add records to the transaction, the fast path. If this raises, none of them is added. Like `send`."""
+        """Add records to the transaction, the fast path. If this raises, none of them is added. Like `send`.
+
+        `validate=False` is for copying records that another topic has accepted. It skips the client's checks of
+        `max_message_bytes`, of missing keys in a compacted topic, and of negative timestamps. A broker still applies
+        its own checks.
+        """
         self._refuse_forked()
         with self._lock:
             encoder = self._encoder(topic)
@@ -411,7 +419,7 @@ class Transaction:
             if partition is not None:
                 encoder.check_partition(partition)
             keys = keys if expected_key_offset is None or keys is None else list(keys)
-            columns = encoder.columns(values, keys, headers, timestamps_ms)
+            columns = encoder.columns(values, keys, headers, timestamps_ms, validate=validate)
             self._refuse_over()  # the iterable may have ended the transaction
             size = columns.size + RECORD_OVERHEAD * len(columns.values) + _headers_size(columns.headers)
             log_ids = encoder.state.log_ids

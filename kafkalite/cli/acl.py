@@ -7,6 +7,7 @@ from typing import Any, Final, Literal, TypeVar
 import rich_click as click
 
 from kafkalite import Acl
+from kafkalite.api.store import engine_of
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
 from kafkalite.cli.options import json_option, open_store, store_argument
@@ -80,7 +81,7 @@ def add(store: str, user: str, operations: Sequence[str], host: str | None, *, d
         for operation in _operations(operations, resource[0], is_chosen=not chosen["everything"])
     ]
     with open_store(store, write=True) as opened:
-        is_first = not is_restricted(opened._engine)  # noqa: SLF001  (no public name says it)
+        is_first = not is_restricted(engine_of(opened))
         opened.add_acls(*wanted)
         known = {one.principal for one in opened.acls()}
         users = opened.users()
@@ -99,7 +100,7 @@ def add(store: str, user: str, operations: Sequence[str], host: str | None, *, d
 def list_(store: str, *, as_json: bool) -> None:
     """List what users may do."""
     with open_store(store) as opened:
-        acls, is_limited = opened.acls(), is_restricted(opened._engine)  # noqa: SLF001  (likewise)
+        acls, is_limited = opened.acls(), is_restricted(engine_of(opened))
     if as_json:
         for one in acls:
             output.print_json(one._asdict())

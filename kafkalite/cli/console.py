@@ -7,7 +7,7 @@ import rich_click as click
 
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.options import open_store, store_or_cluster_argument
+from kafkalite.cli.options import connection_config, open_store, store_or_cluster_argument
 from kafkalite.cli.verb import Verb
 from kafkalite.errors import missing_extra
 
@@ -47,7 +47,7 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with open_store(store, write=write) as opened:
         try:
-            serve(opened, store, port, write=write, tell=tell)
+            serve(opened, store, port, write=write, config=connection_config(store), tell=tell)
         except KeyboardInterrupt:
             output.note("ended")
 

@@ -143,8 +143,12 @@ def _pairs(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> di
 
 def connect(store: str, **options: Any) -> kafkalite.Store:
     """`kafkalite.connect`; a cluster gets the settings of `--command-config`."""
-    config = get_current_context().meta.get(_CONNECTION) if is_cluster(store) else None
-    return kafkalite.connect(store, config=config, **options)
+    return kafkalite.connect(store, config=connection_config(store), **options)
+
+
+def connection_config(store: str) -> dict[str, str] | None:
+    """Return the settings of `--command-config` for a cluster, and None for a local store."""
+    return get_current_context().meta.get(_CONNECTION) if is_cluster(store) else None
 
 
 def open_store(store: str, *, write: bool = False) -> kafkalite.Store:
@@ -164,7 +168,7 @@ def get_topic(opened: kafkalite.Store, name: str) -> kafkalite.Topic[bytes, byte
     try:
         return opened.topic(name, create=False)
     except kafkalite.UnknownTopicError as error:
-        store, names = opened._name, opened.topics()  # noqa: SLF001  (a cluster has no path)
+        store, names = opened.location, opened.topics()
         near = get_close_matches(name, names, n=1)
         hint = f"did you mean {near[0]!r}?" if near else f"there are {', '.join(names[:SHOWN_TOPICS])}"
         hint = hint if names else f"it has none; `kafkalite topic create {store} {name}` makes one"

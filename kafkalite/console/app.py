@@ -22,9 +22,9 @@ import kafkalite
 from kafkalite.console import messages
 from kafkalite.console.access import Access
 from kafkalite.console.live import Live
-from kafkalite.console.query import Queries
+from kafkalite.console.query import Config, Queries
 from kafkalite.console.shown import shown
-from kafkalite.local.read.registered import is_registered, schemas_of
+from kafkalite.formats.tables.registered import Schemas, is_registered
 
 STATIC: Final = Path(__file__).parent / "static"
 MOST_RECORDS: Final = 100
@@ -37,9 +37,9 @@ MOST_TOPICS: Final = 500
 CLEANING: Final = ("cleanup_policy", "retention_ms", "retention_bytes")
 
 
-def app(store: kafkalite.Store, target: str, token: str, *, write: bool) -> Starlette:
+def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config: Config | None = None) -> Starlette:
     """The console of an open store. `target` is what `kafkalite.connect` was given."""
-    console = _Console(store, target, write=write)
+    console = _Console(store, target, write=write, config=config)
     routes = [
         Route("/", console.page),
         Route("/api/store", console.about),
@@ -49,15 +49,13 @@ def app(store: kafkalite.Store, target: str, token: str, *, write: bool) -> Star
         Route("/api/record", console.record),
         Route("/api/value", console.value),
         Mount("/static", StaticFiles(directory=STATIC)),
+        Route("/api/sql", console.sql),
+        Route("/api/sql/prepare", console.prepare),
     ]
     if write:
         routes.append(Route("/api/append", console.append, methods=["POST"]))
     if not console.is_cluster:
-        routes += [
-            Route("/api/cleaning", console.cleaning),
-            Route("/api/sql", console.sql),
-            Route("/api/sql/prepare", console.prepare),
-        ]
+        routes.append(Route("/api/cleaning", console.cleaning))
         if write:
             routes.append(Route("/api/clean", console.clean, methods=["POST"]))
     return Starlette(
@@ -95,14 +93,14 @@ def _events(lines: AsyncIterator[str]) -> Response:
 class _Console:
     """What the routes share."""
 
-    def __init__(self, store: kafkalite.Store, target: str, *, write: bool) -> None:
+    def __init__(self, store: kafkalite.Store, target: str, *, write: bool, config: Config | None = None) -> None:
         self._store = store
         self._target = target
         self.is_cluster = target.startswith("kafka://")
         self._write = write
         self._live = Live(store)
-        self._queries = Queries(target, write=write)
-        self._schemas = None if self.is_cluster else schemas_of(store)
+        self._queries = Queries(target, write=write, config=config)
+        self._schemas = Schemas(store)
 
     @contextlib.asynccontextmanager
     async def lifespan(self, _: Starlette) -> AsyncIterator[None]:
@@ -123,7 +121,7 @@ class _Console:
 
     def _unpack(self, data: bytes | None, kind: str) -> bytes | None:
         """The JSON of a value that names a schema of the registry. Others, and those of a chosen type, as they are."""
-        if self._schemas is not None and kind == "auto" and is_registered(data):
+        if kind == "auto" and is_registered(data):
             with contextlib.suppress(Exception):  # it only looks like one, or its schema is not here
                 return self._schemas.to_json(data)
         return data

@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 
 import kafkalite
 from kafkalite.model import REPARTITION_GAP
-from kafkalite.storage.maintenance.stats import PartitionStats, PartitionWatch
 
 
 class Look(NamedTuple):
@@ -33,32 +32,32 @@ class Watch:
         self._store = store
         try:
             store.stats()
-            self._watch: PartitionWatch | None = PartitionWatch(store)
+            self._has_stats = True
         except kafkalite.UnsupportedError:
-            self._watch = None
+            self._has_stats = False
 
     def look(self, at: float) -> Look:
         """The present figures; `at` is the time in seconds."""
         partitions, starts, ends, sizes, appended = (Counter[str]() for _ in range(5))
-        for one in self._watch.look() if self._watch else _offsets(self._store):
+        for one in self._store.partition_stats() if self._has_stats else _offsets(self._store):
             partitions[one.topic] += 1
             starts[one.topic] += one.start_offset
             ends[one.topic] += one.end_offset
             sizes[one.topic] += one.size_bytes
             appended[one.topic] += one.appended_bytes
         groups = {one.group_id: one for one in self._store.groups()}
-        stats = self._store.stats() if self._watch else None
+        stats = self._store.stats() if self._has_stats else None
         return Look(at, stats, partitions, starts, ends, sizes, appended, groups)
 
 
-def _offsets(cluster: kafkalite.Store) -> Iterable[PartitionStats]:
+def _offsets(cluster: kafkalite.Store) -> Iterable[kafkalite.PartitionStats]:
     for name in cluster.topics():
         try:
             topic = cluster.topic(name, create=False)
             starts, ends = topic.beginning_offsets(), topic.end_offsets()
         except kafkalite.UnknownTopicError:  # deleted meanwhile
             continue
-        yield from (PartitionStats(name, number, starts[number], end, 0, 0) for number, end in ends.items())
+        yield from (kafkalite.PartitionStats(name, number, starts[number], end, 0, 0) for number, end in ends.items())
 
 
 def compare(before: Look, now: Look) -> dict[str, Any]:

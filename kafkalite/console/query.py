@@ -13,7 +13,7 @@ import json
 import math
 import sys
 from asyncio.subprocess import Process
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from datetime import datetime
 from threading import Thread
 from time import monotonic
@@ -32,11 +32,15 @@ EXACT: Final = 2**53
 """JavaScript's numbers are exact up to here."""
 LONGEST_LINE: Final = 1 << 26
 
+Config = Mapping[str, str]
+"""Connection settings. They may include a password, so they are passed on standard input and not as arguments."""
+
 
 class Queries:
     """Runs queries over a store. One loop uses it."""
 
-    def __init__(self, store: str, *, write: bool) -> None:
+    def __init__(self, store: str, *, write: bool, config: Config | None = None) -> None:
+        self._config = config
         self._arguments = ["-P", "-m", __name__, store, *(["write"] if write else [])]
         self._next: asyncio.Task[Process] | None = None
         self._children: list[Process] = []
@@ -68,7 +72,7 @@ class Queries:
         assert child.stderr is not None
         deadline: float | None = monotonic() + MOST_SECONDS
         try:
-            child.stdin.write(json.dumps(query).encode() + b"\n")
+            child.stdin.write(json.dumps([query, self._config]).encode() + b"\n")
             while line := await asyncio.wait_for(
                 child.stdout.readline(), None if deadline is None else deadline - monotonic()
             ):
@@ -107,18 +111,16 @@ async def _end(child: Process) -> None:
 
 def main(store: str, write: str = "") -> None:
     """Wait for a query, run it, and print its rows."""
-    with (
-        contextlib.suppress(kafkalite.KafkaliteError),
-        kafkalite.connect(store, create=False, read_only=True) as opened,
-    ):
+    with contextlib.suppress(kafkalite.KafkaliteError), kafkalite.connect(":memory:") as opened:
         opened.sql("SELECT 1")  # imports what queries need
-    query = sys.stdin.buffer.readline()
-    if not query:
+    request = sys.stdin.buffer.readline()
+    if not request:
         return
+    query, config = json.loads(request)
     Thread(target=_end_with_the_console, daemon=True).start()
     try:
-        with kafkalite.connect(store, create=False, read_only=not write) as opened:
-            _print_rows(opened.sql(json.loads(query)))
+        with kafkalite.connect(store, create=False, read_only=not write, config=config) as opened:
+            _print_rows(opened.sql(query))
     except kafkalite.StorePermissionError as error:
         _print({"error": str(error) if write else "the console is read-only: start it with --write to run INSERT"})
     except kafkalite.KafkaliteError as error:

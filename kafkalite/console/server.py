@@ -11,10 +11,17 @@ import uvicorn
 import kafkalite
 from kafkalite.console.access import HOSTS
 from kafkalite.console.app import app
+from kafkalite.console.query import Config
 
 
 def serve(
-    store: kafkalite.Store, target: str, port: int = 0, *, write: bool = False, tell: Callable[[str], object]
+    store: kafkalite.Store,
+    target: str,
+    port: int = 0,
+    *,
+    write: bool = False,
+    config: Config | None = None,
+    tell: Callable[[str], object],
 ) -> None:
     """Serve the console of an open store; call `tell` with its address once browsers can connect.
 
@@ -22,10 +29,10 @@ def serve(
     """
     token = secrets.token_urlsafe()
     with socket.create_server((HOSTS[0], port)) as listener:
-        console = app(store, target, token, write=write)
-        config = uvicorn.Config(console, log_config=None, access_log=False, timeout_graceful_shutdown=1)
+        console = app(store, target, token, write=write, config=config)
+        server_config = uvicorn.Config(console, log_config=None, access_log=False, timeout_graceful_shutdown=1)
         tell(f"http://{HOSTS[0]}:{listener.getsockname()[1]}/?token={token}")  # the system queues early connections
-        _Server(config).run([listener])
+        _Server(server_config).run([listener])
 
 
 class _Server(uvicorn.Server):

@@ -11,7 +11,6 @@ from itertools import groupby
 from typing import Any, Final
 
 from kafkalite import Delivery, Store, Topic, Transaction
-from kafkalite.storage.encoder import RawColumns, TopicEncoder
 
 log: Final = logging.getLogger("kafkalite.mirror")
 
@@ -24,9 +23,9 @@ MAX_CLUSTER_TIMESTAMP: Final = 2**61
 UNCOMPACTED: Final[dict[str, Any]] = {"cleanup_policy": "delete", "retention_ms": -1, "retention_bytes": -1}
 
 
-def is_cluster(store: Any) -> bool:
+def is_cluster(store: Store) -> bool:
     """Whether a store is reached over `kafka://`."""
-    return str(store._name).startswith("kafka://")
+    return store.location.startswith("kafka://")
 
 
 class Part:
@@ -49,31 +48,33 @@ def sizes_of(keys: Sequence[bytes | None], values: Sequence[bytes | None], heade
     return sizes
 
 
-class _Unchecked(TopicEncoder[bytes, bytes | None]):
-    """Takes columns as they are."""
-
-    def columns(self, values: Any, keys: Any = None, headers: Any = None, timestamps_ms: Any = None) -> RawColumns:
-        return RawColumns(values, keys, headers, timestamps_ms)
-
-
 class Destination:
-    """The copy of one topic. It takes over the handle."""
+    """The copy of one topic."""
 
     def __init__(self, store: Store, topic: Topic[bytes, bytes | None]) -> None:
         self.topic = topic
         self.is_cluster = is_cluster(store)
         self._has_warned = False
-        topic._encoder = _Unchecked(topic._state, topic.key_serde, topic.value_serde, store._engine.current)
+        self.settings = topic.settings
+        """The topic's settings as of the last `alter` or `refresh`. On a cluster, reading them takes a round trip."""
+
+    def refresh(self) -> None:
+        """Read the topic's settings again."""
+        self.settings = self.topic.settings
+
+    def alter(self, **settings: Any) -> None:
+        """Change settings of the topic."""
+        self.topic.alter(**settings)
+        self.settings = {**self.settings, **settings}
 
     def admit(self, part: Part) -> bool:
         """Change a cluster's settings so that it takes these records; return whether to restore them afterwards."""
         if not self.is_cluster:
             return False
-        state = self.topic._state
-        if (largest := min(max(part.sizes), MAX_MESSAGE_BYTES)) > state.settings["max_message_bytes"]:
-            self.topic.alter(max_message_bytes=largest)
-        if state.is_compacted and None in part.keys:
-            self.topic.alter(**UNCOMPACTED)
+        if (largest := min(max(part.sizes), MAX_MESSAGE_BYTES)) > self.settings["max_message_bytes"]:
+            self.alter(max_message_bytes=largest)
+        if "compact" in self.settings["cleanup_policy"] and None in part.keys:
+            self.alter(**UNCOMPACTED)
             return True
         return False
 
@@ -83,7 +84,7 @@ class Destination:
         return [
             transaction.send_many(
                 self.topic, part.values[run], keys=part.keys[run], partition=partition, timestamps_ms=stamps[run],
-                headers=part.headers[run],
+                headers=part.headers[run], validate=False,
             )
             for run in _runs(stamps)
         ]  # fmt: skip

@@ -113,7 +113,7 @@ class Mirror:
                         target = stack.enter_context(connect(self._target, create=False, config=target_config))
                     except StoreNotFoundError:
                         target = stack.enter_context(connect(self._target, config=target_config))
-                        target._take_access_of(source)
+                        target.copy_permissions(source)
                     session = Session(source, target, self._chooses, self._tell)
                     has_begun = True
                     session.run(self._stop, until)
@@ -168,7 +168,7 @@ class Session:
             now = monotonic()
             for store in (self._source, self._target):
                 if not is_cluster(store):
-                    store._engine.refuse_replaced()
+                    store.ping()
             if topics_at <= now:
                 self._look_at_topics(stop)
                 topics_at = now + TOPIC_SECONDS
@@ -193,7 +193,7 @@ class Session:
             self._topics[name].follow_settings()
         if new:
             self._refuse_loops(new)
-            known = read_settled(self._log, self._producer, stop)
+            known = read_settled(self._target, self._log, self._producer, stop)
             if known is None:
                 return
             begun = [MirroredTopic.opened(self._source, self._target, name, known) for name in new]
@@ -238,7 +238,7 @@ class Session:
                 for batch, copied in topic.new_batches():
                     yield topic, batch, copied
             except UnknownTopicError:
-                topic.target._now()  # raises if it is the copy that was deleted
+                _ = topic.target.partition_count  # raises if it is the copy that was deleted
                 log.warning("topic %r was deleted in the source: its copy stays as it is", topic.name)
                 del self._topics[topic.name]
 

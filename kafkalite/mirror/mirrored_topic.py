@@ -17,6 +17,7 @@ and raises `OffsetConflictError` if not:
 """
 
 import logging
+from base64 import urlsafe_b64decode
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Self
@@ -53,7 +54,7 @@ class MirroredTopic:
         self.destination = destination
         self.partitions: list[Progress] = []
         self._source_id = source.cluster_id
-        self._topic_ids = [one._state.topic_id.hex() for one in (self.source, self.target)]
+        self._topic_ids = [urlsafe_b64decode(one.topic_id + "==").hex() for one in (self.source, self.target)]
         self._has_cluster = destination.is_cluster or is_cluster(source)
         self._high_watermarks: Mapping[int, int] = {}
         """Those of the source when it was last read."""
@@ -69,7 +70,7 @@ class MirroredTopic:
         except UnknownTopicError:
             copy = target.topic(name, partitions=origin.partition_count)
         found = cls(source, origin, Destination(target, copy))
-        if any(copy._high_watermarks().values()):  # or else it is new, or was deleted and created again
+        if any(copy.end_offsets("read_uncommitted").values()):  # or else it is new, or was deleted and created again
             found._resume({place.partition: one for place, one in known.items() if place.topic == name})
         found.follow_settings()
         return found
@@ -78,7 +79,7 @@ class MirroredTopic:
         """Take over the progress of an earlier run; raise unless the copy can be continued from it."""
         while (one := known.get(len(self.partitions))) and one.topic_ids[1:] in ([], self._topic_ids[1:]):
             self.partitions.append(one)
-        if not self.partitions and self.target._high_watermarks() != self.target.beginning_offsets():
+        if not self.partitions and self.target.end_offsets("read_uncommitted") != self.target.beginning_offsets():
             raise TopicSettingsError(
                 f"topic {self.name!r} of the target has records that no mirror copied there: leave the topic out, "
                 "mirror into another target, or delete the topic there"
@@ -92,7 +93,7 @@ class MirroredTopic:
             if progress.topic_ids[:1] not in ([], self._topic_ids[:1]):
                 raise self._conflict(number, "it was deleted and created again")
             progress.topic_ids = self._topic_ids
-        self._check_bounds(self.source._high_watermarks())
+        self._check_bounds(self.source.end_offsets("read_uncommitted"))
         lasts = {number: one.last[0] for number, one in enumerate(self.partitions) if one.last is not None}
         self._check_lasts(lasts)
 
@@ -130,7 +131,7 @@ class MirroredTopic:
                 for _ in self._read(starts, {number: offset + 1 for number, offset in starts.items()}):
                     pass
             except OffsetOutOfRangeError:  # removed just now, unless this raises
-                self._check_bounds(self.source._high_watermarks())
+                self._check_bounds(self.source.end_offsets("read_uncommitted"))
             else:
                 return
 
@@ -141,7 +142,7 @@ class MirroredTopic:
         if batch is not None and batch.offsets[0] == last[0]:
             is_same = checksum(batch.timestamps_ms[0], batch.keys[0], batch.values[0]) == last[1]
         else:
-            is_same = self.source._state.is_compacted
+            is_same = "compact" in self.source.settings["cleanup_policy"]
         if not is_same:
             raise self._conflict(partition, RESTORED)
 
@@ -156,22 +157,23 @@ class MirroredTopic:
 
     def follow_settings(self) -> None:
         """Give the copy the source's settings, and as many partitions. Raises `OffsetConflictError`."""
-        high_watermarks = self.source._high_watermarks()
+        high_watermarks = self.source.end_offsets("read_uncommitted")
         count, begins = len(high_watermarks), self._check_bounds(high_watermarks)
         starts = self.target.beginning_offsets()
         for number in range(min(len(self.partitions), len(starts))):
             self.check_copied(number, starts[number])
+        self.destination.refresh()
         if len(starts) < count:
-            if self.target._state.settings["key_index"]:  # which allows no new partitions; it is switched on below
-                self.target.alter(key_index=False)
+            if self.destination.settings.get("key_index"):  # it forbids new partitions; it is enabled again below
+                self.destination.alter(key_index=False)
             self.target.alter(partitions=count)
-        changed = _changed(self.source.settings, self.target.settings)
+        changed = _changed(self.source.settings, self.destination.settings)
         if self._has_cluster:
             changed.pop("key_index", None)
         if changed:
-            self.target.alter(**changed)
+            self.destination.alter(**changed)
         new = range(len(self.partitions), count)
-        ends = self.target._high_watermarks() if new else {}
+        ends = self.target.end_offsets("read_uncommitted") if new else {}
         for number in new:
             self.partitions.append(Progress.begun(self._source_id, begins[number], ends[number]))
             self.partitions[-1].topic_ids = self._topic_ids
@@ -191,7 +193,7 @@ class MirroredTopic:
 
         The caller advances the progress. Raises `OffsetConflictError`, and `UnknownTopicError` for a deleted topic.
         """
-        high_watermarks = self.source._high_watermarks()
+        high_watermarks = self.source.end_offsets("read_uncommitted")
         if len(high_watermarks) > len(self.partitions):
             self.follow_settings()
         self._high_watermarks = high_watermarks
@@ -199,13 +201,13 @@ class MirroredTopic:
             return
         ends = self.source.end_offsets()
         while True:
-            starts = self._starts(self._check_bounds(self.source._high_watermarks()), ends)
+            starts = self._starts(self._check_bounds(self.source.end_offsets("read_uncommitted")), ends)
             try:
                 yield from self._read(starts, {number: ends[number] for number in starts})
             except OffsetOutOfRangeError:
                 continue  # removed while they were read, unless the next check raises
             except UnknownTopicError:
-                self._check_bounds(self.source._high_watermarks())  # tells a repartition from a deletion
+                self._check_bounds(self.source.end_offsets("read_uncommitted"))  # tells a repartition from a deletion
                 raise
             self._seen = {number: ends[number] for number in range(len(self.partitions))}
             return

@@ -19,8 +19,7 @@ from time import monotonic
 from typing import Any, Final, Self
 from zlib import crc32
 
-from kafkalite import CorruptRecordError, KafkaTimeoutError, Producer, Topic, TopicPartition
-from kafkalite.local.transactions.transaction_log import abort_abandoned
+from kafkalite import CorruptRecordError, KafkaTimeoutError, Producer, Store, Topic, TopicPartition
 from kafkalite.mirror.destination import is_cluster
 from kafkalite.mirror.offset_map import OffsetMap, Run
 
@@ -82,7 +81,9 @@ def key_of(place: TopicPartition) -> bytes:
     return f"{place.topic}/{place.partition}".encode()
 
 
-def read_settled(topic: RawTopic, producer: Producer, stop: threading.Event) -> dict[TopicPartition, Progress] | None:
+def read_settled(
+    store: Store, topic: RawTopic, producer: Producer, stop: threading.Event
+) -> dict[TopicPartition, Progress] | None:
     """As `read_progress`, with everything that was committed before the call; None if `stop` is set first.
 
     Mirrors of several sources share the topic, and an open transaction of one hides all later records. So this commits
@@ -93,7 +94,9 @@ def read_settled(topic: RawTopic, producer: Producer, stop: threading.Event) -> 
     deadline = monotonic() + SETTLE_SECONDS
     ends = {barrier.partition: barrier.offset + 1 for barrier in (one.result() for one in sent)}
     for partition, end in ends.items():
-        while topic.end_offsets()[partition] < end:
+        while (stable_end := topic.end_offsets()[partition]) < end:
+            if not is_cluster(store) and _can_read_to(topic, partition, stable_end, end):
+                break
             if monotonic() > deadline:
                 raise KafkaTimeoutError(
                     f"an open transaction in topic {TOPIC!r} of the target has hidden this mirror's progress for "
@@ -101,9 +104,15 @@ def read_settled(topic: RawTopic, producer: Producer, stop: threading.Event) -> 
                 )
             if stop.wait(SETTLE_POLL_SECONDS):
                 return None
-            if not is_cluster(topic._store):  # without a server, nothing else aborts a transaction that has timed out
-                abort_abandoned(topic._engine)
     return read_progress(topic, ends)
+
+
+def _can_read_to(topic: RawTopic, partition: int, start: int, end: int) -> bool:
+    """Return whether the record before `end` is visible.
+
+    Without a server, only a reader that reaches a timed-out transaction aborts it, so polling offsets is not enough.
+    """
+    return any(batch.offsets[-1] == end - 1 for batch in topic.batches(partition, start=start, until=end))
 
 
 def read_progress(topic: RawTopic, ends: Mapping[int, int] | None = None) -> dict[TopicPartition, Progress]:

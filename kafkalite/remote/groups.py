@@ -45,7 +45,7 @@ def _info(cluster: Cluster, group: Any) -> GroupInfo:
     owners = {tuple(place): one.member_id for one in members for place in one.partitions}
     asked = [ConsumerGroupTopicPartitions(group.group_id)]
     (found,) = cluster.ask(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", asked).values()
-    offsets = {(one.topic, one.partition): one.offset for one in found.topic_partitions if one.offset >= 0}
+    offsets = {(one.topic, one.partition): one for one in found.topic_partitions if one.offset >= 0}
     partitions = []
     for name in sorted({place[0] for place in (*owners, *offsets)}):
         partitions += _partitions(cluster, name, owners, offsets)
@@ -63,7 +63,7 @@ def _member(member: Any) -> GroupMember:
     )
 
 
-def _partitions(cluster: Cluster, name: str, owners: dict[Any, str], offsets: dict[Place, int]) -> list[GroupPartition]:
+def _partitions(cluster: Cluster, name: str, owners: dict[Any, str], offsets: dict[Place, Any]) -> list[GroupPartition]:
     """A topic's partitions; none if it was deleted."""
     try:
         topic = cluster.topic(name)
@@ -71,7 +71,8 @@ def _partitions(cluster: Cluster, name: str, owners: dict[Any, str], offsets: di
         return []
     found = []
     for number, (start, end) in cluster.bounds(topic, range(topic.partition_count)).items():
-        at = offsets.get((name, number))
+        commit = offsets.get((name, number))
+        at, metadata = (None, "") if commit is None else (commit.offset, commit.metadata or "")
         lag = None if at is None else max(0, end - at)
-        found.append(GroupPartition(name, number, owners.get((name, number)), at, end, lag, start=start))
+        found.append(GroupPartition(name, number, owners.get((name, number)), at, end, lag, None, start, metadata))
     return found

@@ -122,6 +122,7 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
     ) -> None:
         """With `key` only the records of that key."""
         self._key = key
+        self.timeout: float | None = None
         self._store = store
         """Keeps the store open as long as this iterator is in use."""
         self._cluster = cluster
@@ -171,6 +172,8 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
                 raise self._failure
             self._cluster.use()
             self._fetch(self._consumer or self._begin())
+            if self._follow and self.timeout is not None and not self._runs:
+                raise StopIteration
         if self._is_unidentified and clock.monotonic() - self._identified > IDENTITY_SECONDS:
             for source in self._sources.values():
                 self._cluster.refuse_replaced(source.topic)

@@ -1,12 +1,11 @@
 """What a Kafka cluster cannot do: refused before anything is sent, with what to do instead."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from kafkalite.errors import UnsupportedError
 
 C = TypeVar("C", bound=type)
-SQL: Final = "mirror the topics into a store of kafkalite, and query that"
 
 
 def refused(what: str, instead: str) -> UnsupportedError:

@@ -15,7 +15,7 @@ from kafkalite.local.groups.admin import check_offset
 from kafkalite.local.read.iterators import Batches, Source, check_partition
 from kafkalite.local.transactions.transactional_id import check_transactional_id
 from kafkalite.model import GroupInfo, TopicPartition, Until
-from kafkalite.remote.refusal import SQL, refused, refuses
+from kafkalite.remote.refusal import refused, refuses
 from kafkalite.storage.catalogue import TopicState, check_name
 
 try:
@@ -69,7 +69,7 @@ def connect_to_cluster(
         "check": DISKS,
         "backup": "mirror its topics into a store of kafkalite, and back that up",
         "compact": DISKS,
-        "sql": SQL,
+        "partition_stats": "use topic.beginning_offsets() and topic.end_offsets()",
     }
 )
 class Store(local.Store):
@@ -98,6 +98,10 @@ class Store(local.Store):
         """The cluster's id."""
         self._use()
         return str(self._engine.cluster_id)
+
+    def ping(self) -> None:
+        """Check that the cluster answers."""
+        self.topics()
 
     # Topics
 

@@ -11,7 +11,7 @@ from kafkalite.formats.serde import BatchSerde
 from kafkalite.local.read.iterators import Batches, Source, check_partition, resolve_range
 from kafkalite.model import Headers, Position, RecordMetadata, Until
 from kafkalite.remote.reading import ClusterBatches
-from kafkalite.remote.refusal import SQL, refuse_expectations, refuses
+from kafkalite.remote.refusal import refuse_expectations, refuses
 from kafkalite.remote.sender import one_record
 from kafkalite.storage.catalogue import TopicState
 
@@ -28,7 +28,6 @@ TABLE = "read the topic and keep the last record of each key, or mirror it into 
     {
         "get": TABLE,
         "items": TABLE,
-        "to_arrow": SQL,
         "repartition": "create a topic with more partitions, and copy the records into it",
     }
 )

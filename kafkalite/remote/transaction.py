@@ -97,12 +97,13 @@ class Transaction(local.Transaction):
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        validate: bool = True,
     ) -> Delivery[dict[int, range]]:
         """Add records to the transaction, the fast path."""
         refuse_expectations(expected_end_offset, expected_key_offset)
         with self._lock:
             encoder = self._encoder(topic)
-            columns = encoder.columns(values, keys, headers, timestamps_ms)
+            columns = encoder.columns(values, keys, headers, timestamps_ms, validate=validate)
             return delivery_of(PendingGroup(self._used().send(encoder, columns, partition)))
 
     def _encoder(self, topic: Any) -> TopicEncoder[Any, Any]:

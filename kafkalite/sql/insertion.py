@@ -14,30 +14,40 @@ other parts of a record: `_key`, `_timestamp`, `_headers`, and `_value` for the 
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple, NoReturn
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+from weakref import WeakValueDictionary
 
 import duckdb
 
-from kafkalite import config
-from kafkalite.api.transaction import Transaction
-from kafkalite.errors import OffsetOutOfRangeError, QueryError, UnknownTopicError
-from kafkalite.local.groups.admin import read_offsets
-from kafkalite.local.read.arrow import OWN
-from kafkalite.local.read.chunk import Chunk, ChunkIterator, latest
-from kafkalite.local.read.iterators import source
-from kafkalite.local.transactions.transactional_id import Identity
-from kafkalite.model import GroupMetadata, TopicPartition
+from kafkalite import (
+    ClosedError,
+    GroupMetadata,
+    GroupNotFoundError,
+    GroupPartition,
+    OffsetOutOfRangeError,
+    Producer,
+    ProducerFencedError,
+    QueryError,
+    Store,
+    TopicPartition,
+    TopicSettingsError,
+    Transaction,
+    TransactionStateError,
+)
+from kafkalite.formats.tables.chunk import Chunk, from_batches, latest
+from kafkalite.formats.tables.layout import OWN
+from kafkalite.model import REPEATS
 from kafkalite.sql.aggregation import Groups
-from kafkalite.sql.names import AnyTopic, handle
 from kafkalite.sql.statement import Parameters
 from kafkalite.sql.syntax import Node, quoted
-from kafkalite.storage.handle import StoreHandle
-from kafkalite.storage.maintenance.repartition import REPEATS
-from kafkalite.system import clock
+from kafkalite.sql.topics import RawTopic
 
 LONGEST_TARGET: Final = 200
 """Characters of the target's name that are in a statement's name, which may have 249."""
+NO_TIMESTAMP: Final = -1
 DIGEST_SIZE: Final = 6
 TIME_FORMATS: Final = {
     "TIMESTAMP": "%Y-%m-%dT%H:%M:%S.%f",
@@ -55,6 +65,7 @@ class Results(NamedTuple):
     values: Sequence[bytes | None]
     keys: Sequence[bytes | None]
     timestamps_ms: Sequence[int]
+    """`NO_TIMESTAMP` stands for the time of the append."""
     headers: Sequence[Any]
 
 
@@ -80,9 +91,8 @@ def copied(chunk: Chunk, rows: Sequence[tuple[int, int]]) -> Results:
     places = {place: number for number, place in enumerate(zip(chunk.partitions, chunk.columns.offsets, strict=True))}
     columns = chunk.pick([places[row] for row in rows]).columns
     timestamps_ms = columns.timestamps_ms
-    if min(timestamps_ms, default=0) < 0:  # Kafka clients can send records without a timestamp
-        now = clock.now_ms()
-        timestamps_ms = [now if stamp < 0 else stamp for stamp in timestamps_ms]
+    if min(timestamps_ms, default=0) < NO_TIMESTAMP:  # Kafka clients can send any negative timestamp
+        timestamps_ms = [max(timestamp_ms, NO_TIMESTAMP) for timestamp_ms in timestamps_ms]
     return Results(columns.values, columns.keys, timestamps_ms, columns.headers)
 
 
@@ -116,11 +126,10 @@ def _json(name: str, kind: str) -> str:
 
 def results(rows: Sequence[tuple[Any, ...]]) -> Results:
     """The records that the rows of `as_records` say."""
-    now = clock.now_ms()
     return Results(
         [_encoded(value) for value, *_ in rows],
         [_encoded(key) for _, key, *_ in rows],
-        [now if time in (None, -1) else time for *_, time, _ in rows],  # -1: a record without a timestamp
+        [NO_TIMESTAMP if time is None else time for *_, time, _ in rows],
         [[(name, _encoded(value)) for name, value in (headers or {}).items()] for *_, headers in rows],
     )
 
@@ -129,80 +138,120 @@ def _encoded(text: Any) -> bytes | None:
     return None if text is None else str(text).encode()
 
 
+def _send(transaction: Transaction, topic: RawTopic, records: Results) -> None:
+    """Send the records in order. Those without a timestamp are sent without one, and get the current time."""
+    start = 0
+    for is_missing, run in groupby(records.timestamps_ms, lambda timestamp_ms: timestamp_ms == NO_TIMESTAMP):
+        timestamps_ms = list(run)
+        part = slice(start, start + len(timestamps_ms))
+        transaction.send_many(
+            topic,
+            records.values[part],
+            keys=records.keys[part],
+            timestamps_ms=None if is_missing else timestamps_ms,
+            headers=records.headers[part],
+        )
+        start = part.stop
+
+
 class Insertion:
-    """The transactions of one statement, from a topic into another one."""
+    """The transactions of one statement, from a source topic into a target topic."""
 
-    def __init__(self, store: StoreHandle, name: str, topic: AnyTopic, target: str) -> None:
+    def __init__(self, store: Store, name: str, source: RawTopic, target: str) -> None:
         self._store = store
-        self._engine = store._engine
         self._name = name
-        self._topic = topic
-        self._target = self._opened(target, topic.partition_count, {})
-        self._groups: AnyTopic | None = None
-        self._settings = config.defaults("producer")
-        self._identity = Identity(self._engine, name)
+        self._source = source
+        self._target = self._open_or_create(target, partitions=source.partition_count)
+        self._groups: RawTopic | None = None
+        self._producer: Producer | None = None
+        self._is_fenced = False
         self.metadata = ""
-        """What the statement has to know when it goes on. It is committed with its offsets."""
+        """The state that the statement needs to resume. It is committed with the offsets."""
 
-    def _opened(self, name: str, partitions: int, settings: Mapping[str, Any]) -> AnyTopic:
-        """A topic, which is created if it is missing."""
-        try:
-            return handle(self._store, name, ())
-        except UnknownTopicError:
-            self._engine.create_topic(name, partitions, settings)
-            return handle(self._store, name, ())
+    def _open_or_create(self, name: str, **settings: Any) -> RawTopic:
+        if name not in self._store.topics():
+            with suppress(TopicSettingsError):  # another process created it first
+                self._store.topic(name, **settings)
+        return self._store.topic(name, create=False)
 
     def begin(self, *, has_groups: bool) -> tuple[dict[int, int], Groups]:
-        """Take over the statement. Return the offsets from which it goes on, and the groups that it has kept."""
-        self._identity.claim(self._settings["max_block_ms"] / 1000)
-        found = read_offsets(self._engine, self._name)
-        committed = {place.partition: one for place, one in found.items() if place.topic == self._topic.name}
-        if any(one.metadata == REPEATS for one in committed.values()):
+        """Fence earlier runs of the statement. Return the offsets to resume from, and the saved groups."""
+        key = id(self._store), self._name
+        previous, _running[key] = _running.get(key), self
+        if previous is not None:
+            previous.fence()
+        self._producer = self._store.producer(transactional_id=self._name)
+        committed = self._committed()
+        if any(one.metadata == REPEATS for one in committed):
             raise OffsetOutOfRangeError(
-                f"topic {self._topic.name!r} was repartitioned while this statement was behind, so it would process "
+                f"topic {self._source.name!r} was repartitioned while this statement was behind, so it would process "
                 f"some records twice. To start over, delete the group {self._name!r} and the topic "
                 f"{self._target.name!r}. To accept the duplicates, commit the group's offsets again with "
                 "store.alter_offsets()"
             )
-        self.metadata = next((one.metadata for one in committed.values() if one.metadata), "")
-        offsets = {number: one.offset for number, one in committed.items()}
+        self.metadata = next((one.metadata for one in committed if one.metadata), "")
+        offsets = {one.partition: one.committed for one in committed if one.committed is not None}
         if not has_groups:
             return offsets, {}
-        if offsets and self._name not in self._engine.topic_names():  # somebody has deleted the groups
-            offsets = self._topic.beginning_offsets()
+        if offsets and self._name not in self._store.topics():  # the saved groups were deleted
+            offsets = self._source.beginning_offsets()
             self.commit(NOTHING, {}, offsets)
-        self._groups = self._opened(self._name, 1, {"cleanup_policy": "compact"})
-        groups = self._kept(self._groups)
-        if groups and not offsets:  # somebody has deleted the consumer group, to begin anew
+        self._groups = self._open_or_create(self._name, partitions=1, cleanup_policy="compact")
+        groups: Groups = {}
+        for _, columns in latest(from_batches(self._groups.batches())):
+            groups.update(zip(columns.keys, columns.values, strict=True))
+        if groups and not offsets:  # the consumer group was deleted, to start over
             self.commit(NOTHING, dict.fromkeys(groups), {})
             groups = {}
         return offsets, groups
 
-    def _kept(self, topic: AnyTopic) -> Groups:
-        whole = source(self._engine, topic._state, topic.key_serde, topic.value_serde, None, "earliest", "end")
-        chunks = latest(ChunkIterator(self._engine, [whole], store=self._store))
-        return {key: value for _, columns in chunks for key, value in zip(columns.keys, columns.values, strict=True)}
+    def _committed(self) -> list[GroupPartition]:
+        try:
+            (group,) = self._store.groups(self._name)
+        except GroupNotFoundError:
+            return []
+        return [one for one in group.partitions if one.topic == self._source.name]
 
-    def commit(self, found: Results, groups: Groups, positions: Mapping[int, int]) -> None:
-        """Commit results, changed groups and the next offsets to read. Raises `ProducerFencedError` when another
-        process has taken over, `OffsetOutOfRangeError` or `UnknownTopicError` when the topic was repartitioned or
-        deleted since the records were read.
+    def commit(self, records: Results, groups: Groups, positions: Mapping[int, int]) -> None:
+        """Atomically commit result records, changed groups, and the next offsets to read.
+
+        Raises:
+            ProducerFencedError: Another run of the statement has taken over.
+            OffsetOutOfRangeError: The source was repartitioned after the records were read.
+            UnknownTopicError: The source was deleted after the records were read.
         """
-        with Transaction(self._engine, _no_name, self._settings, identity=self._identity) as transaction:
-            if found.values:
-                transaction.send_many(
-                    self._target,
-                    found.values,
-                    keys=found.keys,
-                    timestamps_ms=found.timestamps_ms,
-                    headers=found.headers,
-                )
-            if groups and self._groups is not None:
-                transaction.send_many(self._groups, list(groups.values()), keys=list(groups))
-            offsets = {TopicPartition(self._topic.name, number): offset for number, offset in positions.items()}
-            transaction.send_offsets(offsets, GroupMetadata(self._name), metadata=dict.fromkeys(offsets, self.metadata))
-            self._engine.current(self._topic._state)  # the offsets name their topic, and a new one may have that name
+        assert self._producer is not None
+        offsets = {TopicPartition(self._source.name, number): offset for number, offset in positions.items()}
+        try:
+            with self._producer.transaction() as transaction:
+                self._check_not_fenced()
+                _send(transaction, self._target, records)
+                if groups and self._groups is not None:
+                    transaction.send_many(self._groups, list(groups.values()), keys=list(groups))
+                metadata = dict.fromkeys(offsets, self.metadata)
+                transaction.send_offsets(offsets, GroupMetadata(self._name), metadata=metadata)
+                _ = self._source.partition_count  # raises if the name in the offsets now belongs to another topic
+        except (ClosedError, TransactionStateError):
+            self._check_not_fenced()
+            raise
+
+    def fence(self) -> None:
+        """Prevent further commits. A commit in progress is either aborted or complete when this returns."""
+        self._is_fenced = True
+        self.close()
+
+    def _check_not_fenced(self) -> None:
+        if self._is_fenced:
+            raise ProducerFencedError(f"statement {self._name!r} was started again, and the new run has taken over")
+
+    def close(self) -> None:
+        """Close the producer."""
+        if self._producer is not None:
+            self._producer.close()
 
 
-def _no_name(name: str) -> NoReturn:
-    raise AssertionError(f"{name}: topics are given as handles")
+_running: Final[WeakValueDictionary[tuple[int, str], Insertion]] = WeakValueDictionary()
+"""The latest run of each statement on each `Store`.
+
+The producers of one `Store` share their claim of a transactional id, so they do not fence each other.
+"""

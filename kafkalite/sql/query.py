@@ -1,64 +1,62 @@
-"""Run a query over topics: each topic that it names is a table."""
+"""Prepares a query over topics. Each topic that it refers to becomes a table."""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, TypeVar
 
 import duckdb
 
-from kafkalite.errors import QueryError, UnsupportedError
-from kafkalite.local.read.arrow import OWN, layout
-from kafkalite.local.read.iterators import source
-from kafkalite.sql import changes
+from kafkalite import QueryError, Store, UnsupportedError
+from kafkalite.formats.tables.layout import OWN
+from kafkalite.formats.tables.readers import offset_ranges
+from kafkalite.sql.changes import StreamingQuery
 from kafkalite.sql.database import Guard, add_table, connect
-from kafkalite.sql.names import AnyTopic, explained, handle, mentioned
-from kafkalite.sql.result import QueryResult, Row, row_type
 from kafkalite.sql.statement import Parameters, emitting, words
 from kafkalite.sql.stored import StoredRecords
 from kafkalite.sql.table import ColumnTypeError, TopicTable
-from kafkalite.storage.handle import StoreHandle
+from kafkalite.sql.topics import AnyTopic, SourceTopic, referenced_topics, with_hint
 
 T = TypeVar("T")
 
-READING: Final = ("SELECT", "EXPLAIN")
-"""The kinds of statements that only read."""
-FETCHED: Final = 1000
-"""Rows that are taken from DuckDB at one time."""
-TOPICS: Final = "SELECT unnest(?::VARCHAR[]) AS name"
-"""What SHOW TABLES means here. DuckDB has only the tables that a query names."""
+READ_ONLY_STATEMENTS: Final = ("SELECT", "EXPLAIN")
+FETCH_ROWS: Final = 1000
+"""The number of rows to fetch from DuckDB at a time."""
+SHOW_TABLES: Final = "SELECT unnest(?::VARCHAR[]) AS name"
+"""Replaces SHOW TABLES, because DuckDB has only the tables that a query refers to."""
+TABLE_METHODS: Final = {"arrow": "to_arrow_table", "pandas": "df", "polars": "pl"}
+"""The method of a DuckDB relation that returns each kind of table."""
 
 
 def run(
-    store: StoreHandle,
-    query: str,
-    parameters: Parameters,
-    topics: Sequence[AnyTopic],
-) -> QueryResult:
-    """Run one statement. `topics` are handles with the types to read them by."""
+    store: Store, query: str, parameters: Parameters, handles: Sequence[AnyTopic]
+) -> "StoredQuery | StreamingQuery":
+    """Prepare one statement. `handles` provide the key and value types of their topics."""
     statement = emitting(query)
     if statement is not None:
-        return changes.run(store, statement, parameters, topics)
+        return StreamingQuery(store, statement, parameters, handles)
     if [word.text.upper() for word in words(query) if word.text != ";"] == ["SHOW", "TABLES"]:
-        query, parameters = TOPICS, [sorted(store._engine.topic_names())]
-    stored, unknown = _StoredQuery(query, parameters), list[str]()
+        query, parameters = SHOW_TABLES, [store.topics()]
+    stored, empty_topics = StoredQuery(query, parameters), list[str]()
     try:
-        stored.guard(lambda: _refuse_writing(stored.database, query))
-        said = [word.text for word in words(query)]
-        for name in mentioned(store, said):
-            topic = handle(store, name, topics)
-            stored.tables[name] = _table(store, topic, has_value="_value" in query.lower())
-            if not set(stored.tables[name].columns) - set(OWN) and topic.end_offsets() == topic.beginning_offsets():
-                unknown.append(name)
-            is_alone = sum(word.strip('"').lower() == name.lower() for word in said) == 1
-            stored.has_fixed_order = len(stored.tables) == 1 and is_alone and not topic._state.is_compacted
+        stored.guard(lambda: _check_read_only(stored.database, query))
+        tokens = [word.text for word in words(query)]
+        for name in referenced_topics(store, tokens):
+            topic = SourceTopic(store, name, handles)
+            records = StoredRecords(topic)
+            stored.tables[name] = TopicTable(topic.layout(has_value="_value" in query.lower()), records)
+            if not set(stored.tables[name].columns) - set(OWN) and not any(offset_ranges(topic.raw).values()):
+                empty_topics.append(name)
+            occurs_once = sum(token.strip('"').lower() == name.lower() for token in tokens) == 1
+            stored.has_fixed_order = len(stored.tables) == 1 and occurs_once and not topic.is_compacted
         stored.bind()
     except QueryError as error:
-        raise explained(store, query, error, unknown) from error.__cause__
-    columns = stored.relation.columns
-    return QueryResult(columns, stored.rows(row_type(columns)), stored.table)
+        raise with_hint(store, query, error, empty_topics) from error.__cause__
+    return stored
 
 
-class _StoredQuery:
-    """A query over what is there. It begins again when a column turns out to need another type."""
+class StoredQuery:
+    """A query over the existing records. It restarts when a column turns out to need a wider type."""
+
+    is_endless = False
 
     def __init__(self, query: str, parameters: Parameters) -> None:
         self._query, self._parameters = query, parameters
@@ -66,22 +64,24 @@ class _StoredQuery:
         self._cursor = self.database.cursor()
         self.guard = Guard(self.database, self._cursor)
         self.tables: dict[str, TopicTable] = {}
-        self.relation: Any = None
+        self.columns: Sequence[str] = ()
+        self._relation: Any = None
         self.has_fixed_order = False
-        """Whether a second run returns the same rows in the same order: of one topic, as records are only added."""
+        """Whether a second run returns the same rows in the same order, as it does for one append-only topic."""
 
     def bind(self) -> None:
-        """Let DuckDB check the query against the tables."""
+        """Have DuckDB check the query against the tables."""
         self.guard.tables = list(self.tables.values())
 
-        def bound() -> Any:
+        def relation() -> Any:
             for name, table in self.tables.items():
                 add_table(self.database, name, table)
             return self.database.sql(self._query, params=self._parameters)
 
-        self.relation = self.guard(bound)
+        self._relation = self.guard(relation)
+        self.columns = self._relation.columns
 
-    def _complete(self, call: Callable[[], T]) -> T:
+    def _with_widening(self, call: Callable[[], T]) -> T:
         while True:
             try:
                 return self.guard(call)
@@ -93,53 +93,45 @@ class _StoredQuery:
             table.widen()
         self.bind()
 
-    def rows(self, make: Callable[[Any], Row]) -> Iterator[Row]:
-        """The result, a part at a time."""
+    def rows(self) -> Iterator[tuple[Any, ...]]:
+        """Run the query, and yield its rows."""
         returned = 0
 
-        def begin() -> list[Any]:
+        def execute() -> list[Any]:
             self._cursor.execute(self._query, self._parameters)
-            for _ in range(returned // FETCHED):
-                self._cursor.fetchmany(FETCHED)
-            return self._cursor.fetchmany(FETCHED)
+            for _ in range(returned // FETCH_ROWS):
+                self._cursor.fetchmany(FETCH_ROWS)
+            return self._cursor.fetchmany(FETCH_ROWS)
 
-        found = self._complete(begin)
-        while found:
-            yield from map(make, found)
-            returned += len(found)
+        rows = self._with_widening(execute)
+        while rows:
+            yield from rows
+            returned += len(rows)
             try:
-                found = self.guard(lambda: self._cursor.fetchmany(FETCHED))
+                rows = self.guard(lambda: self._cursor.fetchmany(FETCH_ROWS))
             except ColumnTypeError:
                 if not self.has_fixed_order:
                     raise
                 self._widen()
-                found = self._complete(begin)
+                rows = self._with_widening(execute)
 
-    def table(self, method: str) -> Any:
-        """The result as this method of DuckDB's relations returns it."""
+    def table(self, table_format: str) -> Any:
+        """Run the query, and return an Arrow, pandas or Polars table."""
 
-        def call() -> Any:
-            return getattr(self.relation, method)()  # of the relation that is there when it is called
+        def convert() -> Any:
+            return getattr(self._relation, TABLE_METHODS[table_format])()  # widening replaces the relation
 
-        return self._complete(call)
+        return self._with_widening(convert)
 
 
-def _refuse_writing(database: duckdb.DuckDBPyConnection, query: str) -> None:
-    """Raise unless it is one statement that only reads."""
+def _check_read_only(database: duckdb.DuckDBPyConnection, query: str) -> None:
+    """Raise unless the query is a single read-only statement."""
     kinds = [statement.type.name for statement in database.extract_statements(query)]
     if len(kinds) != 1:
-        raise QueryError(f"there are {len(kinds)} statements in {query!r}: give one")
+        raise QueryError(f"there are {len(kinds)} statements in {query!r}: pass exactly one")
     if kinds[0] == "INSERT":
         raise UnsupportedError(
             "INSERT INTO topic SELECT … is supported if it ends in EMIT CHANGES (`kafkalite sql --once` stops it)"
         )
-    if kinds[0] not in READING:
-        raise UnsupportedError(f"{kinds[0]} is not supported: a query only reads")
-
-
-def _table(store: StoreHandle, topic: AnyTopic, *, has_value: bool) -> TopicTable:
-    """What a topic has now. A compacted topic is its latest state."""
-    engine, state = store._engine, topic._state
-    whole = source(engine, state, topic.key_serde, topic.value_serde, None, "earliest", "end")
-    columns = layout(engine, whole, store, has_value=has_value, may_widen=True)
-    return TopicTable(columns, StoredRecords(engine, whole, store, is_latest=state.is_compacted))
+    if kinds[0] not in READ_ONLY_STATEMENTS:
+        raise UnsupportedError(f"{kinds[0]} is not supported: queries are read-only")

@@ -1,65 +1,76 @@
-"""The records that a topic has, for a query: the partitions, offsets and times in which its condition is possible."""
+"""Scans a topic for a query, skipping the partitions, offsets and timestamps that its condition excludes."""
 
+from bisect import bisect_left
 from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Final
 
-from kafkalite.local.read import log_reader
-from kafkalite.local.read.arrow import EARLIEST_MS, LATEST_MS
-from kafkalite.local.read.chunk import Chunk, ChunkIterator, latest
-from kafkalite.local.read.iterators import Range, Source
-from kafkalite.local.read.table import latest_of_all
+from kafkalite.formats.tables.chunk import Chunk, from_batches, from_records, latest
+from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS
+from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.sql.table import Condition
-from kafkalite.storage.engine import Engine
+from kafkalite.sql.topics import RawTopic, SourceTopic
+
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class StoredRecords:
-    """The records of a topic up to its end, or with `is_latest` the last record of each key."""
+    """The records that a topic has when the query is prepared. For a compacted topic, the last record of each key."""
 
-    def __init__(self, engine: Engine, source: Source, store: object, *, is_latest: bool) -> None:
-        self._engine = engine
-        self._source = source
-        self._store = store
-        self._is_latest = is_latest
+    def __init__(self, topic: SourceTopic) -> None:
+        self._topic = topic
+        self._ranges = offset_ranges(topic.raw)
 
     def __call__(self, condition: Condition | None) -> Iterable[Chunk]:
-        """Read what a condition allows."""
-        source = self._source
-        if self._is_latest and source.topic.settings["key_index"]:
-            return ChunkIterator(self._engine, [latest_of_all(self._engine, source)], store=self._store)
+        """Read the records that may satisfy a condition."""
+        topic, ranges = self._topic, self._ranges
+        if topic.is_compacted and topic.has_key_index:
+            return from_records(topic.raw.items())
         if condition is not None:
-            ranges = [narrowed(self._engine, source, one, condition) for one in source.ranges]
-            source = source._replace(ranges=[one for one in ranges if one.start != one.end])
-        if self._is_latest:
-            # To the very end: compaction may remove a record as soon as its key has a later one.
-            endless = [one._replace(end=None) for one in source.ranges]
-            return latest(ChunkIterator(self._engine, [source._replace(ranges=endless)], store=self._store))
-        return ChunkIterator(self._engine, [source], store=self._store)
+            ranges = prune(topic.raw, ranges, condition)
+        if not topic.is_compacted:
+            return from_batches(read_ranges(topic.raw, ranges))
+        # Read past the original end: compaction may remove a record as soon as its key has a later one.
+        unbounded = {partition: range(offsets.start, MAX_OFFSET) for partition, offsets in ranges.items() if offsets}
+        return latest(from_batches(read_ranges(topic.raw, unbounded)))
 
 
-def narrowed(engine: Engine, source: Source, wanted: Range, condition: Condition) -> Range:
-    """Leave out the beginning and the end of a range, as far as no record there can fulfil a condition.
+def prune(topic: RawTopic, ranges: dict[int, range], condition: Condition) -> dict[int, range]:
+    """Remove the offsets at both ends of each range whose records cannot satisfy a condition.
 
-    The index has the greatest timestamp up to each batch. So a lower limit of time leaves out the beginning; an upper
-    limit leaves out nothing, since later records may have earlier times.
+    A lower bound on the timestamp moves the start. An upper bound removes nothing, since timestamps need not be in
+    order. A range that is excluded entirely becomes empty at its end.
     """
-    partition, start, end = wanted
-    assert end is not None
-    low, high = start, end
-    while low < high:
-        middle = (low + high) // 2
-        row = log_reader.batch_at(engine, source.topic, partition, middle)
-        if (
-            row is not None
-            and row.last_offset < end
-            and not condition.may_hold(partition, start, row.last_offset + 1, EARLIEST_MS, row.max_timestamp)
-        ):
-            low = row.last_offset + 1
-        else:
-            high = middle
-    first, high = low, end
-    while low < high:
-        middle = (low + high) // 2
-        if condition.may_hold(partition, middle, end, EARLIEST_MS, LATEST_MS):
-            low = middle + 1
-        else:
-            high = middle
-    return Range(partition, first, high)
+    pruned = {partition: _prune_offsets(partition, offsets, condition) for partition, offsets in ranges.items()}
+    min_timestamp_ms = _min_timestamp_ms(condition) if "_timestamp" in condition.names else 0
+    if min_timestamp_ms:
+        since = EPOCH + timedelta(milliseconds=min_timestamp_ms)
+        for partition, offsets in pruned.items():
+            if offsets:
+                batch = next(topic.batches(partition, start=since), None)
+                start = offsets.stop if batch is None else batch.offsets[0]
+                pruned[partition] = offsets[max(0, start - offsets.start) :]
+    return pruned
+
+
+def _prune_offsets(partition: int, offsets: range, condition: Condition) -> range:
+    def may_hold(start: int, end: int) -> bool:
+        return condition.may_hold(partition, start, end, EARLIEST_MS, LATEST_MS)
+
+    if not offsets:
+        return offsets
+    if not may_hold(offsets.start, offsets.stop):
+        return range(offsets.stop, offsets.stop)
+    if "_offset" not in condition.names:
+        return offsets
+    rest = offsets[bisect_left(offsets, True, key=lambda last: may_hold(offsets.start, last + 1)) :]
+    return rest[: bisect_left(rest, True, key=lambda start: not may_hold(start, rest.stop))]
+
+
+def _min_timestamp_ms(condition: Condition) -> int:
+    """Return a lower bound on the timestamps that can satisfy a condition, or 0 if there is no positive one."""
+
+    def may_hold(last_ms: int) -> bool:
+        return condition.may_hold(None, 0, MAX_OFFSET, EARLIEST_MS, last_ms)
+
+    return 0 if may_hold(0) else bisect_left(range(LATEST_MS), True, key=may_hold)

@@ -1,55 +1,56 @@
-"""The records of a topic as they come: a table that has one chunk at a time."""
+"""A topic that a streaming query follows: a table that holds one chunk at a time."""
 
+import logging
 from collections.abc import Iterator, Mapping
-from typing import Any
+from contextlib import suppress
+from typing import Final
 
-from kafkalite.errors import OffsetOutOfRangeError
-from kafkalite.formats.serde.typed import TypedSerde
-from kafkalite.local.read import log_reader
-from kafkalite.local.read.arrow import layout
-from kafkalite.local.read.chunk import Chunk, ChunkIterator
-from kafkalite.local.read.iterators import Range, Source, source
-from kafkalite.log import log
-from kafkalite.sql.names import AnyTopic
-from kafkalite.sql.stored import narrowed
+from kafkalite import CorruptRecordError, OffsetOutOfRangeError
+from kafkalite.formats.tables.chunk import Chunk, Follower, from_batches
+from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
+from kafkalite.model import REPARTITION_GAP
+from kafkalite.sql.stored import prune
 from kafkalite.sql.table import Condition, TopicTable
-from kafkalite.storage.handle import StoreHandle
-from kafkalite.system.clock import Deadline
+from kafkalite.sql.topics import SourceTopic
+
+log: Final = logging.getLogger("kafkalite.sql")
+log.addHandler(logging.NullHandler())
+
+PROBE_OFFSETS: Final = 100
+"""How close to the end of a partition `lag` first searches for an unread record."""
 
 
-class TopicStream(Iterator[Chunk]):
-    """A topic that is followed. It has a table once its columns are known."""
+class TopicStream:
+    """Reads a topic chunk by chunk, and tracks its positions. It has a table once its columns are known."""
 
-    def __init__(self, store: StoreHandle, topic: AnyTopic, *, has_value: bool, may_skip: bool) -> None:
-        """With `may_skip`, `begin` leaves out what the condition of the last query excludes for ever."""
-        self._may_skip = may_skip
-        self._store = store
-        self._engine = store._engine
+    def __init__(self, topic: SourceTopic, *, has_value: bool, may_skip: bool) -> None:
+        """With `may_skip`, `seek` skips the records that the condition of the last scan excludes."""
         self.topic = topic
-        self._has_value = has_value
         self.chunk: Chunk | None = None
-        """What the table has now."""
+        """The current contents of the table."""
         self.positions: dict[int, int] = {}
         """The next offset to read, by partition."""
+        self._raw = topic.raw
+        self._has_value = has_value
+        self._may_skip = may_skip
         self._condition: Condition | None = None
         self._table: TopicTable | None = None
-
-    def _whole(self) -> Source:
-        topic = self.topic
-        return source(self._engine, topic._state, topic.key_serde, topic.value_serde, None, "earliest", "end")
+        self._follower: Follower | None = None
+        self._unread: tuple[int, int] | None = None
+        """The partition and offset of the record that `lag` last found."""
 
     def has_columns(self) -> bool:
-        """Whether the columns are known: by the topic's type, or by a record."""
-        serde = self.topic.value_serde
-        is_typed = isinstance(serde, TypedSerde) and serde.tp is not Any
-        return is_typed or any(one.start != one.end for one in self._whole().ranges)
+        """Return whether the columns are known, from the topic's type or from a record."""
+        return self.topic.declares_fields or any(offset_ranges(self._raw).values())
 
     def wait_for_columns(self) -> None:
         """Wait for the first record, unless the columns are known."""
-        self._engine.wakeup.wait(self.topic._state.log_ids, self.has_columns, Deadline(None))
+        if not self.has_columns():
+            with suppress(OffsetOutOfRangeError):  # it was removed immediately
+                next(self._raw.batches(until=None))
 
     def table(self) -> TopicTable:
-        """The table of the chunk, always the same one."""
+        """Return the table that holds `chunk`. Every call returns the same object."""
         if self._table is not None:
             return self._table
 
@@ -57,58 +58,94 @@ class TopicStream(Iterator[Chunk]):
             self._condition = condition
             return [] if self.chunk is None else [self.chunk]
 
-        columns = layout(self._engine, self._whole(), self._store, has_value=self._has_value, may_widen=True)
-        self._table = TopicTable(columns, chunks)
+        self._table = TopicTable(self.topic.layout(has_value=self._has_value), chunks)
         return self._table
 
-    def begin(self, offsets: Mapping[int, int], *, follow: bool = True) -> None:
-        """Begin at these offsets, or with the first records. Without `follow`, the stream ends where the topic does.
+    def seek(self, offsets: Mapping[int, int]) -> None:
+        """Continue at these offsets, and at the log start offset in all other partitions.
 
-        Where retention has removed an offset, it begins at the log start offset, as a consumer group does by default.
-        Raises `OffsetOutOfRangeError` for an offset from before a repartition, or beyond the end.
+        An offset that retention has removed is reset to the log start offset, as in a consumer group by default.
+
+        Raises:
+            OffsetOutOfRangeError: An offset is from before a repartition, or beyond the end of its partition.
         """
-        whole = self._whole()
-        ranges = []
-        for one in whole.ranges:
-            found = one._replace(start=self._valid(one, offsets.get(one.partition, one.start)))
-            if self._condition is not None and self._may_skip:
-                found = narrowed(self._engine, whole, found, self._condition)
-            ranges.append(Range(one.partition, found.start, None))
-        self.positions = {one.partition: one.start for one in ranges}
-        wanted = whole._replace(ranges=ranges, grows=follow)
-        self._chunks = ChunkIterator(self._engine, [wanted], follow=follow, store=self._store)
+        ranges = {
+            partition: range(self._checked(partition, available, offsets.get(partition)), available.stop)
+            for partition, available in offset_ranges(self._raw).items()
+        }
+        if self._condition is not None and self._may_skip:
+            ranges = prune(self._raw, ranges, self._condition)
+        self.positions = {partition: remaining.start for partition, remaining in ranges.items()}
+        self._follower = None
 
-    def _valid(self, available: Range, offset: int) -> int:
-        partition, start, end = available
-        self.topic._state.refuse_stale(partition, offset)
-        if end is not None and offset > end:
+    def _checked(self, partition: int, available: range, offset: int | None) -> int:
+        if offset is None:
+            return available.start
+        if available.start - offset >= REPARTITION_GAP:
+            raise OffsetOutOfRangeError(
+                f"offset {offset} of topic {self.topic.name!r}, partition {partition} is from before the topic was "
+                f"repartitioned, and its offsets now start at {available.start}: run the statement again"
+            )
+        if offset > available.stop and offset > (end := self._raw.end_offsets("read_uncommitted")[partition]):
             raise OffsetOutOfRangeError(
                 f"the statement's offset {offset} is beyond topic {self.topic.name!r}, partition {partition}, which "
                 f"ends at {end}: set it with `kafkalite group reset`"
             )
-        if offset < start:
-            log().warning(
+        if offset < available.start:
+            log.warning(
                 "topic %r, partition %d: offsets %d to %d were removed before the statement read them",
-                self.topic.name, partition, offset, start - 1,
+                self.topic.name, partition, offset, available.start - 1,
             )  # fmt: skip
-        return max(offset, start)
+        return max(offset, available.start)
 
-    def is_overtaken(self) -> bool:
-        """Whether a position lies before its log start offset: records were removed, or the topic was repartitioned."""
-        return any(self.positions.get(one.partition, one.start) < one.start for one in self._whole().ranges)
+    def is_out_of_range(self) -> bool:
+        """Return whether a position is below its log start offset, after retention or a repartition."""
+        starts = self._raw.beginning_offsets()
+        return any(self.positions.get(partition, start) < start for partition, start in starts.items())
 
-    def __next__(self) -> Chunk:
-        """Wait for the next chunk, and put it into the table."""
-        self.chunk = next(self._chunks)
-        self.positions |= {
-            number: offset + 1 for number, offset in zip(self.chunk.partitions, self.chunk.columns.offsets, strict=True)
-        }
-        return self.chunk
+    def catch_up(self) -> Iterator[Chunk]:
+        """Load each chunk up to the end of the topic into the table, and yield it."""
+        self.seek(self.positions)
+        ranges = {partition: range(offset, MAX_OFFSET) for partition, offset in self.positions.items()}
+        return map(self._load, from_batches(read_ranges(self._raw, ranges)))
+
+    def next_chunk(self) -> Chunk:
+        """Wait for the next chunk, and load it into the table."""
+        while True:
+            if self._follower is None:
+                self._follower = Follower(self._raw, self.positions)
+            elif self._raw.partition_count > len(self.positions) and not self.is_out_of_range():
+                self.seek(self.positions)  # partitions were added; after a repartition, the follower raises instead
+                continue
+            if (chunk := self._follower.poll()) is not None:
+                return self._load(chunk)
+
+    def _load(self, chunk: Chunk) -> Chunk:
+        self.chunk = chunk
+        last_offsets = dict(zip(chunk.partitions, chunk.columns.offsets, strict=True))
+        self.positions |= {partition: offset + 1 for partition, offset in last_offsets.items()}
+        return chunk
 
     def lag(self) -> int:
-        """How many offsets are still to be read, apart from those of open transactions."""
-        state, lag = self.topic._state, 0
-        for number, (start, end) in log_reader.bounds(self._engine, state, range(self.topic.partition_count)).items():
-            offset = max(start, self.positions.get(number, 0))
-            lag += log_reader.lag(self._engine, state, number, offset, end, counts_undecided=False)
-        return lag
+        """Return the number of offsets before the last stable offsets that are unread, or 0 if none has a record.
+
+        The last offsets of a partition may belong to a transaction marker, or to aborted or compacted records.
+        """
+        ranges = {
+            partition: range(max(offsets.start, self.positions.get(partition, 0)), offsets.stop)
+            for partition, offsets in offset_ranges(self._raw).items()
+        }
+        return sum(map(len, ranges.values())) if self._has_record(ranges) else 0
+
+    def _has_record(self, ranges: dict[int, range]) -> bool:
+        """Search near the ends first: a record there answers all calls until the stream has read it."""
+        if self._unread is not None and self._unread[1] in ranges.get(self._unread[0], ()):
+            return True
+        tails = {partition: offsets[-PROBE_OFFSETS:] for partition, offsets in ranges.items()}
+        heads = {partition: offsets[:-PROBE_OFFSETS] for partition, offsets in ranges.items()}
+        try:
+            batch = next(read_ranges(self._raw, tails), None) or next(read_ranges(self._raw, heads), None)
+        except (CorruptRecordError, OffsetOutOfRangeError):  # the next read reports it
+            return True
+        self._unread = None if batch is None else (batch.partition, batch.offsets[-1])
+        return batch is not None

@@ -17,9 +17,9 @@ import pyarrow.dataset as ds
 from pyarrow.fs import LocalFileSystem
 
 from kafkalite.errors import QueryError
-from kafkalite.local.read.arrow import EARLIEST_MS, LATEST_MS, OWN, Layout
-from kafkalite.local.read.chunk import Chunk
-from kafkalite.local.read.fields import REAL
+from kafkalite.formats.tables.chunk import Chunk
+from kafkalite.formats.tables.fields import REAL
+from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, OWN, Layout
 
 PLACE: Final = ""
 """The column with a row's place in its chunk. No field has this name."""

@@ -337,16 +337,20 @@ class TopicEncoder(Generic[K, V]):
         keys: Iterable[K | None] | None = None,
         headers: Iterable[Headers] | None = None,
         timestamps_ms: Iterable[int] | None = None,
+        *,
+        validate: bool = True,
     ) -> "RawColumns":
         """Serialize and check whole columns; raises the error of the first record at fault."""
         given = values if isinstance(values, list | tuple) else list(values)
         count = len(given)
         raw = self._value.serialize_many(given)
         raw_keys = None if keys is None else self._key.serialize_many(_as_long(keys, count, "keys"))
-        if count and self.state.is_compacted and (raw_keys is None or None in raw_keys):
+        if validate and count and self.state.is_compacted and (raw_keys is None or None in raw_keys):
             self.refuse_missing_key()
         pairs = None if headers is None else [header_tuple(one) for one in _as_long(headers, count, "headers")]
         stamps = None if timestamps_ms is None else _as_long(timestamps_ms, count, "timestamps_ms")
+        if not validate and (stamps is None or _are_int64(stamps)):
+            return RawColumns(raw, raw_keys, pairs, stamps)
         if (
             stamps is not None
             and count
@@ -462,6 +466,10 @@ class RawColumns:
                 return self.values, self.keys, base, None, self.headers
             return self.values, self.keys, base, [stamp - base for stamp in self.stamps], self.headers
         return self.values, self.keys, clock.now_ms(), None, self.headers
+
+
+def _are_int64(numbers: Sequence[Any]) -> bool:
+    return set(map(type, numbers)) == {int} and min(numbers) >= -INT64_LIMIT and max(numbers) < INT64_LIMIT
 
 
 def _bytes_of(column: Sequence[bytes | None]) -> int:

@@ -64,25 +64,25 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "re2": {"server.patterns": "the regular expressions of clients (extra `wire`)"},
     "msgspec": {
         "formats.serde": "typed JSON and MessagePack, imported when a typed topic is first used",
-        "local.read.arrow": "decodes the fields that a query needs",
-        "local.read.fields": "finds the fields of types and of JSON",
-        "local.read.registered": "reads and writes JSON",
+        "formats.tables": "infers fields, and decodes those that a query needs",
     },
     "pyarrow": {
-        "local.read.arrow": "records as Arrow (extra `sql`)",
-        "local.read.fields": "the types of its columns",
-        "api.topic": "`to_arrow`, imported when used",
-        "sql": "topics are datasets of Arrow",
-        "aio.query_result": "the type of a result as a table of it",
+        "formats.tables.layout": "converts records to Arrow (extra `sql`)",
+        "formats.tables.fields": "the types of its columns",
+        "api.arrow": "`Topic.to_arrow`, imported when used",
+        "api.topic": "the return type of `to_arrow`",
+        "api.query_result": "the return type of `arrow`",
+        "aio.query_result": "as `api.query_result`",
+        "sql": "topics are Arrow datasets",
     },
-    "pandas": {"sql.result": "the type of a result as a table of it", "aio.query_result": "as `sql.result`"},
-    "polars": {"sql.result": "as `pandas`", "aio.query_result": "as `pandas`"},
+    "pandas": {"api.query_result": "the return type of `df`", "aio.query_result": "as `api.query_result`"},
+    "polars": {"api.query_result": "the return type of `pl`", "aio.query_result": "as `api.query_result`"},
     "duckdb": {"sql": "runs the queries (extra `sql`)"},
     "typing_extensions": {"formats.serde": "TypeForm, which only type checkers see"},
     "confluent_kafka": {"remote": "the client of Kafka clusters (extra `kafka`)"},
     "fastavro": {
         "registry.avro": "checks Avro schemas (extra `registry`)",
-        "local.read.registered": "reads values in Avro, imported when a topic has them",
+        "formats.tables.registered": "reads values in Avro, imported when a topic has them",
     },
     "jsonschema": {"registry.json_schema": "checks JSON Schemas (extra `registry`)"},
     "prometheus_client": {
@@ -157,21 +157,10 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
 
 EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("api.store", "sql"): "`Store.sql` runs a query, and imports this when it does",
-    ("aio.query_result", "sql"): "to be removed",
-    ("console.app", "local"): "to be removed",
-    ("console.figures", "storage"): "to be removed",
     ("local.groups.subscription", "api"): "to be removed",
     ("local.transactions.offsets", "api"): "to be removed",
-    ("mirror.destination", "storage"): "to be removed",
-    ("mirror.progress", "local"): "to be removed",
     ("remote", "api"): "to be removed",
     ("remote", "local"): "to be removed",
-    ("sql", "api"): "to be removed",
-    ("sql", "config"): "to be removed",
-    ("sql", "local"): "to be removed",
-    ("sql", "log"): "to be removed",
-    ("sql", "storage"): "to be removed",
-    ("sql", "system"): "to be removed",
 }
 """Imports that break the rules: the module, what it imports, and why. Both names include everything inside them."""
 

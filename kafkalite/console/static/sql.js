@@ -9,10 +9,6 @@ const PAUSE = 300; // milliseconds between two drawings of more rows
 let last = ""; // the query, kept while other screens are shown
 
 export function show(place, state, { complain }) {
-  if (state.about.is_cluster) {
-    place.append(panel("SQL", h("p", { className: "empty" }, "A Kafka cluster has no SQL. Copy its topics into a store with `kafkalite mirror`, and query that.")));
-    return {};
-  }
   const busiest = state.view?.topics[0]?.topic ?? state.about.topics[0] ?? "orders";
   const first = /^[a-z_]\w*$/i.test(busiest) ? busiest : `"${busiest}"`;
   const examples = {

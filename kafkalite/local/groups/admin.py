@@ -315,7 +315,8 @@ def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
             at = found.offset if found is not None and found.offset >= 0 and is_of(found, state) else None
             lag = None if at is None else log_reader.lag(engine, state, number, at, end)
             owner = owners.get(TopicPartition(state.name, number))
-            partitions.append(GroupPartition(state.name, number, owner, at, end, lag, start=start))
+            metadata = "" if found is None or at is None else found.metadata
+            partitions.append(GroupPartition(state.name, number, owner, at, end, lag, None, start, metadata))
     return info._replace(partitions=tuple(partitions))
 
 

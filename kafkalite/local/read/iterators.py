@@ -173,6 +173,7 @@ class BatchIterator(Iterator[RecordBatch[K, V]], Generic[K, V]):
         self._incarnation = engine.incarnation
         self._follow = follow
         self._wait = wait
+        self.timeout: float | None = None
         self._readers = [PartitionReader(engine, source, *wanted) for source in sources for wanted in source.ranges]
         self._growing = [(source, len(source.ranges)) for source in sources if source.grows]
         """Topics that are followed as a whole, each with the number of partitions that are already followed."""
@@ -239,7 +240,8 @@ class BatchIterator(Iterator[RecordBatch[K, V]], Generic[K, V]):
             if not self._readers:
                 raise StopIteration
             wait = self._wait or self._engine.wakeup.wait
-            wait([reader.log.log_id for reader in self._readers], self.has_more, Deadline(None))
+            if wait([reader.log.log_id for reader in self._readers], self.has_more, Deadline(self.timeout)) is False:
+                raise StopIteration
 
     def _has_grown(self) -> bool:
         """Whether the topics have, as of the last look-up, partitions that are not followed yet."""

@@ -58,7 +58,7 @@ from kafkalite.formats.schemas.internal_records import (
     decode,
 )
 from kafkalite.log import log
-from kafkalite.model import REPARTITION_GAP
+from kafkalite.model import REPARTITION_GAP, REPEATS
 from kafkalite.storage import catalogue, index, internal
 from kafkalite.storage.catalogue import CATALOGUE_LOG, UNFINISHED, TopicState
 from kafkalite.storage.commit import Append, next_sequence
@@ -74,7 +74,6 @@ from kafkalite.system.shared_page import ARMED_MASK, epoch_place
 
 BASE_UNIT: Final = 2 * REPARTITION_GAP
 """Base offsets are multiples of this. Millions of repartitions stay below 2^53, the limit of JavaScript's integers."""
-REPEATS: Final = "repartitioned: processed records may follow"
 MAX_SEARCHED_STEPS: Final = 4
 """Steps that are decoded to translate a group's offsets, while all writers wait."""
 

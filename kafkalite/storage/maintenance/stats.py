@@ -113,6 +113,8 @@ class PartitionStats(NamedTuple):
     """Bytes of its batches in the journal: compressed, without their frames."""
     appended_bytes: int
     """As `size_bytes`, but never falling: it includes what was removed since the first look."""
+    skipped_offsets: int = 0
+    """The number of offsets that the partition never had, because a repartition made it start above them."""
 
 
 class _Counted(NamedTuple):
@@ -143,14 +145,18 @@ class PartitionWatch:
         self._read_topics(engine)
         self._count(engine, [log_id for topic in self._topics for log_id in topic.log_ids])
         return [
-            PartitionStats(topic.name, partition, counted.start, counted.end, counted.size, counted.appended)
+            PartitionStats(
+                topic.name,
+                partition,
+                counted.start,
+                counted.end,
+                counted.size,
+                counted.appended,
+                topic.base_offset(partition),
+            )
             for topic in self._topics
             for partition, counted in enumerate(map(self._logs.__getitem__, topic.log_ids))
         ]
-
-    def skipped_offsets(self) -> dict[str, int]:
-        """For each topic of the last look, the offsets that its partitions never had because of a repartition."""
-        return {topic.name: topic.base[0] * topic.base[1] for topic in self._topics if topic.base}
 
     def _read_topics(self, engine: Engine) -> None:
         with engine.reading, engine.snapshot() as transaction:

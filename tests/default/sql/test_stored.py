@@ -9,11 +9,11 @@ import kafkalite
 
 pytest.importorskip("duckdb")
 
-from kafkalite.local.read.chunk import ChunkIterator
-from kafkalite.local.read.iterators import Range
+from kafkalite.formats.tables.readers import read_ranges
 from kafkalite.sql import stored
 
 Open = Callable[..., kafkalite.Store]
+Range = tuple[int, int, int]
 
 
 @pytest.fixture
@@ -30,12 +30,11 @@ def scanned(open_store: Open, monkeypatch: pytest.MonkeyPatch) -> Callable[[str]
             topic.append_many([{"n": number} for number in numbers], partition=partition, timestamps_ms=times)
     read: list[Range] = []
 
-    class Spy(ChunkIterator):
-        def __init__(self, engine: Any, sources: Any, **options: Any) -> None:
-            read.extend(sources[0].ranges)
-            super().__init__(engine, sources, **options)
+    def spy(raw: Any, ranges: dict[int, range]) -> Any:
+        read.extend((partition, offsets.start, offsets.stop) for partition, offsets in ranges.items() if offsets)
+        return read_ranges(raw, ranges)
 
-    monkeypatch.setattr(stored, "ChunkIterator", Spy)
+    monkeypatch.setattr(stored, "read_ranges", spy)
 
     def scan(condition: str) -> list[Range]:
         read.clear()
@@ -51,11 +50,11 @@ def scanned(open_store: Open, monkeypatch: pytest.MonkeyPatch) -> Callable[[str]
         ("true", [(0, 0, 100), (1, 0, 100)]),
         ("_partition = 1", [(1, 0, 100)]),
         ("_partition = 7", []),
-        ("_partition = 0 AND _timestamp >= '1970-01-01 00:01:33'", [(0, 90, 100)]),
-        ("_partition = 0 AND _offset = 57", [(0, 50, 58)]),
-        ("_partition <> 0 AND _offset BETWEEN 22 AND 30", [(1, 20, 31)]),
-        ("_partition = 0 AND _offset IN (41, 62)", [(0, 40, 63)]),
-        ("_partition = 0 AND _offset >= 95 AND n > 3", [(0, 90, 100)]),
+        ("_partition = 0 AND _timestamp >= '1970-01-01 00:01:33'", [(0, 93, 100)]),
+        ("_partition = 0 AND _offset = 57", [(0, 57, 58)]),
+        ("_partition <> 0 AND _offset BETWEEN 22 AND 30", [(1, 22, 31)]),
+        ("_partition = 0 AND _offset IN (41, 62)", [(0, 41, 63)]),
+        ("_partition = 0 AND _offset >= 95 AND n > 3", [(0, 95, 100)]),
         ("_partition = 0 AND n > 3", [(0, 0, 100)]),
     ],
 )

@@ -10,8 +10,8 @@ import kafkalite
 pytest.importorskip("duckdb")
 
 from kafkalite import OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.formats.tables import chunk
 from kafkalite.local.groups.admin import read_offsets
-from kafkalite.local.read import chunk
 from kafkalite.sql.insertion import Insertion
 from tests.conftest import OpenStore
 from tests.default.sql.test_insertion import catch_up
@@ -101,3 +101,22 @@ def test_a_joined_topic_is_loaded_again_after_a_repartition(store: kafkalite.Sto
     store.topic("t").repartition(2)
     with pytest.raises(UnknownTopicError, match="repartitioned"):
         next(rows)
+
+
+def test_a_statement_follows_partitions_that_are_added(store: kafkalite.Store) -> None:
+    add(store, range(1))
+    rows = store.sql("SELECT n, _partition FROM t EMIT CHANGES")
+    assert tuple(next(rows)) == (0, 0)
+    store.topic("t").alter(partitions=2)
+    add(store, range(1, 2), partition=1)
+    assert tuple(next(rows)) == (1, 1)
+
+
+def test_a_second_run_on_the_same_store_fences_the_first(store: kafkalite.Store) -> None:
+    add(store, range(4))
+    first = store.sql(COPY)
+    next(first), next(first)
+    assert catch_up(store, COPY)["read"] == 2
+    with pytest.raises(kafkalite.ProducerFencedError):
+        next(first)
+    assert copied(store) == list(range(4))

@@ -252,4 +252,5 @@ def test_a_cluster_says_what_it_lacks(browser: Browser, shop: Path) -> None:
         page.get_by_role("link", name="Cleaner").click()
         page.get_by_text("cleans by itself").wait_for()
         page.get_by_role("link", name="SQL").click()
-        page.get_by_text("has no SQL").wait_for()
+        page.get_by_role("button", name="Run").click()
+        page.get_by_text("rows.").wait_for()

@@ -40,7 +40,7 @@ def test_groups_are_those_of_a_stored_query(
 ) -> None:
     """However often the statement stops, and although the fields get values of new types meanwhile."""
     chance = random.Random(seed)
-    monkeypatch.setattr("kafkalite.local.read.chunk.CHUNK_RECORDS", 3)
+    monkeypatch.setattr("kafkalite.formats.tables.chunk.CHUNK_RECORDS", 3)
     kinds: dict[str, list[Any]] = {"i": [None, 1, 2, 3], "t": [None], "z": [None]}
     records = store.topic("records", partitions=2, value=kafkalite.JSON)
     select = f"SELECT {group} AS g, count(*) AS n, sum(i) AS s, min(i) AS i, max(t) AS t, max(z) AS z FROM records"
@@ -61,7 +61,7 @@ def test_groups_are_those_of_a_stored_query(
 TURNS = 20
 KILLED = """
 import sys, kafkalite
-from kafkalite.local.read import chunk
+from kafkalite.formats.tables import chunk
 chunk.CHUNK_RECORDS = 20  # so that there are many commits
 with kafkalite.connect(sys.argv[1], create=False) as store:
     for progress in store.sql(sys.argv[2]):

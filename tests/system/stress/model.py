@@ -25,10 +25,10 @@ from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.state_machine import Acknowledgement, Verb
 from kafkalite.mirror import Mirror
+from kafkalite.model import REPEATS
 from kafkalite.server.partition_log import Appended, Fetched, PartitionLogs, Produced, Wanted
 from kafkalite.server.share_member import ServedMember
 from kafkalite.server.transactions import ProducerOf
-from kafkalite.storage.maintenance.repartition import REPEATS
 from kafkalite.storage.maintenance.vacuum import vacuum
 from tests.kit.wire_client import one_record_batch
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite.local.read import chunk
+from kafkalite.formats.tables import chunk
 from tests.system.stress.model import Round
 
 

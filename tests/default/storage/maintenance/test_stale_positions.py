@@ -23,12 +23,11 @@ from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.classic_events import Code
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.metrics import StoreCollector
-from kafkalite.model import REPARTITION_GAP, GroupMetadata
+from kafkalite.model import REPARTITION_GAP, REPEATS, GroupMetadata
 from kafkalite.registry.schema_log import SchemaLog
 from kafkalite.server import offsets
 from kafkalite.server.partition_log import PartitionLogs, Wanted
 from kafkalite.storage.maintenance import copy_topics
-from kafkalite.storage.maintenance.repartition import REPEATS
 from tests.conftest import OpenStore
 from tests.default.local.read.test_log_reader_isolation import Wire
 from tests.default.storage.maintenance.test_repartition import Raw, by_key, expected, fill

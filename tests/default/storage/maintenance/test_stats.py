@@ -84,7 +84,7 @@ def test_figures_by_name(path: Path) -> None:
 def test_a_watch_counts_only_what_is_new_and_forgets_what_was_removed(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic, watch = store.topic("t", partitions=2), PartitionWatch(store)
-        assert watch.look() == [("t", 0, 0, 0, 0, 0), ("t", 1, 0, 0, 0, 0)]
+        assert watch.look() == [("t", 0, 0, 0, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0)]
         topic.append(bytes(1000), partition=0)
         size = watch.look()[0].size_bytes
         assert size > 1000
@@ -93,10 +93,10 @@ def test_a_watch_counts_only_what_is_new_and_forgets_what_was_removed(path: Path
         assert (first.start_offset, first.end_offset) == (0, 10)
         assert first.appended_bytes == first.size_bytes > size
         topic.delete_records({0: 1})
-        assert watch.look()[0] == ("t", 0, 1, 10, first.size_bytes - size, first.appended_bytes)
+        assert watch.look()[0] == ("t", 0, 1, 10, first.size_bytes - size, first.appended_bytes, 0)
         topic.delete_records({0: 10})
-        assert watch.look()[0] == ("t", 0, 10, 10, 0, first.appended_bytes)
-        assert PartitionWatch(store).look() == [("t", 0, 10, 10, 0, 0), ("t", 1, 0, 0, 0, 0)]
+        assert watch.look()[0] == ("t", 0, 10, 10, 0, first.appended_bytes, 0)
+        assert PartitionWatch(store).look() == [("t", 0, 10, 10, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0)]
         store.delete_topic("t")
         assert watch.look() == []
         assert store.check().ok

@@ -4,7 +4,7 @@ import pickle
 
 import pytest
 
-from kafkalite.sql.result import row_type
+from kafkalite.api.query_result import row_type
 
 
 def test_a_row_is_a_tuple_with_names() -> None:

@@ -27,12 +27,11 @@ from kafkalite.formats.serde import BatchSerde
 from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde
 from kafkalite.formats.serde.spec import OptionalSerde
 from kafkalite.formats.serde.typed import TypedSerde
-from kafkalite.local.read import fields
-from kafkalite.local.read.chunk import Chunk, ChunkIterator
-from kafkalite.local.read.fields import OTHER, UNKNOWN, WHOLE, Kind
-from kafkalite.local.read.iterators import Range, Source
-from kafkalite.local.read.registered import Schemas, is_registered
-from kafkalite.storage.engine import Engine
+from kafkalite.formats.tables import fields
+from kafkalite.formats.tables.chunk import Chunk
+from kafkalite.formats.tables.fields import OTHER, UNKNOWN, WHOLE, Kind
+from kafkalite.formats.tables.readers import StoreReader, TopicReader, offset_ranges, read_ranges
+from kafkalite.formats.tables.registered import Schemas, is_registered
 
 SAMPLED: Final = 500
 """So many of a topic's first records, and of its last, say which fields there are, if its type does not."""
@@ -62,7 +61,8 @@ class Layout:
 
     def __init__(
         self,
-        source: Source,
+        key: BatchSerde[Any],
+        value: BatchSerde[Any],
         found: Mapping[str, Kind | None],
         convert: ToJson | None = None,
         *,
@@ -70,7 +70,7 @@ class Layout:
         may_widen: bool = False,
     ) -> None:
         """`convert` makes JSON of a value, if that is not what it is. With `may_widen`, columns can get other types."""
-        self._key, self._value = _inner(source.key), _inner(source.value)
+        self._key, self._value = _inner(key), _inner(value)
         self._to_json = convert
         self.fields = fields.usable(found, OWN, UNKNOWN if may_widen else OTHER)
         types = {name: kind.arrow for name, kind in self.fields.items()} | dict(OWN)
@@ -183,19 +183,25 @@ class Layout:
         return row
 
 
-def layout(
-    engine: Engine, source: Source, store: object, *, has_value: bool = False, may_widen: bool = False
+def infer_layout(
+    store: StoreReader,
+    topic: TopicReader,
+    key: BatchSerde[Any],
+    value: BatchSerde[Any],
+    *,
+    has_value: bool = False,
+    may_widen: bool = False,
 ) -> Layout:
-    """The layout of a topic. Reads a sample of its records, unless its type says which fields there are."""
-    serde = _inner(source.value)
+    """Return the layout of a topic for these serdes. Samples its records, unless the value type declares the fields."""
+    serde = _inner(value)
     if isinstance(serde, IntSerde | StrSerde):
-        return Layout(source, {}, has_value=True)
+        return Layout(key, value, {}, has_value=True)
     convert = to_json(serde)
     if isinstance(serde, TypedSerde) and serde.tp is not Any:
-        return Layout(source, fields.of_type(serde.tp), convert, has_value=has_value)
-    sample = list(_sample(engine, source, store))
+        return Layout(key, value, fields.of_type(serde.tp), convert, has_value=has_value)
+    sample = _sample(topic)
     if isinstance(serde, BytesSerde) and any(map(is_registered, sample)):
-        convert = Schemas(engine, store).to_json
+        convert = Schemas(store).to_json
     found: dict[str, Kind | None] = {}
     for data in sample:
         try:
@@ -204,19 +210,16 @@ def layout(
             raise
         except Exception:  # noqa: BLE001, S112  (what a user's serde raises: `_error` will say so)
             continue
-    return Layout(source, found, convert, has_value=has_value, may_widen=may_widen)
+    return Layout(key, value, found, convert, has_value=has_value, may_widen=may_widen)
 
 
-def _sample(engine: Engine, source: Source, store: object) -> Iterable[bytes | None]:
-    """Values of the first records and of the last ones."""
-    count = SAMPLED // max(1, len(source.ranges)) + 1
-    ranges: list[Range] = []
-    for partition, start, end in source.ranges:
-        assert end is not None
-        middle = min(start + count, end)
-        ranges += [Range(partition, start, middle), Range(partition, max(middle, end - count), end)]
-    for chunk in ChunkIterator(engine, [source._replace(ranges=ranges)], store=store):
-        yield from chunk.columns.values
+def _sample(topic: TopicReader) -> list[bytes | None]:
+    """Return the values of the first and last records of each partition."""
+    ranges = offset_ranges(topic)
+    count = SAMPLED // max(1, len(ranges)) + 1
+    heads = {partition: offsets[:count] for partition, offsets in ranges.items()}
+    tails = {partition: offsets[count:][-count:] for partition, offsets in ranges.items()}
+    return [value for part in (heads, tails) for batch in read_ranges(topic, part) for value in batch.values]
 
 
 def to_json(serde: BatchSerde[Any]) -> ToJson | None:

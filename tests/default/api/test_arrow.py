@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 import kafkalite
-from kafkalite.local.read import arrow
-from kafkalite.local.read.chunk import ChunkIterator
+from kafkalite.formats.tables.chunk import from_batches
+from kafkalite.formats.tables.layout import infer_layout
 
 pa = pytest.importorskip("pyarrow")
 Open = Callable[..., kafkalite.Store]
@@ -154,7 +154,7 @@ def test_a_stream_can_follow(store: kafkalite.Store) -> None:
 
 
 def test_a_large_topic_comes_in_chunks(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kafkalite.local.read.chunk.CHUNK_RECORDS", 50)
+    monkeypatch.setattr("kafkalite.formats.tables.chunk.CHUNK_RECORDS", 50)
     topic = store.topic("orders", partitions=3, value=kafkalite.JSON)
     for start in range(0, 300, 30):
         topic.append_many([{"id": number} for number in range(start, start + 30)])
@@ -167,6 +167,7 @@ def test_without_the_extra_the_error_says_how_to_get_it(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(__import__("sys").modules, "pyarrow", None)
+    monkeypatch.delitem(__import__("sys").modules, "kafkalite.api.arrow", raising=False)
     with pytest.raises(kafkalite.UnsupportedError, match=r"requires the 'sql' extra.*pip install '\.\[sql\]'"):
         store.topic("orders").to_arrow()
 
@@ -174,8 +175,8 @@ def test_without_the_extra_the_error_says_how_to_get_it(
 def test_only_the_fields_that_are_asked_for_are_decoded(store: kafkalite.Store) -> None:
     topic = store.topic("orders", value=kafkalite.JSON)
     topic.append({"id": 1, "other": 2})
-    whole = topic._source(None, None, "earliest", "end")
-    columns = arrow.layout(topic._engine, whole, store)
-    (chunk,) = ChunkIterator(topic._engine, [whole], store=store)
+    raw = store.topic("orders")
+    columns = infer_layout(store, raw, topic.key_serde, topic.value_serde)
+    (chunk,) = from_batches(raw.batches())
     assert columns.batch(chunk, ["id"]).to_pylist() == [{"id": 1}]
     assert list(columns._decoders) == [("id",)]

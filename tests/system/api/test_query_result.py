@@ -1,11 +1,12 @@
-"""System tests that extend `tests/default/sql/test_result.py`."""
+"""System tests that extend `tests/default/api/test_query_result.py`."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import kafkalite
-from kafkalite.sql.result import QueryResult
+from kafkalite.api.query_result import QueryResult
 
 
 @pytest.mark.parametrize(("method", "package"), [("df", "pandas"), ("pl", "polars")])
@@ -13,5 +14,6 @@ def test_a_missing_package_is_named_and_not_what_that_needs(method: str, package
     def without(_: str) -> Any:
         raise ModuleNotFoundError("No module named 'numpy'")
 
+    source: Any = SimpleNamespace(columns=["n"], is_endless=False, table=without)
     with pytest.raises(kafkalite.UnsupportedError, match=f"pip install {package}"):
-        getattr(QueryResult(["n"], iter(()), without), method)()
+        getattr(QueryResult(source), method)()

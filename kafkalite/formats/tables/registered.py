@@ -15,12 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from kafkalite.errors import DeserializationError, UnknownTopicError, UnsupportedError, missing_extra
-from kafkalite.formats.serde import resolve
-from kafkalite.local.read import log_reader
-from kafkalite.local.read.chunk import ChunkIterator
-from kafkalite.local.read.iterators import Range, Source
-from kafkalite.storage.engine import Engine
-from kafkalite.storage.handle import StoreHandle, usable_engine
+from kafkalite.formats.tables.readers import StoreReader, offset_ranges, read_ranges
 
 TOPIC: Final = "_schemas"
 HEAD_SIZE: Final = 5
@@ -35,10 +30,9 @@ def is_registered(data: bytes | None) -> bool:
 
 
 class Schemas:
-    """The schemas of a store, which are read when a value needs one that is not known."""
+    """The schemas of a store. The topic is read when a value needs a schema that is not cached."""
 
-    def __init__(self, engine: Engine, store: object) -> None:
-        self._engine = engine
+    def __init__(self, store: StoreReader) -> None:
         self._store = store
         self._end = 0
         self._by_id: dict[int, Any] = {}
@@ -83,21 +77,15 @@ class Schemas:
             yield found
 
     def _catch_up(self) -> None:
-        """Read the records that the topic has got."""
+        """Read the schemas that were registered since the last call."""
         try:
-            state = self._engine.topic(TOPIC)
+            topic = self._store.topic(TOPIC, create=False)
         except UnknownTopicError:
             return
-        first, end = log_reader.bounds(self._engine, state, [0])[0]
-        wanted = Source(state, resolve(None), resolve(None), [Range(0, max(first, self._end), end)])
-        for chunk in ChunkIterator(self._engine, [wanted], store=self._store):
-            for key, value in zip(chunk.columns.keys, chunk.columns.values, strict=True):
+        offsets = offset_ranges(topic)[0]
+        for batch in read_ranges(topic, {0: range(max(offsets.start, self._end), offsets.stop)}):
+            for key, value in zip(batch.keys, batch.values, strict=True):
                 if value is not None and _decode(key or b"{}").get("keytype") == "SCHEMA":
-                    found = _decode(value)
-                    self._by_id[found["id"]] = self._by_version[found["subject"], found["version"]] = found
-        self._end = end
-
-
-def schemas_of(store: StoreHandle) -> Schemas:
-    """The schemas of an open store."""
-    return Schemas(usable_engine(store), store)
+                    schema = _decode(value)
+                    self._by_id[schema["id"]] = self._by_version[schema["subject"], schema["version"]] = schema
+        self._end = offsets.stop

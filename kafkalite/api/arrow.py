@@ -1,0 +1,25 @@
+"""`Topic.to_arrow`, built on the public API so that it works on every backend. Needs pyarrow (extra `sql`)."""
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from kafkalite.formats.tables.chunk import Chunk, Follower, from_batches
+from kafkalite.formats.tables.layout import infer_layout
+from kafkalite.formats.tables.readers import StoreReader
+from kafkalite.model import Position, Until
+
+if TYPE_CHECKING:
+    from kafkalite.api.topic import Topic
+
+
+def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, until: Until) -> pa.RecordBatchReader:
+    """Return a topic's records from `start` until `until` as an Arrow stream."""
+    raw = store.topic(topic.name, create=False)
+    _ = topic.partition_count  # raises if the name now belongs to another topic
+    chunks: Iterable[Chunk]
+    chunks = Follower(raw, start) if until is None else from_batches(raw.batches(start=start, until=until))
+    layout = infer_layout(store, raw, topic.key_serde, topic.value_serde)
+    names = layout.schema.names
+    return pa.RecordBatchReader.from_batches(layout.schema, (layout.batch(chunk, names) for chunk in chunks))

@@ -1,0 +1,142 @@
+"""The result of a query: rows, or a table for Arrow, pandas or Polars."""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, overload
+
+from kafkalite.errors import UnsupportedError
+
+if TYPE_CHECKING:
+    import pandas as pd
+    import polars as pl
+    import pyarrow as pa
+
+
+class Row(tuple[Any, ...]):
+    """A row of a query: a tuple that can also be indexed by column name, as `row["carrier"]`. `dict(row)` works."""
+
+    __slots__ = ()
+    columns: ClassVar[tuple[str, ...]] = ()
+
+    def keys(self) -> tuple[str, ...]:
+        """The names of the columns."""
+        return self.columns
+
+    @overload
+    def __getitem__(self, index: SupportsIndex | str, /) -> Any: ...
+    @overload
+    def __getitem__(self, index: slice, /) -> tuple[Any, ...]: ...
+    def __getitem__(self, index: Any, /) -> Any:
+        if isinstance(index, str):
+            if index not in self.columns:
+                raise KeyError(f"there is no column {index!r}: the columns are {', '.join(self.columns)}")
+            index = self.columns.index(index)
+        return tuple.__getitem__(self, index)
+
+    def __repr__(self) -> str:
+        return f"Row({', '.join(f'{name}={value!r}' for name, value in zip(self.columns, self, strict=True))})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _row, (self.columns, tuple(self))
+
+
+def row_type(columns: Sequence[str]) -> Callable[[Sequence[Any]], Row]:
+    """The class of rows with these columns."""
+    return type("Row", (Row,), {"__slots__": (), "columns": tuple(columns)})
+
+
+def _row(columns: Sequence[str], values: Sequence[Any]) -> Row:
+    return row_type(columns)(values)
+
+
+TableFormat = Literal["arrow", "pandas", "polars"]
+
+
+class RowSource(Protocol):
+    """A prepared query. `kafkalite.sql` implements this."""
+
+    @property
+    def columns(self) -> Sequence[str]:
+        """The column names. A streaming query may not know them before its first row."""
+
+    @property
+    def is_endless(self) -> bool:
+        """Whether the query waits for new records."""
+
+    def rows(self) -> Iterator[Sequence[Any]]:
+        """Run the query, and yield its rows."""
+
+    def table(self, table_format: TableFormat) -> Any:
+        """Run the query, and return its result as a table of this library."""
+
+
+class QueryResult(Iterator[Row]):
+    """The result of `Store.sql`: iterate over its rows, or convert it to a table. Keep the store open meanwhile.
+
+    Iterating raises `QueryError` if DuckDB cannot finish the query.
+    """
+
+    def __init__(self, source: RowSource) -> None:
+        self.is_endless = source.is_endless
+        """Whether the query has EMIT CHANGES, and therefore waits for new records."""
+        self.columns: tuple[str, ...] = tuple(source.columns)
+        """The column names. Empty for EMIT CHANGES on a topic that has neither records nor a value type."""
+        self._source = source
+        self._rows = _named_rows(source)
+
+    def __next__(self) -> Row:
+        return next(self._rows)
+
+    def __repr__(self) -> str:
+        return f"<QueryResult with {', '.join(self.columns)}>"
+
+    def arrow(self) -> "pa.Table":
+        """Run the query to completion.
+
+        Returns:
+            All rows as an Arrow table.
+
+        Raises:
+            QueryError: DuckDB cannot finish the query.
+            UnsupportedError: The query has EMIT CHANGES.
+        """
+        return self._source.table("arrow")
+
+    def df(self) -> "pd.DataFrame":
+        """Run the query to completion.
+
+        Returns:
+            All rows as a pandas DataFrame.
+
+        Raises:
+            QueryError: DuckDB cannot finish the query.
+            UnsupportedError: pandas is not installed, or the query has EMIT CHANGES.
+        """
+        frame: pd.DataFrame = self._frame("df", "pandas")
+        return frame
+
+    def pl(self) -> "pl.DataFrame":
+        """Run the query to completion.
+
+        Returns:
+            All rows as a Polars DataFrame.
+
+        Raises:
+            QueryError: DuckDB cannot finish the query.
+            UnsupportedError: Polars is not installed, or the query has EMIT CHANGES.
+        """
+        frame: pl.DataFrame = self._frame("pl", "polars")
+        return frame
+
+    def _frame(self, method: str, package: TableFormat) -> Any:
+        try:
+            return self._source.table(package)
+        except ModuleNotFoundError as error:  # it may name a dependency of the package, such as numpy
+            raise UnsupportedError(f"{method}() needs {package}: pip install {package}") from error
+
+
+def _named_rows(source: RowSource) -> Iterator[Row]:
+    rows = source.rows()
+    for first in rows:  # the columns are known now
+        make = row_type(source.columns)
+        yield make(first)
+        yield from map(make, rows)

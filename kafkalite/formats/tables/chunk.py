@@ -1,0 +1,144 @@
+"""Chunks: the records of several batches and partitions as one set of columns.
+
+A batch may hold a single record, and Arrow and DuckDB spend several microseconds on each array. Code that works on
+arrays therefore reads chunks of a few thousand records.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice, repeat
+from typing import Any, Final, NamedTuple
+
+from kafkalite.formats.records.native import Columns, HeaderTuple, pick
+from kafkalite.formats.tables.readers import RawBatch, TopicReader
+from kafkalite.model import Position, RawRecord
+
+CHUNK_RECORDS: Final = 4096
+CHUNK_BYTES: Final = 16 << 20
+"""A chunk is full when it has this many records, or this many bytes of values."""
+RECORDS_PER_SIZE_CHECK: Final = 64
+POLL_SECONDS: Final = 0.1
+"""The longest time that `Follower.poll` waits for a batch."""
+
+
+class Chunk(NamedTuple):
+    """Records, with the partition of each."""
+
+    partitions: Sequence[int]
+    columns: Columns
+
+    def pick(self, indexes: Sequence[int]) -> "Chunk":
+        """Return the records at these indexes."""
+        return Chunk([self.partitions[index] for index in indexes], pick(self.columns, indexes))
+
+
+class _Builder:
+    """Collects batches into a chunk."""
+
+    def __init__(self) -> None:
+        self.partitions: list[int] = []
+        self._offsets: list[int] = []
+        self._timestamps_ms: list[int] = []
+        self._keys: list[bytes | None] = []
+        self._values: list[bytes | None] = []
+        self._headers: list[HeaderTuple] = []
+        self._size = 0
+
+    def add(self, batch: RawBatch) -> bool:
+        """Add a batch, and return whether the chunk is full."""
+        values = batch.values
+        self.partitions += repeat(batch.partition, len(values))
+        self._offsets += batch.offsets
+        self._timestamps_ms += batch.timestamps_ms
+        self._keys += batch.keys
+        self._values += values
+        self._headers += batch.headers
+        self._size += _size_of(values)
+        return len(self.partitions) >= CHUNK_RECORDS or self._size >= CHUNK_BYTES
+
+    def build(self) -> Chunk:
+        columns = Columns(self._offsets, self._timestamps_ms, self._keys, self._values, self._headers)
+        return Chunk(self.partitions, columns)
+
+
+def _size_of(values: Iterable[bytes | None]) -> int:
+    return sum(map(len, filter(None, values)))
+
+
+def from_batches(batches: Iterable[RawBatch]) -> Iterator[Chunk]:
+    """Combine a finite number of batches into chunks."""
+    builder = _Builder()
+    for batch in batches:
+        if builder.add(batch):
+            yield builder.build()
+            builder = _Builder()
+    if builder.partitions:
+        yield builder.build()
+
+
+def from_records(records: Iterator[RawRecord]) -> Iterator[Chunk]:
+    """Combine a finite number of records into chunks."""
+    while True:
+        rows: list[RawRecord] = []
+        size = 0
+        while len(rows) < CHUNK_RECORDS and size < CHUNK_BYTES:
+            more = list(islice(records, RECORDS_PER_SIZE_CHECK))
+            if not more:
+                break
+            rows += more
+            size += _size_of([record.value for record in more])
+        if not rows:
+            return
+        _, partitions, *columns = zip(*rows, strict=True)
+        yield Chunk(partitions, Columns(*columns))
+
+
+class Follower:
+    """Follows a topic in chunks. A chunk ends at the end offsets that the topic had when the chunk began.
+
+    A partition may end in offsets that no reader gets, such as a transaction marker. Then the chunk ends with the first
+    newer record, or after `POLL_SECONDS` without one.
+    """
+
+    def __init__(self, topic: TopicReader, start: Position) -> None:
+        self._topic = topic
+        self._batches = topic.batches(start=start, until=None, timeout=POLL_SECONDS)
+        self._positions = dict(start) if isinstance(start, Mapping) else topic.beginning_offsets()
+        """The progress by partition. It decides only where chunks end, not what is read."""
+
+    def poll(self) -> Chunk | None:
+        """Return the next chunk, or None if no record arrives within `POLL_SECONDS`."""
+        builder, positions = _Builder(), self._positions
+        ends: dict[int, int] = {}
+        lagging: set[int] = set()
+        for batch in self._batches:
+            if not ends:
+                ends = self._topic.end_offsets()
+                lagging = {partition for partition, end in ends.items() if positions.get(partition, 0) < end}
+            position = positions[batch.partition] = batch.offsets[-1] + 1
+            end = ends.get(batch.partition, 0)
+            if position >= end:
+                lagging.discard(batch.partition)
+            if builder.add(batch) or position > end or not lagging:
+                break
+        else:
+            positions |= {partition: ends[partition] for partition in lagging}
+        return builder.build() if builder.partitions else None
+
+    def __iter__(self) -> Iterator[Chunk]:
+        while True:
+            if (chunk := self.poll()) is not None:
+                yield chunk
+
+
+def latest(chunks: Iterable[Chunk]) -> Iterator[Chunk]:
+    """Yield the last record of each key, oldest first, without tombstones. Keeps these records in memory."""
+    by_key: dict[tuple[int, bytes | None], tuple[Any, ...]] = {}
+    for chunk in chunks:
+        for row in zip(chunk.partitions, *chunk.columns, strict=True):
+            key = (row[0], row[3])
+            by_key.pop(key, None)
+            by_key[key] = row
+    rows = [row for row in by_key.values() if row[4] is not None]
+    for start in range(0, len(rows), CHUNK_RECORDS):
+        partitions, *columns = zip(*rows[start : start + CHUNK_RECORDS], strict=True)
+        yield Chunk(partitions, Columns(*columns))

@@ -1,0 +1,85 @@
+"""Finds the topics that a query refers to, and opens them."""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from difflib import get_close_matches
+from typing import Any, Final
+
+import duckdb
+
+from kafkalite import QueryError, Store, Topic, UnsupportedError
+from kafkalite.formats.serde.typed import TypedSerde
+from kafkalite.formats.tables.layout import Layout, infer_layout
+
+AnyTopic = Topic[Any, Any]
+RawTopic = Topic[bytes, bytes | None]
+
+NO_TABLE: Final = re.compile(r"Table with name (\S+) does not exist!")
+"""DuckDB's message for a table name that is not a topic."""
+
+
+class SourceTopic:
+    """A topic that a query reads. Records are read as raw bytes; the caller's serdes determine the columns."""
+
+    def __init__(self, store: Store, name: str, handles: Sequence[AnyTopic]) -> None:
+        self.name = name
+        self.raw: RawTopic = store.topic(name, create=False)
+        self._store = store
+        self._typed: AnyTopic = next((topic for topic in handles if topic.name == name), self.raw)
+        settings = self._typed.settings  # raises if the caller's handle is for a deleted topic
+        self.is_compacted: bool = "compact" in settings["cleanup_policy"]
+        self.has_key_index = bool(settings.get("key_index"))
+
+    @property
+    def declares_fields(self) -> bool:
+        """Whether the value type determines the columns, so that no record is needed to infer them."""
+        serde = self._typed.value_serde
+        return isinstance(serde, TypedSerde) and serde.tp is not Any
+
+    def layout(self, *, has_value: bool) -> Layout:
+        """Infer the topic's columns. `has_value` adds the column `_value`."""
+        key, value = self._typed.key_serde, self._typed.value_serde
+        return infer_layout(self._store, self.raw, key, value, has_value=has_value, may_widen=True)
+
+
+def referenced_topics(store: Store, tokens: Iterable[str]) -> list[str]:
+    """Return the topics whose names are among these tokens. Case matters only if topics differ in nothing else."""
+    exact = {token.strip('"') for token in tokens}
+    lowercase = {token.lower() for token in exact}
+    matches: dict[str, list[str]] = defaultdict(list)
+    for name in store.topics():
+        if name.lower() in lowercase:
+            matches[name.lower()].append(name)
+    for lower, names in matches.items():
+        matches[lower] = names if len(names) == 1 else [name for name in names if name in exact]
+        if len(matches[lower]) != 1:
+            raise UnsupportedError(f"topics whose names differ only in case cannot be in one query: {', '.join(names)}")
+    return [name for (name,) in matches.values()]
+
+
+def with_hint(store: Store, query: str, error: QueryError, empty_topics: Sequence[str]) -> QueryError:
+    """Add a hint about topics to a query's error: DuckDB knows only the topics that the query refers to.
+
+    `empty_topics` are the referenced topics whose fields are unknown.
+    """
+    message, topics = str(error), store.topics()
+    if empty_topics and message.startswith("Binder Error"):
+        return QueryError(
+            f"{message}\nTopic {empty_topics[0]!r} is empty, so its fields are not known: append a record, or pass a "
+            "typed handle in topics="
+        )
+    if missing := NO_TABLE.search(message):
+        if missing[1] in topics:
+            return QueryError(f'a name in single quotes is a string literal: use double quotes: "{missing[1]}"')
+        similar = get_close_matches(missing[1], topics, n=1)
+        hint = f"did you mean {similar[0]!r}?" if similar else "SHOW TABLES lists the topics"
+        return QueryError(f"topic {missing[1]} does not exist: {hint}")
+    if "syntax error" in message or "because schema" in message:
+        for name in topics:
+            is_word = re.fullmatch(r"\w+", name) is not None
+            is_keyword = is_word and duckdb.tokenize(name)[0][1] == duckdb.token_type.keyword
+            needs_quotes = (is_keyword and f'near "{name}"' in message) or not is_word
+            if needs_quotes and re.search(rf'(?<![\w."-]){re.escape(name)}(?![\w."-])', query):
+                return QueryError(f'{message}\nPut the topic name in double quotes: "{name}"')
+    return error
