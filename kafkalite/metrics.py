@@ -1,11 +1,11 @@
-"""Metrics of a store for Prometheus, under the names that dashboards for Kafka know.
+"""Prometheus metrics of a store, under the names that Kafka dashboards use.
 
     prometheus_client.REGISTRY.register(StoreCollector(store))
 
-What concerns topics and groups is named as kafka_exporter names it. What a broker says of itself is named by the rules
-that Prometheus' JMX exporter has for Kafka. What only kafkalite has begins with `kafkalite_`.
+Topic and group metrics are named as in kafka_exporter. Broker metrics follow the Kafka rules of Prometheus' JMX
+exporter. Metrics that are specific to kafkalite start with `kafkalite_`.
 
-A scrape looks at the store. So the figures are those of all processes, and nothing is counted between two scrapes.
+Each scrape reads the store, so the values cover all processes, and nothing runs between scrapes.
 
 `kafkalite metrics STORE` serves them. This module needs the extra `metrics`.
 """
@@ -27,18 +27,16 @@ except ModuleNotFoundError as error:
 
 class _Family(NamedTuple):
     kind: Any
-    meaning: str
+    description: str
     labels: str = ""
 
 
 FAMILIES: Final = {
     "kafka_topic_partitions": _Family(GaugeMetricFamily, "Partitions of a topic.", "topic"),
     "kafka_topic_partition_current_offset": _Family(
-        GaugeMetricFamily, "End offset: the one that the next record gets.", "topic partition"
+        GaugeMetricFamily, "End offset: the offset of the next record.", "topic partition"
     ),
-    "kafka_topic_partition_oldest_offset": _Family(
-        GaugeMetricFamily, "Offset of the first record that is kept.", "topic partition"
-    ),
+    "kafka_topic_partition_oldest_offset": _Family(GaugeMetricFamily, "Log start offset.", "topic partition"),
     "kafka_log_log_size": _Family(GaugeMetricFamily, "Bytes of the batches, compressed.", "topic partition"),
     "kafka_server_brokertopicmetrics_messagesin_total": _Family(
         CounterMetricFamily, 'Records appended; with topic="" to the whole store.', "topic"
@@ -54,52 +52,66 @@ FAMILIES: Final = {
         GaugeMetricFamily, "Offsets from the committed one to the end; -1 for none.", "consumergroup topic partition"
     ),
     "kafka_consumergroup_current_offset_sum": _Family(
-        GaugeMetricFamily, "Committed offsets of a topic, added up.", "consumergroup topic"
+        GaugeMetricFamily, "Sum of the committed offsets of a topic.", "consumergroup topic"
     ),
     "kafka_consumergroup_lag_sum": _Family(GaugeMetricFamily, "Lag in a topic.", "consumergroup topic"),
     "kafka_log_logflushstats_logflushrateandtimems": _Family(
-        SummaryMetricFamily, "Flushes, and the milliseconds that they took."
+        SummaryMetricFamily, "Number of flushes, and their duration in milliseconds."
     ),
     "kafkalite_commits_total": _Family(CounterMetricFamily, "Atomic commits."),
     "kafkalite_segments": _Family(GaugeMetricFamily, "Segments of the journal."),
     "kafkalite_journal_bytes": _Family(GaugeMetricFamily, "Bytes of the journal's segments."),
-    "kafkalite_index_bytes": _Family(GaugeMetricFamily, "Disk space that the index takes."),
+    "kafkalite_index_bytes": _Family(GaugeMetricFamily, "Disk space used by the index."),
     "kafkalite_unpublished_bytes": _Family(
         GaugeMetricFamily, "Bytes appended, and neither flushed nor visible to readers yet."
     ),
-    "kafkalite_era": _Family(GaugeMetricFamily, "How often the index was made anew, after a power cut or damage."),
+    "kafkalite_era": _Family(GaugeMetricFamily, "Number of index rebuilds after a power cut or damage."),
     "kafkalite_cleaning": _Family(GaugeMetricFamily, "1 while a process cleans, checks or backs up the store."),
 }
-"""All metrics: what each is, what it means, its labels."""
+"""The type, help text and labels of each metric."""
 
 _Sample = tuple[Any, ...]
-"""A name, the values of its labels, a value; a summary has two, count and sum."""
+"""A name, its label values, and a value. A summary has two values: count and sum."""
 
 
 class StoreCollector(Collector):
-    """A collector of prometheus-client for one `kafkalite.Store`. Once the store is closed a scrape fails."""
+    """A prometheus-client collector for one store.
+
+    Args:
+        store: The store to read at each scrape. Scrapes fail once it is closed.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._one_at_a_time = threading.Lock()
+        self._lock = threading.Lock()
 
     def collect(self) -> Iterable[Metric]:
-        """The figures of this moment; raises `ClosedError`."""
-        with self._one_at_a_time:
+        """Read the store.
+
+        Returns:
+            The current metric families.
+
+        Raises:
+            ClosedError: The store is closed.
+        """
+        with self._lock:
             partitions, groups, stats = self._store.partition_stats(), self._store.groups(), self._store.stats()
-        found = {name: kind(name, meaning, labels=labels.split()) for name, (kind, meaning, labels) in FAMILIES.items()}
-        for name, labels, *values in (*_of_topics(partitions), *_of_groups(groups), *_of_store(stats)):
-            found[name].add_metric(labels, *values)
-        return found.values()
+        families = {
+            name: kind(name, description, labels=labels.split())
+            for name, (kind, description, labels) in FAMILIES.items()
+        }
+        for name, labels, *values in (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats)):
+            families[name].add_metric(labels, *values)
+        return families.values()
 
 
-def _of_topics(partitions: Sequence[PartitionStats]) -> Iterator[_Sample]:
+def _topic_samples(partitions: Sequence[PartitionStats]) -> Iterator[_Sample]:
     counts, records, appended = Counter[str](), Counter[str](), Counter[str]()
     for topic, partition, start, end, size, appended_bytes, skipped_offsets in partitions:
-        place = topic, str(partition)
-        yield "kafka_topic_partition_current_offset", place, end
-        yield "kafka_topic_partition_oldest_offset", place, start
-        yield "kafka_log_log_size", place, size
+        labels = topic, str(partition)
+        yield "kafka_topic_partition_current_offset", labels, end
+        yield "kafka_topic_partition_oldest_offset", labels, start
+        yield "kafka_log_log_size", labels, size
         counts[topic] += 1
         records[topic] += end - skipped_offsets
         appended[topic] += appended_bytes
@@ -109,23 +121,27 @@ def _of_topics(partitions: Sequence[PartitionStats]) -> Iterator[_Sample]:
         yield "kafka_server_brokertopicmetrics_bytesin_total", [topic], appended[topic]
 
 
-def _of_groups(groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
+def _group_samples(groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
     for group in groups:
         name = group.group_id
         yield "kafka_consumergroup_members", [name], len(group.members)
         offsets, lags = Counter[str](), Counter[str]()
-        for one in group.partitions:
-            place = name, one.topic, str(one.partition)
-            yield "kafka_consumergroup_current_offset", place, -1 if one.committed is None else one.committed
-            yield "kafka_consumergroup_lag", place, -1 if one.lag is None else one.lag
-            offsets[one.topic] += one.committed or 0
-            lags[one.topic] += one.lag or 0
+        for partition in group.partitions:
+            labels = name, partition.topic, str(partition.partition)
+            yield (
+                "kafka_consumergroup_current_offset",
+                labels,
+                -1 if partition.committed is None else partition.committed,
+            )
+            yield "kafka_consumergroup_lag", labels, -1 if partition.lag is None else partition.lag
+            offsets[partition.topic] += partition.committed or 0
+            lags[partition.topic] += partition.lag or 0
         for topic, offset in offsets.items():
             yield "kafka_consumergroup_current_offset_sum", [name, topic], offset
             yield "kafka_consumergroup_lag_sum", [name, topic], lags[topic]
 
 
-def _of_store(stats: Stats) -> Iterator[_Sample]:
+def _store_samples(stats: Stats) -> Iterator[_Sample]:
     yield "kafka_server_brokertopicmetrics_messagesin_total", [""], stats.records
     yield "kafka_server_brokertopicmetrics_bytesin_total", [""], stats.appended_bytes
     yield "kafka_log_logflushstats_logflushrateandtimems", [], stats.flushes, stats.flush_seconds * 1000

@@ -39,7 +39,7 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
     except ModuleNotFoundError as error:
         raise CommandFailedError(missing_extra("the console", "console", error)) from error
 
-    def tell(address: str) -> None:
+    def announce(address: str) -> None:
         output.note(f"{store} is shown at {address}\nCtrl-C ends it")
         if not no_browser:
             _open(address)
@@ -47,7 +47,7 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with open_store(store, write=write) as opened:
         try:
-            serve(opened, store, port, write=write, config=connection_config(store), tell=tell)
+            serve(opened, store, port, write=write, config=connection_config(store), on_ready=announce)
         except KeyboardInterrupt:
             output.note("ended")
 

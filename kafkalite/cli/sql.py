@@ -19,7 +19,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import examples, show_error
 from kafkalite.cli.options import json_option, open_store, store_argument
 from kafkalite.cli.verb import Verb
-from kafkalite.console.shown import for_json
+from kafkalite.console.display import for_json
 
 if TYPE_CHECKING:
     from kafkalite import QueryResult

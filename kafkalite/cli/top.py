@@ -19,7 +19,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import examples
 from kafkalite.cli.options import json_option, open_store, store_argument
 from kafkalite.cli.verb import Verb
-from kafkalite.console.figures import Watch, compare
+from kafkalite.console.activity import Sampler, compare
 
 OTHER_LINES: Final = 10
 """Lines of a screen that do not belong to the two tables."""
@@ -59,11 +59,11 @@ def top(store: str, *, interval: float, once: bool, as_json: bool) -> None:
 
 def _views(opened: kafkalite.Store, interval: float) -> Iterator[dict[str, Any]]:
     """A view of each interval, without end."""
-    watch = Watch(opened)
-    before = watch.look(monotonic())
+    sampler = Sampler(opened)
+    before = sampler.sample(monotonic())
     while True:
         sleep(interval)
-        now = watch.look(monotonic())
+        now = sampler.sample(monotonic())
         yield {"store": str(opened.path), "time": datetime.now(UTC)} | compare(before, now)
         before = now
 

@@ -1,6 +1,6 @@
-"""The console: a page in the browser that shows a store, or a Kafka cluster.
+"""The console: a web page that shows a store or a Kafka cluster.
 
-`server.serve` runs it. `app` has the routes, and `access` decides who may use them. `figures` compares two looks at a
-store, `live` does so all the time. `messages` searches a topic, `shown` makes text of bytes, `query` runs SQL. The page
-is in `static/`: it has no build step, and takes nothing from other hosts.
+`server.serve` runs it. `app` has the routes, and `access` authorizes requests. `activity` compares two samples of a
+store, and `live` does so continuously. `messages` searches a topic, `display` renders bytes as text, and `query` runs
+SQL. The page is in `static/`. It has no build step, and loads nothing from other hosts.
 """

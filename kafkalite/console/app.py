@@ -1,7 +1,7 @@
-"""The routes of the console: the page, and what it asks for.
+"""The routes of the console: the page and its API.
 
-Answers are JSON. Streams are server-sent events: figures, new records, and rows of a query. Functions that are not
-`async` run in threads, because they read the store. An error is `{"error": …}` with the message of the exception.
+Responses are JSON. Streams are server-sent events: metrics, new records, and query rows. Handlers that are not `async`
+run in threads, because they read the store. An error is `{"error": …}` with the exception's message.
 """
 
 import asyncio
@@ -21,29 +21,29 @@ from starlette.staticfiles import StaticFiles
 import kafkalite
 from kafkalite.console import messages
 from kafkalite.console.access import Access
+from kafkalite.console.display import render
 from kafkalite.console.live import Live
 from kafkalite.console.query import Config, Queries
-from kafkalite.console.shown import shown
 from kafkalite.formats.tables.registered import Schemas, is_registered
 
 STATIC: Final = Path(__file__).parent / "static"
-MOST_RECORDS: Final = 100
-"""Records in one answer."""
+MAX_RECORDS: Final = 100
+"""The maximum number of records in one response."""
 FOLLOW_SECONDS: Final = 0.5
-"""How often a followed topic is looked at."""
-MOST_CHARACTERS: Final = 200_000
-"""Of a value that is shown as a whole. All of it can be saved to a file."""
-MOST_TOPICS: Final = 500
-CLEANING: Final = ("cleanup_policy", "retention_ms", "retention_bytes")
+"""How often a followed topic is polled."""
+MAX_CHARACTERS: Final = 200_000
+"""The limit for a value in the detail view. The entire value can be downloaded."""
+MAX_TOPICS: Final = 500
+CLEANER_SETTINGS: Final = ("cleanup_policy", "retention_ms", "retention_bytes")
 
 
 def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config: Config | None = None) -> Starlette:
-    """The console of an open store. `target` is what `kafkalite.connect` was given."""
+    """Create the console's application. `target` and `config` are what `store` was opened with."""
     console = _Console(store, target, write=write, config=config)
     routes = [
         Route("/", console.page),
         Route("/api/store", console.about),
-        Route("/api/figures", console.figures),
+        Route("/api/metrics", console.metrics),
         Route("/api/messages", console.search),
         Route("/api/follow", console.follow),
         Route("/api/record", console.record),
@@ -61,23 +61,27 @@ def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config:
     return Starlette(
         routes=routes,
         middleware=[Middleware(Access, token=token)],
-        exception_handlers={kafkalite.KafkaliteError: _failed, ValueError: _failed, KeyError: _failed},
+        exception_handlers={
+            kafkalite.KafkaliteError: _error_response,
+            ValueError: _error_response,
+            KeyError: _error_response,
+        },
         lifespan=console.lifespan,
     )
 
 
-def _failed(_: Request, error: Exception) -> Response:
+def _error_response(_: Request, error: Exception) -> Response:
     text = f"{error} is missing" if type(error) is KeyError else str(error)
     return _json({"error": text}, 400)
 
 
 def _json(value: object, status: int = 200) -> Response:
-    """JSON in ASCII: texts of records may have characters that UTF-8 does not allow."""
+    """Return ASCII-only JSON, since record text may contain characters that UTF-8 cannot encode."""
     return Response(json.dumps(value), status, media_type="application/json")
 
 
 def _events(lines: AsyncIterator[str]) -> Response:
-    """A stream of server-sent events, one for each line."""
+    """Return a stream of server-sent events, one for each line."""
 
     async def stream() -> AsyncIterator[str]:
         try:
@@ -91,7 +95,7 @@ def _events(lines: AsyncIterator[str]) -> Response:
 
 
 class _Console:
-    """What the routes share."""
+    """The route handlers and their shared state."""
 
     def __init__(self, store: kafkalite.Store, target: str, *, write: bool, config: Config | None = None) -> None:
         self._store = store
@@ -104,41 +108,41 @@ class _Console:
 
     @contextlib.asynccontextmanager
     async def lifespan(self, _: Starlette) -> AsyncIterator[None]:
-        """Look at the store as long as the server runs."""
-        looking = asyncio.create_task(self._live.run())
+        """Sample the store while the server runs."""
+        sampling = asyncio.create_task(self._live.run())
         yield
-        looking.cancel()
+        sampling.cancel()
         with contextlib.suppress(asyncio.CancelledError):
-            await looking
+            await sampling
         await self._queries.close()
 
     def _topic(self, request: Request) -> messages.Raw:
         return self._store.topic(request.query_params["topic"], create=False)
 
     def _filter(self, request: Request) -> messages.Filter:
-        given = request.query_params
-        return messages.Filter(given.get("key", ""), given.get("text", ""), given.get("type", "auto"), self._unpack)
+        params = request.query_params
+        return messages.Filter(params.get("key", ""), params.get("text", ""), params.get("type", "auto"), self._unpack)
 
     def _unpack(self, data: bytes | None, kind: str) -> bytes | None:
-        """The JSON of a value that names a schema of the registry. Others, and those of a chosen type, as they are."""
+        """Convert a value with a schema id to JSON, unless the user has chosen a type."""
         if kind == "auto" and is_registered(data):
-            with contextlib.suppress(Exception):  # it only looks like one, or its schema is not here
+            with contextlib.suppress(Exception):  # the header is a coincidence, or the schema is missing
                 return self._schemas.to_json(data)
         return data
 
-    # What there is
+    # Overview
 
     def page(self, _: Request) -> Response:
-        """The only page."""
+        """Serve the page."""
         return FileResponse(STATIC / "index.html")
 
     def about(self, _: Request) -> Response:
-        """What the page has to know before it begins."""
+        """Return what the page needs at startup."""
         about = {"store": self._target, "write": self._write, "is_cluster": self.is_cluster}
-        return _json(about | {"topics": self._store.topics()[:MOST_TOPICS]})
+        return _json(about | {"topics": self._store.topics()[:MAX_TOPICS]})
 
-    def figures(self, _: Request) -> Response:
-        """The activity of the store, as it changes."""
+    def metrics(self, _: Request) -> Response:
+        """Stream the store's metrics."""
 
         async def lines() -> AsyncIterator[str]:
             async for view in self._live.views():
@@ -147,57 +151,59 @@ class _Console:
         return _events(lines())
 
     def cleaning(self, _: Request) -> Response:
-        """What the cleaner removes from each topic."""
+        """Return each topic's cleanup policy and retention settings."""
         names = self._store.topics()
-        found = []
-        for name in names[:MOST_TOPICS]:
+        topics = []
+        for name in names[:MAX_TOPICS]:
             with contextlib.suppress(kafkalite.UnknownTopicError):  # deleted meanwhile
                 settings = self._store.topic(name, create=False).settings
-                found.append({"topic": name} | {each: settings.get(each) for each in CLEANING})
-        return _json({"topics": found, "topic_count": len(names)})
+                topics.append({"topic": name} | {setting: settings.get(setting) for setting in CLEANER_SETTINGS})
+        return _json({"topics": topics, "topic_count": len(names)})
 
     # Records
 
     def search(self, request: Request) -> Response:
-        """Records from a place on, or from where the last answer stopped."""
-        topic, given = self._topic(request), request.query_params
-        found = messages.search(
-            topic, _cursor(topic, request), self._filter(request), MOST_RECORDS, backwards=given.get("from") == "newest"
+        """Search from a start position, or from the cursor of the previous response."""
+        topic, params = self._topic(request), request.query_params
+        result = messages.search(
+            topic, _cursor(topic, request), self._filter(request), MAX_RECORDS, backwards=params.get("from") == "newest"
         )
-        return _json(found._asdict())
+        return _json(result._asdict())
 
     def follow(self, request: Request) -> Response:
-        """Records that match, as they are appended."""
-        topic, wanted = self._topic(request), self._filter(request)
+        """Stream matching records as they are appended."""
+        topic, record_filter = self._topic(request), self._filter(request)
         cursor = _cursor(topic, request)
 
         async def lines() -> AsyncIterator[str]:
-            at = cursor
+            position = cursor
             while True:
-                found = await asyncio.to_thread(messages.search, topic, at, wanted, MOST_RECORDS, backwards=False)
-                at = found.cursor
-                if found.records:
-                    yield json.dumps({"records": found.records})
-                if found.is_finished:
+                result = await asyncio.to_thread(
+                    messages.search, topic, position, record_filter, MAX_RECORDS, backwards=False
+                )
+                position = result.cursor
+                if result.records:
+                    yield json.dumps({"records": result.records})
+                if result.is_finished:
                     await asyncio.sleep(FOLLOW_SECONDS)
 
         return _events(lines())
 
     def record(self, request: Request) -> Response:
-        """One record with its headers."""
+        """Return one record with its headers."""
         record, kind = self._record(request), request.query_params.get("type", "auto")
         return _json(
             {
                 "time": record.timestamp_ms,
-                "key": shown(record.key, "auto", MOST_CHARACTERS, pretty=True),
-                "value": shown(self._unpack(record.value, kind), kind, MOST_CHARACTERS, pretty=True),
-                "headers": [[name, shown(value, "auto", MOST_CHARACTERS)] for name, value in record.headers],
+                "key": render(record.key, "auto", MAX_CHARACTERS, pretty=True),
+                "value": render(self._unpack(record.value, kind), kind, MAX_CHARACTERS, pretty=True),
+                "headers": [[name, render(value, "auto", MAX_CHARACTERS)] for name, value in record.headers],
                 "size": len(record.value or b""),
             }
         )
 
     def value(self, request: Request) -> Response:
-        """The bytes of a value, to be saved to a file."""
+        """Return the bytes of a value as a download."""
         record = self._record(request)
         name = f"{record.topic}-{record.partition}-{record.offset}"
         headers = {"content-disposition": f'attachment; filename="{name}"'}
@@ -205,43 +211,43 @@ class _Console:
 
     def _record(self, request: Request) -> messages.RawRecord:
         partition, offset = (int(request.query_params[name]) for name in ("partition", "offset"))
-        found = self._topic(request).read(partition, start=offset, until=offset + 1)
-        record = next(iter(found), None)
+        records = self._topic(request).read(partition, start=offset, until=offset + 1)
+        record = next(iter(records), None)
         if record is None:
             raise ValueError(f"partition {partition} has no record at offset {offset}")
         return record
 
-    # SQL, and what changes the store
+    # SQL and writes
 
     def sql(self, request: Request) -> Response:
-        """The rows of a query, as they come."""
+        """Stream the rows of a query."""
         return _events(self._queries.run(request.query_params["query"]))
 
     async def prepare(self, _: Request) -> Response:
-        """Get ready for a query, because somebody is about to write one."""
+        """Start a query process in advance."""
         self._queries.prepare()
         return _json({})
 
     async def append(self, request: Request) -> Response:
         """Append a record."""
-        given = await request.json()
-        key, value = (None if given.get(name) is None else str(given[name]).encode() for name in ("key", "value"))
-        topic = await asyncio.to_thread(self._store.topic, str(given["topic"]), create=False)
-        done = await asyncio.to_thread(topic.append, value, key=key)
-        return _json({"partition": done.partition, "offset": done.offset})
+        body = await request.json()
+        key, value = (None if body.get(name) is None else str(body[name]).encode() for name in ("key", "value"))
+        topic = await asyncio.to_thread(self._store.topic, str(body["topic"]), create=False)
+        metadata = await asyncio.to_thread(topic.append, value, key=key)
+        return _json({"partition": metadata.partition, "offset": metadata.offset})
 
     def clean(self, _: Request) -> Response:
-        """Clean the store now."""
+        """Run the cleaner now."""
         report = self._store.compact()
         return _json({"removed": report.expired + report.superseded, "freed_bytes": report.freed_bytes})
 
 
 def _cursor(topic: messages.Raw, request: Request) -> messages.Cursor:
-    given = request.query_params
-    if given.get("cursor"):
-        cursor = json.loads(given["cursor"])
+    params = request.query_params
+    if params.get("cursor"):
+        cursor = json.loads(params["cursor"])
         if not isinstance(cursor, dict):
-            raise ValueError(f"cursor={cursor!r} is not valid: give {{partition: offset}}")
-        return {int(number): int(at) for number, at in cursor.items()}
-    partition = int(given["partition"]) if given.get("partition") else None
-    return messages.start(topic, given.get("from", "newest"), partition)
+            raise ValueError(f"cursor={cursor!r} is not valid: use {{partition: offset}}")
+        return {int(number): int(position) for number, position in cursor.items()}
+    partition = int(params["partition"]) if params.get("partition") else None
+    return messages.start(topic, params.get("from", "newest"), partition)

@@ -1,4 +1,4 @@
-"""Looks at the store all the time, and tells all open pages. It keeps some minutes, so that a new page has charts."""
+"""Samples the store continuously, and publishes to all open pages. A history fills the charts of a new page."""
 
 import asyncio
 import logging
@@ -8,61 +8,61 @@ from time import monotonic, time
 from typing import Any, Final
 
 import kafkalite
-from kafkalite.console.figures import Look, Watch, compare
+from kafkalite.console.activity import Sample, Sampler, compare
 
-SECONDS: Final = 2.0
-"""The time between two looks. A look that takes long, as on a large cluster, is followed by a longer pause."""
-LARGEST_SHARE: Final = 0.1
-"""How much of the time the looks may take."""
-KEPT: Final = 900
-"""Moments in the charts."""
-MOST_TOPICS: Final = 500
-MOST_GROUPS: Final = 100
-MOST_PARTITIONS: Final = 200
-"""What a page shows of each; the busiest topics and the groups with the greatest lag come first."""
-MOST_LAGS: Final = 8
-"""Groups in the chart of lags."""
-IN_CHARTS: Final = ("records_per_s", "bytes_per_s", "removed_per_s", "journal_bytes")
+INTERVAL_SECONDS: Final = 2.0
+"""The time between two samples. A slow sample, as on a large cluster, is followed by a longer pause."""
+MAX_DUTY_CYCLE: Final = 0.1
+"""The fraction of the time that sampling may take."""
+HISTORY_POINTS: Final = 900
+"""The number of points in the charts."""
+MAX_TOPICS: Final = 500
+MAX_GROUPS: Final = 100
+MAX_PARTITIONS: Final = 200
+"""Limits on what a page shows. The busiest topics and the groups with the highest lag come first."""
+MAX_LAG_SERIES: Final = 8
+"""The number of groups in the lag chart."""
+CHARTED: Final = ("records_per_s", "bytes_per_s", "removed_per_s", "journal_bytes")
 
 
 class Live:
-    """The figures of a store as they change."""
+    """The live metrics of a store."""
 
     def __init__(self, store: kafkalite.Store) -> None:
         self._store = store
-        self._history: deque[dict[str, Any]] = deque(maxlen=KEPT)
+        self._history: deque[dict[str, Any]] = deque(maxlen=HISTORY_POINTS)
         self._view: dict[str, Any] = {}
         self._changed = asyncio.Event()
 
     async def run(self) -> None:
-        """Look until it is cancelled."""
-        watch = before = None
+        """Sample until canceled."""
+        sampler = before = None
         while True:
-            began = monotonic()
+            started = monotonic()
             try:
-                if watch is None:
-                    watch = await asyncio.to_thread(Watch, self._store)
-                now = await asyncio.to_thread(watch.look, began)
+                if sampler is None:
+                    sampler = await asyncio.to_thread(Sampler, self._store)
+                now = await asyncio.to_thread(sampler.sample, started)
                 if before is not None:
                     self._add(before, now)
                 before = now
-            except (kafkalite.KafkaliteError, OSError) as error:  # a cluster may be reached again
+            except (kafkalite.KafkaliteError, OSError) as error:  # a cluster may become reachable again
                 self._publish({"error": str(error)})
             except Exception as error:  # a bug, which must not freeze every open page
                 logging.getLogger("kafkalite.console").exception("reading the store's metrics failed")
                 self._publish({"error": repr(error)})
-            pause = SECONDS if self._history else SECONDS / 4
-            await asyncio.sleep(max(pause, (monotonic() - began) / LARGEST_SHARE))
+            pause = INTERVAL_SECONDS if self._history else INTERVAL_SECONDS / 4
+            await asyncio.sleep(max(pause, (monotonic() - started) / MAX_DUTY_CYCLE))
 
-    def _add(self, before: Look, now: Look) -> None:
+    def _add(self, before: Sample, now: Sample) -> None:
         view = compare(before, now)
         counts = {"topic_count": len(view["topics"]), "group_count": len(view["groups"])}
-        view["topics"] = view["topics"][:MOST_TOPICS]
-        view["groups"] = [one | _details(now.groups[one["group"]]) for one in view["groups"][:MOST_GROUPS]]
-        lags = {one["group"]: one["lag"] for one in view["groups"][:MOST_LAGS]}
-        moment = {"time": round(time(), 1), "lags": lags} | {name: view.get(name) for name in IN_CHARTS}
-        self._history.append(moment)
-        self._publish(view | counts | {"moment": moment})
+        view["topics"] = view["topics"][:MAX_TOPICS]
+        view["groups"] = [one | _details(now.groups[one["group"]]) for one in view["groups"][:MAX_GROUPS]]
+        lags = {one["group"]: one["lag"] for one in view["groups"][:MAX_LAG_SERIES]}
+        point = {"time": round(time(), 1), "lags": lags} | {name: view.get(name) for name in CHARTED}
+        self._history.append(point)
+        self._publish(view | counts | {"point": point})
 
     def _publish(self, view: dict[str, Any]) -> None:
         self._view = view
@@ -70,7 +70,7 @@ class Live:
         self._changed = asyncio.Event()
 
     async def views(self) -> AsyncIterator[dict[str, Any]]:
-        """The view of now with all earlier moments, then each new view."""
+        """Yield the current view with its history, and then each new view."""
         yield self._view | {"history": list(self._history)}
         while True:
             await self._changed.wait()
@@ -78,17 +78,17 @@ class Live:
 
 
 def _details(group: kafkalite.GroupInfo) -> dict[str, Any]:
-    """The members and partitions of a group."""
+    """Return the members and partitions of a group."""
     return {
         "type": group.type,
         "member_list": [
             {"id": one.member_id, "client": one.client_id, "host": one.host, "partitions": len(one.partitions)}
-            for one in group.members[:MOST_PARTITIONS]
+            for one in group.members[:MAX_PARTITIONS]
         ],
         "partitions": [
             {
                 "topic": one.topic, "partition": one.partition, "owner": one.owner, "committed": one.committed,
                 "end": one.end, "lag": one.lag,
-            } for one in group.partitions[:MOST_PARTITIONS]
+            } for one in group.partitions[:MAX_PARTITIONS]
         ],
     }  # fmt: skip

@@ -1,8 +1,8 @@
-"""Searches a topic from a place in it, forwards or backwards, a window of offsets at a time.
+"""Searches a topic forward or backward from a position, one window of offsets at a time.
 
-A search ends with enough matches, at the topic's end, or after `SEARCH_SECONDS`. It returns a cursor, from which the
-next call goes on: so a page shows how far a long search is, and can stop it. Following a topic is the same search,
-forwards, again and again.
+A search ends when it has enough matches, at the end of the topic, or after `SEARCH_SECONDS`. It returns a cursor that
+the next call resumes from, so the page can show the progress of a long search and stop it. Following a topic repeats
+the forward search.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -13,142 +13,146 @@ from time import monotonic
 from typing import Any, Final, NamedTuple
 
 import kafkalite
-from kafkalite.console.shown import shown
+from kafkalite.console.display import render
 from kafkalite.model import REPARTITION_GAP
 
 SEARCH_SECONDS: Final = 1.0
 FIRST_WINDOW: Final = 500
-"""Offsets that are read at first, of all partitions together. Windows grow while reading them is quick."""
-QUICK_SECONDS: Final = 0.1
-MOST_SHOWN: Final = 300
-"""Characters of a key or value in the list."""
+"""The size of the first window, in offsets of all partitions together. Windows grow while reads are fast."""
+FAST_WINDOW_SECONDS: Final = 0.1
+MAX_PREVIEW_CHARACTERS: Final = 300
+"""The limit for a key or value in the list."""
 
 Raw = kafkalite.Topic[bytes, bytes | None]
 RawRecord = kafkalite.Record[bytes, bytes | None]
 Row = dict[str, Any]
-"""A record as the list shows it. Only this is kept of it, so that large values do not add up."""
+"""A record as the list shows it. Only this is kept, so that large values do not accumulate in memory."""
 Cursor = dict[int, int]
-"""By partition, the next offset to read; backwards, the offset behind it."""
+"""The next offset to read, by partition. In a backward search, the exclusive end of the next window."""
 
 
 class Filter(NamedTuple):
-    """Which records match: all that are given must hold."""
+    """Selects records. All conditions that are set must hold."""
 
     key: str = ""
-    """The whole key, as it is shown."""
+    """The entire key, as displayed."""
     text: str = ""
-    """Part of the key, the value or a header, in upper or lower case."""
+    """A case-insensitive substring of the key, the value or a header."""
     type: str = "auto"
     """How keys and values are decoded."""
     unpack: Callable[[bytes | None, str], bytes | None] = lambda data, _: data
-    """What is shown of a value, for a type."""
+    """Converts a value before it is displayed as a type."""
 
     def matches(self, record: RawRecord) -> bool:
-        """Whether a record is to be shown."""
-        if self.key and (record.key is None or shown(record.key, "auto", len(self.key) + 1)["text"] != self.key):
+        """Return whether a record matches."""
+        if self.key and (record.key is None or render(record.key, "auto", len(self.key) + 1)["text"] != self.key):
             return False
         if not self.text:
             return True
         headers = (part for name, value in record.headers for part in (name.encode(), value))
         parts = [part for part in (record.key, record.value, *headers) if part]
-        if self.text.isascii():  # which is quicker
-            wanted = self.text.encode().lower()
-            return any(wanted in part.lower() for part in parts)
+        if self.text.isascii():  # the fast path
+            needle = self.text.encode().lower()
+            return any(needle in part.lower() for part in parts)
         return any(self.text.lower() in part.decode(errors="replace").lower() for part in parts)
 
 
-class Found(NamedTuple):
-    """The matches of one search, in the order in which they are shown, and where the next one begins."""
+class SearchResult(NamedTuple):
+    """The matches of one search in display order, and the cursor for the next one."""
 
     records: list[Row]
     cursor: Cursor
     searched: int
     is_finished: bool
-    """Whether the search reached the end of the topic; backwards, its beginning."""
+    """Whether the search reached the end of the topic, or its start in a backward search."""
 
 
-def start(topic: Raw, place: str, partition: int | None) -> Cursor:
-    """The cursor at `newest`, `oldest`, an offset, or a time in ISO 8601."""
-    firsts, ends = topic.beginning_offsets(), topic.end_offsets()
+def start(topic: Raw, position: str, partition: int | None) -> Cursor:
+    """Return the cursor for `newest`, `oldest`, an offset, or an ISO 8601 time."""
+    log_starts, ends = topic.beginning_offsets(), topic.end_offsets()
     partitions = ends if partition is None else [partition]
     if unknown := set(partitions) - set(ends):
         raise ValueError(f"topic {topic.name!r} has {len(ends)} partitions, and no partition {unknown.pop()}")
-    if place in ("newest", "oldest"):
-        return {number: (ends if place == "newest" else firsts)[number] for number in partitions}
-    if place.isdecimal():
-        return {number: min(max(int(place), firsts[number]), ends[number]) for number in partitions}
-    moment = datetime.fromisoformat(place)
-    moment = moment if moment.tzinfo else moment.replace(tzinfo=UTC)
-    first = {number: next(iter(topic.read(number, start=moment)), None) for number in partitions}
+    if position in ("newest", "oldest"):
+        return {number: (ends if position == "newest" else log_starts)[number] for number in partitions}
+    if position.isdecimal():
+        return {number: min(max(int(position), log_starts[number]), ends[number]) for number in partitions}
+    timestamp = datetime.fromisoformat(position)
+    timestamp = timestamp if timestamp.tzinfo else timestamp.replace(tzinfo=UTC)
+    first = {number: next(iter(topic.read(number, start=timestamp)), None) for number in partitions}
     return {number: ends[number] if record is None else record.offset for number, record in first.items()}
 
 
-def search(topic: Raw, cursor: Cursor, wanted: Filter, most: int, *, backwards: bool) -> Found:
-    """Find up to `most` records from a cursor on."""
+def search(topic: Raw, cursor: Cursor, record_filter: Filter, limit: int, *, backwards: bool) -> SearchResult:
+    """Find up to `limit` records, starting at a cursor."""
     deadline = monotonic() + SEARCH_SECONDS
-    firsts, ends = topic.beginning_offsets(), topic.end_offsets()
-    for number, at in cursor.items():
-        if not (number in ends and firsts[number] - REPARTITION_GAP < at <= ends[number]):
+    log_starts, ends = topic.beginning_offsets(), topic.end_offsets()
+    for number, offset in cursor.items():
+        if not (number in ends and log_starts[number] - REPARTITION_GAP < offset <= ends[number]):
             raise kafkalite.OffsetOutOfRangeError(
-                f"topic {topic.name!r} has no offset {at} in partition {number}: it was repartitioned, created again "
-                "or restored. Start the search again"
+                f"topic {topic.name!r} has no offset {offset} in partition {number}: it was repartitioned, "
+                "created again or restored. Start the search again"
             )
-    cursor = {number: max(at, firsts[number]) for number, at in cursor.items()}
+    cursor = {number: max(offset, log_starts[number]) for number, offset in cursor.items()}
     window = max(1, FIRST_WINDOW // max(1, len(cursor)))
     records: list[Row] = []
     searched = 0
     while True:
         edges = {
-            number: max(at - window, firsts[number]) if backwards else min(at + window, ends[number])
-            for number, at in cursor.items()
+            number: max(offset - window, log_starts[number]) if backwards else min(offset + window, ends[number])
+            for number, offset in cursor.items()
         }
         left = {number: edge for number, edge in edges.items() if edge != cursor[number]}
-        if not left or len(records) >= most or monotonic() > deadline:
-            return Found(records, cursor, searched, not left)
-        began = monotonic()
+        if not left or len(records) >= limit or monotonic() > deadline:
+            return SearchResult(records, cursor, searched, not left)
+        started = monotonic()
         here = {number: cursor[number] for number in left}
-        matches, count = _matches(topic, *((left, here) if backwards else (here, left)), wanted)
-        taken = _in_order(matches, most - len(records), backwards=backwards)
-        cursor = edges | _stopped(cursor, matches, taken, backwards=backwards)
+        matches, count = _matches(topic, *((left, here) if backwards else (here, left)), record_filter)
+        taken = _in_order(matches, limit - len(records), backwards=backwards)
+        cursor = edges | _resume_positions(cursor, matches, taken, backwards=backwards)
         records += taken
         searched += count
-        window *= 2 if monotonic() - began < QUICK_SECONDS else 1
+        window *= 2 if monotonic() - started < FAST_WINDOW_SECONDS else 1
 
 
 def _matches(
-    topic: Raw, starts: Mapping[int, int], ends: Mapping[int, int], wanted: Filter
+    topic: Raw, starts: Mapping[int, int], ends: Mapping[int, int], record_filter: Filter
 ) -> tuple[dict[int, list[Row]], int]:
-    """The matches between these offsets, by partition, and how many records there are."""
-    found: dict[int, list[Row]] = {number: [] for number in starts}
+    """Return the matches between these offsets by partition, and the number of records searched."""
+    matches: dict[int, list[Row]] = {number: [] for number in starts}
     count = 0
     for batch in topic.batches(start=starts, until=ends):
         count += len(batch)
-        found[batch.partition] += (_row(record, wanted) for record in batch if wanted.matches(record))
-    return found, count
+        matches[batch.partition] += (_row(record, record_filter) for record in batch if record_filter.matches(record))
+    return matches, count
 
 
-def _in_order(matches: Mapping[int, list[Row]], most: int, *, backwards: bool) -> list[Row]:
-    """The first matches by time; each partition keeps its order."""
+def _in_order(matches: Mapping[int, list[Row]], limit: int, *, backwards: bool) -> list[Row]:
+    """Return the first matches by timestamp, keeping the order within each partition."""
     sign = -1 if backwards else 1
     runs = (records[::sign] for records in matches.values())
-    return list(islice(merge(*runs, key=lambda record: sign * record["time"]), most))
+    return list(islice(merge(*runs, key=lambda record: sign * record["time"]), limit))
 
 
-def _stopped(cursor: Cursor, matches: Mapping[int, list[Row]], taken: Iterable[Row], *, backwards: bool) -> Cursor:
-    """The places of partitions of which not all matches were taken."""
-    at, counts = dict(cursor), dict.fromkeys(matches, 0)
+def _resume_positions(
+    cursor: Cursor, matches: Mapping[int, list[Row]], taken: Iterable[Row], *, backwards: bool
+) -> Cursor:
+    """Return the cursor of the partitions that have matches left over."""
+    positions, counts = dict(cursor), dict.fromkeys(matches, 0)
     for record in taken:
-        at[record["partition"]] = record["offset"] + (0 if backwards else 1)
+        positions[record["partition"]] = record["offset"] + (0 if backwards else 1)
         counts[record["partition"]] += 1
-    return {number: at[number] for number, records in matches.items() if counts[number] < len(records)}
+    return {number: positions[number] for number, records in matches.items() if counts[number] < len(records)}
 
 
-def _row(record: RawRecord, wanted: Filter) -> Row:
+def _row(record: RawRecord, record_filter: Filter) -> Row:
     return {
         "partition": record.partition,
         "offset": record.offset,
         "time": record.timestamp_ms,
-        "key": shown(record.key, "auto", MOST_SHOWN),
-        "value": shown(wanted.unpack(record.value, wanted.type), wanted.type, MOST_SHOWN),
+        "key": render(record.key, "auto", MAX_PREVIEW_CHARACTERS),
+        "value": render(
+            record_filter.unpack(record.value, record_filter.type), record_filter.type, MAX_PREVIEW_CHARACTERS
+        ),
         "size": len(record.value or b""),
     }

@@ -1,9 +1,9 @@
-"""Runs each query in a process of its own: `python -m kafkalite.console.query STORE`.
+"""Runs each query in its own process: `python -m kafkalite.console.query STORE`.
 
-So a query can be ended at any moment, and one that needs too much memory does not end the console. A process takes most
-of a second to import what it needs. So one process does that in advance, and waits for a query on its standard input.
-It prints JSON, one value a line: first an object with the columns, then an array for each row, last an object that says
-how it ended. It ends when its standard input does, which is when the console is gone.
+A query can then be stopped at any moment, and one that runs out of memory does not take down the console. Imports take
+most of a second, so one process starts in advance and waits for a query on its standard input. It prints one JSON value
+per line: an object with the columns, an array for each row, and an object with the outcome. It exits when its standard
+input closes, which also happens when the console dies.
 """
 
 import _thread
@@ -20,24 +20,24 @@ from time import monotonic
 from typing import Any, Final
 
 import kafkalite
-from kafkalite.console.shown import for_json
+from kafkalite.console.display import for_json
 
-MOST_ROWS: Final = 1000
-MOST_CHARACTERS: Final = 1000
-"""Of one value."""
-MOST_SECONDS: Final = 60.0
-ENDING_SECONDS: Final = 0.5
-"""How long a process may take to end by itself."""
-EXACT: Final = 2**53
-"""JavaScript's numbers are exact up to here."""
-LONGEST_LINE: Final = 1 << 26
+MAX_ROWS: Final = 1000
+MAX_CHARACTERS: Final = 1000
+"""The limit for one value."""
+TIMEOUT_SECONDS: Final = 60.0
+EXIT_SECONDS: Final = 0.5
+"""How long a process may take to exit before it is killed."""
+MAX_EXACT_INTEGER: Final = 2**53
+"""JavaScript represents integers exactly up to this value."""
+MAX_LINE_BYTES: Final = 1 << 26
 
 Config = Mapping[str, str]
 """Connection settings. They may include a password, so they are passed on standard input and not as arguments."""
 
 
 class Queries:
-    """Runs queries over a store. One loop uses it."""
+    """Runs queries on a store. Use it from one event loop only."""
 
     def __init__(self, store: str, *, write: bool, config: Config | None = None) -> None:
         self._config = config
@@ -46,31 +46,31 @@ class Queries:
         self._children: list[Process] = []
 
     def prepare(self) -> None:
-        """Start the process for the next query, unless it is there."""
+        """Start the process for the next query, unless it has been started."""
         if self._next is None:
             self._next = asyncio.create_task(self._start())
 
     async def _start(self) -> Process:
         pipe = asyncio.subprocess.PIPE
         child = await asyncio.create_subprocess_exec(
-            sys.executable, *self._arguments, stdin=pipe, stdout=pipe, stderr=pipe, limit=LONGEST_LINE
+            sys.executable, *self._arguments, stdin=pipe, stdout=pipe, stderr=pipe, limit=MAX_LINE_BYTES
         )
         self._children = [*(other for other in self._children if other.returncode is None), child]
         return child
 
     async def _take(self) -> Process:
-        """The process that was prepared, if the system has not ended it, or else a new one."""
+        """Return the prepared process if it is still alive, or else a new one."""
         prepared, self._next = self._next, None
         child = await (prepared or self._start())
         return child if child.returncode is None else await self._start()
 
     async def run(self, query: str) -> AsyncIterator[str]:
-        """The lines that the process prints. Closing the iterator ends the process."""
+        """Yield the lines that the process prints. Closing the iterator stops the process."""
         child = await self._take()
         assert child.stdin is not None
         assert child.stdout is not None
         assert child.stderr is not None
-        deadline: float | None = monotonic() + MOST_SECONDS
+        deadline: float | None = monotonic() + TIMEOUT_SECONDS
         try:
             child.stdin.write(json.dumps([query, self._config]).encode() + b"\n")
             while line := await asyncio.wait_for(
@@ -80,30 +80,30 @@ class Queries:
                 if b'"is_endless": true' in line[:40]:
                     deadline = None
             if await child.wait():
-                said = (await child.stderr.read()).decode(errors="replace").strip().splitlines()
-                reason = said[-1] if said else "the system ended it; perhaps it needed too much memory"
-                yield json.dumps({"error": f"the query did not end well: {reason}"})
+                stderr = (await child.stderr.read()).decode(errors="replace").strip().splitlines()
+                reason = stderr[-1] if stderr else "it was killed, possibly because it ran out of memory"
+                yield json.dumps({"error": f"the query failed: {reason}"})
         except TimeoutError:
-            reason = f"ended after {MOST_SECONDS:.0f} s: give a time or a LIMIT, or use `kafkalite sql`"
+            reason = f"timed out after {TIMEOUT_SECONDS:.0f} s: add a time range or a LIMIT, or use `kafkalite sql`"
             yield json.dumps({"error": reason})
         finally:
-            await _end(child)
+            await _stop(child)
 
     async def close(self) -> None:
         """Stop all processes, including those of canceled requests, before the event loop closes."""
         if self._next is not None:
             await self._next
             self._next = None
-        await asyncio.gather(*map(_end, self._children))
+        await asyncio.gather(*map(_stop, self._children))
 
 
-async def _end(child: Process) -> None:
-    """End a process. Its input ends first: one that is ending by itself is not killed."""
+async def _stop(child: Process) -> None:
+    """Stop a process by closing its input. Kill it if it does not exit in time."""
     if child.returncode is None:
         assert child.stdin is not None
         child.stdin.close()
         try:
-            await asyncio.wait_for(child.wait(), ENDING_SECONDS)
+            await asyncio.wait_for(child.wait(), EXIT_SECONDS)
         except TimeoutError:
             child.kill()
             await child.wait()
@@ -117,7 +117,7 @@ def main(store: str, write: str = "") -> None:
     if not request:
         return
     query, config = json.loads(request)
-    Thread(target=_end_with_the_console, daemon=True).start()
+    Thread(target=_interrupt_at_eof, daemon=True).start()
     try:
         with kafkalite.connect(store, create=False, read_only=not write, config=config) as opened:
             _print_rows(opened.sql(query))
@@ -129,9 +129,9 @@ def main(store: str, write: str = "") -> None:
         pass
 
 
-def _end_with_the_console() -> None:
+def _interrupt_at_eof() -> None:
     raw: Any = sys.stdin.buffer
-    raw.raw.read(1)  # the buffer has a lock, which the end of the interpreter needs
+    raw.raw.read(1)  # the buffer has a lock, which interpreter shutdown needs
     _thread.interrupt_main()
 
 
@@ -142,11 +142,11 @@ def _print_rows(result: kafkalite.QueryResult) -> None:
         if not names:  # they were not known before the first record
             names = row.columns
             _print({"is_endless": True, "columns": names})
-        if count == MOST_ROWS and not result.is_endless:
-            _print({"is_cut": True})
+        if count == MAX_ROWS and not result.is_endless:
+            _print({"is_truncated": True})
             return
         _print([_cell(value) for value in row])
-    _print({"is_cut": False})
+    _print({"is_truncated": False})
 
 
 def _print(value: object) -> None:
@@ -155,10 +155,12 @@ def _print(value: object) -> None:
 
 
 def _cell(value: Any) -> Any:
-    """A value for the page: numbers that it can show exactly, and texts."""
+    """Convert a value for the page: a number if JavaScript can represent it exactly, or else text."""
     if value is None or isinstance(value, bool):
         return value
-    if (isinstance(value, int) and abs(value) < EXACT) or (isinstance(value, float) and math.isfinite(value)):
+    if (isinstance(value, int) and abs(value) < MAX_EXACT_INTEGER) or (
+        isinstance(value, float) and math.isfinite(value)
+    ):
         return value
     if isinstance(value, datetime):
         text = value.isoformat(sep=" ")
@@ -168,7 +170,7 @@ def _cell(value: Any) -> Any:
         text = json.dumps(for_json(value), ensure_ascii=False, default=str)
     else:
         text = str(value)
-    return text if len(text) <= MOST_CHARACTERS else text[:MOST_CHARACTERS] + "…"
+    return text if len(text) <= MAX_CHARACTERS else text[:MAX_CHARACTERS] + "…"
 
 
 if __name__ == "__main__":

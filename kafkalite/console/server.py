@@ -21,22 +21,32 @@ def serve(
     *,
     write: bool = False,
     config: Config | None = None,
-    tell: Callable[[str], object],
+    on_ready: Callable[[str], object],
 ) -> None:
-    """Serve the console of an open store; call `tell` with its address once browsers can connect.
+    """Serve the console of an open store until Ctrl-C.
 
-    Port 0 picks a free one. Raises `OSError` if the port is taken, and `KeyboardInterrupt` at the end.
+    Args:
+        store: The store to show.
+        target: The path or URL that `store` was opened with.
+        port: The port on 127.0.0.1. 0 picks a free one.
+        write: Whether the page may append records, run the cleaner, and run INSERT.
+        config: The connection settings that `store` was opened with. Queries open their own connections.
+        on_ready: Called with the URL once browsers can connect.
+
+    Raises:
+        OSError: The port is in use.
+        KeyboardInterrupt: The console was stopped.
     """
     token = secrets.token_urlsafe()
     with socket.create_server((HOSTS[0], port)) as listener:
         console = app(store, target, token, write=write, config=config)
         server_config = uvicorn.Config(console, log_config=None, access_log=False, timeout_graceful_shutdown=1)
-        tell(f"http://{HOSTS[0]}:{listener.getsockname()[1]}/?token={token}")  # the system queues early connections
+        on_ready(f"http://{HOSTS[0]}:{listener.getsockname()[1]}/?token={token}")  # early connections are queued
         _Server(server_config).run([listener])
 
 
 class _Server(uvicorn.Server):
     def handle_exit(self, sig: int, frame: FrameType | None) -> None:
-        """End. Open pages have streams that do not end by themselves; cutting them is no error to report."""
+        """Shut down. Open pages have endless streams, and closing them is not worth an error message."""
         logging.getLogger("uvicorn.error").setLevel(logging.CRITICAL)
         super().handle_exit(sig, frame)

@@ -4,9 +4,9 @@
 
     Mirror("shop.klite", "archive/").run(until="end")
 
-One transaction in the target commits the copied records together with the progress of their partitions, which are
-records of the target's topic `kafkalite-mirror`. A mirror that was killed reads them and continues. The transactional
-id belongs to the pair of source and target, so a second mirror of the pair fences the first.
+One transaction in the target commits the copied records together with the progress of their partitions, which is stored
+in the target's topic `kafkalite-mirror`. A mirror that was killed reads its progress and resumes. The transactional id
+identifies the source, so a second mirror with the same source and target fences the first.
 """
 
 from kafkalite.mirror.mirror import Mirror, Status

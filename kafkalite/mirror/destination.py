@@ -1,8 +1,9 @@
-"""Destination: appends to the copy of a topic every record that the source has, whatever the copy's settings say.
+"""Appends every record of a source topic to its copy, regardless of the copy's settings.
 
-A source may have records that its own settings would refuse today: they were compressed, a limit was lowered, the topic
-became compacted, or a Kafka client sent them without a timestamp. A store takes them unchecked. A cluster checks them
-itself, so its copy gets a higher `max_message_bytes`, and is not compacted while it receives records without a key.
+A source may hold records that its own settings would reject today: they were compressed, a limit was lowered, the topic
+became compacted, or a Kafka client sent them without a timestamp. A local store accepts them without validation. A
+broker validates them itself, so its copy gets a higher `max_message_bytes`, and is not compacted while it receives
+records without a key.
 """
 
 import logging
@@ -16,20 +17,20 @@ log: Final = logging.getLogger("kafkalite.mirror")
 
 RECORD_BYTES: Final = 160
 HEADER_BYTES: Final = 16
-"""What a record and a header count for besides their contents: more than either format adds, even in a batch of one."""
+"""Upper bounds on the overhead of a record and of a header in either format, even in a batch of one."""
 MAX_MESSAGE_BYTES: Final = 1 << 29
 MAX_CLUSTER_TIMESTAMP: Final = 2**61
-"""The greatest timestamp that a served store takes from a client."""
+"""The largest timestamp that a kafkalite server accepts from a client."""
 UNCOMPACTED: Final[dict[str, Any]] = {"cleanup_policy": "delete", "retention_ms": -1, "retention_bytes": -1}
 
 
 def is_cluster(store: Store) -> bool:
-    """Whether a store is reached over `kafka://`."""
+    """Return whether a store is accessed through `kafka://`."""
     return store.location.startswith("kafka://")
 
 
 class Part:
-    """Records of one partition, as columns. `sizes` has an upper bound for the bytes of each."""
+    """Records of one partition, as columns. `sizes` has an upper bound on the bytes of each."""
 
     def __init__(self) -> None:
         self.offsets: list[int] = []
@@ -41,7 +42,7 @@ class Part:
 
 
 def sizes_of(keys: Sequence[bytes | None], values: Sequence[bytes | None], headers: Sequence[Any]) -> list[int]:
-    """Upper bounds for the bytes of records."""
+    """Return an upper bound on the bytes of each record."""
     sizes = [RECORD_BYTES + len(key or b"") + len(value or b"") for key, value in zip(keys, values, strict=True)]
     for number, pairs in enumerate(headers) if any(headers) else ():
         sizes[number] += sum(HEADER_BYTES + len(name.encode()) + len(value or b"") for name, value in pairs)
@@ -68,7 +69,7 @@ class Destination:
         self.settings = {**self.settings, **settings}
 
     def admit(self, part: Part) -> bool:
-        """Change a cluster's settings so that it takes these records; return whether to restore them afterwards."""
+        """Change a cluster's topic settings so that it accepts these records. Return whether to restore them."""
         if not self.is_cluster:
             return False
         if (largest := min(max(part.sizes), MAX_MESSAGE_BYTES)) > self.settings["max_message_bytes"]:
@@ -80,32 +81,32 @@ class Destination:
 
     def send(self, transaction: Transaction, partition: int, part: Part) -> list[Delivery[dict[int, range]]]:
         """Add records to a transaction."""
-        stamps = self._timestamps(part.timestamps_ms)
+        timestamps_ms = self._timestamps(part.timestamps_ms)
         return [
             transaction.send_many(
-                self.topic, part.values[run], keys=part.keys[run], partition=partition, timestamps_ms=stamps[run],
-                headers=part.headers[run], validate=False,
+                self.topic, part.values[run], keys=part.keys[run], partition=partition,
+                timestamps_ms=timestamps_ms[run], headers=part.headers[run], validate=False,
             )
-            for run in _runs(stamps)
+            for run in _batch_slices(timestamps_ms)
         ]  # fmt: skip
 
-    def _timestamps(self, stamps: list[int]) -> list[int]:
-        """The nearest timestamps that can be sent. For the client library of a cluster, 0 means the current time."""
-        if not self.is_cluster or (0 not in stamps and max(stamps) <= MAX_CLUSTER_TIMESTAMP):
-            return stamps
+    def _timestamps(self, timestamps_ms: list[int]) -> list[int]:
+        """Return the nearest timestamps that can be sent. librdkafka replaces 0 with the current time."""
+        if not self.is_cluster or (0 not in timestamps_ms and max(timestamps_ms) <= MAX_CLUSTER_TIMESTAMP):
+            return timestamps_ms
         if not self._has_warned:
             log.warning("topic %r: the timestamp 0 is copied as 1, and timestamps above 2^61 as 2^61", self.topic.name)
             self._has_warned = True
-        return [min(stamp or 1, MAX_CLUSTER_TIMESTAMP) for stamp in stamps]
+        return [min(timestamp or 1, MAX_CLUSTER_TIMESTAMP) for timestamp in timestamps_ms]
 
 
-def _runs(stamps: Sequence[int]) -> Iterable[slice]:
-    """Runs of records that can share a record batch: the difference of two timestamps must fit into 64 bits."""
-    if max(stamps) - min(stamps) < 2**63:
+def _batch_slices(timestamps_ms: Sequence[int]) -> Iterable[slice]:
+    """Yield the slices that can share a record batch, where timestamp deltas must fit into 64 bits."""
+    if max(timestamps_ms) - min(timestamps_ms) < 2**63:
         yield slice(None)
         return
     start = 0
-    for _, run in groupby(stamps, lambda stamp: stamp < 0):
+    for _, run in groupby(timestamps_ms, lambda timestamp: timestamp < 0):
         end = start + len(list(run))
         yield slice(start, end)
         start = end

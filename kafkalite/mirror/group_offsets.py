@@ -1,8 +1,8 @@
-"""GroupOffsets: committed offsets of consumer groups, which follow into the copy.
+"""Translates the committed offsets of consumer groups, and commits them in the target.
 
-A group that has members in the target is left alone. A group without members there gets the offset that belongs to its
-offset in the source, but only forwards, unless the mirror itself put it where it is: members may have been there in
-between. Share groups are left out, since they have more than an offset.
+A group that has members in the target is skipped. Any other group gets the offset that corresponds to its offset in the
+source. That offset only moves forward, unless the mirror itself committed the current one: members may have consumed in
+the meantime. Share groups are not mirrored, because their state is more than an offset.
 """
 
 from collections.abc import Iterable, Mapping
@@ -20,66 +20,70 @@ class GroupOffsets:
     def __init__(self, source: Store, target: Store) -> None:
         self._source = source
         self._target = target
-        self._done: Committed = {}
-        """Offsets of the source that have been handled."""
-        self._given: Committed = {}
-        """Offsets of the target that this mirror committed."""
+        self._synced: Committed = {}
+        """The source offsets that need no further work."""
+        self._written: Committed = {}
+        """The target offsets that this mirror committed."""
 
     def committed(self) -> Committed:
-        """The offsets that groups have committed in the source."""
+        """Return the offsets that groups have committed in the source."""
         return _committed(self._source.groups())
 
-    def follow(self, committed: Committed, topics: Mapping[str, MirroredTopic]) -> None:
-        """Commit the offsets of the source in the target, where these records are copied."""
+    def sync(self, committed: Committed, topics: Mapping[str, MirroredTopic]) -> None:
+        """Commit the translated offsets in the target."""
         changed = {
-            group_id: wanted
+            group_id: updates
             for group_id, offsets in committed.items()
-            if (wanted := self._changed(group_id, offsets, topics))
+            if (updates := self._changed(group_id, offsets, topics))
         }
         if not changed:
             return
         groups = self._target.groups()
-        there = _committed(groups)
-        busy = {group.group_id for group in groups if group.members}
+        in_target = _committed(groups)
+        active = {group.group_id for group in groups if group.members}
         for group_id, offsets in changed.items():
-            if group_id not in busy:
-                self._commit(group_id, offsets, there.get(group_id, {}), topics)
+            if group_id not in active:
+                self._commit(group_id, offsets, in_target.get(group_id, {}), topics)
 
     def _changed(
         self, group_id: str, offsets: dict[TopicPartition, int], topics: Mapping[str, MirroredTopic]
     ) -> dict[TopicPartition, int]:
-        done = self._done.get(group_id, {})
+        synced = self._synced.get(group_id, {})
         return {
-            place: offset
-            for place, offset in offsets.items()
-            if done.get(place) != offset
-            and place.topic in topics
-            and place.partition < len(topics[place.topic].partitions)
+            topic_partition: offset
+            for topic_partition, offset in offsets.items()
+            if synced.get(topic_partition) != offset
+            and topic_partition.topic in topics
+            and topic_partition.partition < len(topics[topic_partition.topic].partitions)
         }
 
     def _commit(
         self,
         group_id: str,
         offsets: dict[TopicPartition, int],
-        there: dict[TopicPartition, int],
+        in_target: dict[TopicPartition, int],
         topics: Mapping[str, MirroredTopic],
     ) -> None:
-        given = self._given.setdefault(group_id, {})
-        wanted, done = {}, {}
-        for place, offset in offsets.items():
-            found, is_final = topics[place.topic].offset_in_copy(place.partition, offset)
+        written = self._written.setdefault(group_id, {})
+        updates, synced = {}, {}
+        for topic_partition, offset in offsets.items():
+            translated, is_final = topics[topic_partition.topic].offset_in_copy(topic_partition.partition, offset)
             if is_final:
-                done[place] = offset
-            now = there.get(place)
-            if now is None or now < found or (now > found and now == given.get(place)):
-                wanted[place] = found
-        if wanted:
+                synced[topic_partition] = offset
+            current = in_target.get(topic_partition)
+            if (
+                current is None
+                or current < translated
+                or (current > translated and current == written.get(topic_partition))
+            ):
+                updates[topic_partition] = translated
+        if updates:
             try:
-                self._target.alter_offsets(group_id, wanted)
+                self._target.alter_offsets(group_id, updates)
             except (GroupNotEmptyError, OffsetOutOfRangeError):  # the latter after an open transaction in the target
                 return
-            given |= wanted
-        self._done.setdefault(group_id, {}).update(done)
+            written |= updates
+        self._synced.setdefault(group_id, {}).update(synced)
 
 
 def _committed(groups: Iterable[GroupInfo]) -> Committed:

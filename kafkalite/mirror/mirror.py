@@ -1,7 +1,7 @@
-"""Mirror: runs until it has caught up, or until it is stopped.
+"""The mirror's main loop, which runs until it has caught up or is stopped.
 
-A `Session` has both stores open. It is written to be killed at any moment, so there is one way to recover: after an
-error that may pass, such as a full disk or a broker that is away, the mirror closes the session and begins another.
+A `Session` has both stores open. It can be killed at any moment, so there is only one recovery path: after a transient
+error, such as a full disk or an unreachable broker, the mirror closes the session and starts a new one.
 """
 
 import logging
@@ -37,17 +37,17 @@ log: Final = logging.getLogger("kafkalite.mirror")
 
 COMMIT_BYTES: Final = 4 << 20
 POLL_SECONDS: Final = 0.1
-"""How long the mirror sleeps at least when there was nothing to copy."""
-POLL_SHARE: Final = 4
-"""It sleeps this many times as long as it took to look: a cluster with many topics takes a while to answer."""
+"""The minimum sleep when there was nothing to copy."""
+IDLE_FACTOR: Final = 4
+"""An idle mirror sleeps this many times as long as its poll took, which limits the load on large clusters."""
 GROUP_SECONDS: Final = 1.0
-"""How often groups' offsets follow."""
+"""How often group offsets are synchronized."""
 TOPIC_SECONDS: Final = 5.0
-"""How often new topics and changed settings follow."""
+"""How often new topics and changed settings are synchronized."""
 RETRY_SECONDS: Final = 5.0
-"""How long the mirror waits after an error that may pass."""
-GONE: Final = StoreGoneError | StoreNotFoundError | UnknownTopicError
-"""A store may come back, and a topic that was deleted in the target is copied again."""
+"""How long the mirror waits after a transient error."""
+MISSING_ERRORS: Final = StoreGoneError | StoreNotFoundError | UnknownTopicError
+"""Transient once the mirror has started: a store may come back, and a deleted copy is created again."""
 UNFINISHED: Final = "unfinished-copy.*"
 """The topics that a repartition or a copy is still writing."""
 
@@ -56,9 +56,12 @@ Config = Mapping[str, str | int | float | bool]
 
 
 class Status(NamedTuple):
-    """How many records this mirror has copied, and how many offsets of the source are not copied yet.
+    """The progress of a mirror.
 
-    `lag` includes the offsets from an open transaction of the source on, which cannot be copied before it ends.
+    Attributes:
+        records: The number of records that this mirror has copied.
+        lag: The number of source offsets that are not copied yet. It includes those at and after an open transaction,
+            which cannot be copied until the transaction ends.
     """
 
     records: int
@@ -66,11 +69,16 @@ class Status(NamedTuple):
 
 
 class Mirror:
-    """Copies topics of one store to another, with the offsets of its groups. Both may be in use.
+    """Copies topics and their group offsets from one store to another, while both are in use.
 
-    `source` and `target` are what `kafkalite.connect` takes. `source_config` and `target_config` are its `config=`,
-    such as a login for a cluster. `topics` and `exclude` are names or shell patterns. The thread that runs it calls
-    `progress` with a `Status`.
+    Args:
+        source: The path or URL to copy from, as for `kafkalite.connect`.
+        target: The path or URL to copy to. A missing store is created with the source's permissions.
+        topics: The names or shell patterns of the topics to copy.
+        exclude: The names or shell patterns of topics to skip.
+        source_config: The `config=` for connecting to the source, such as TLS and SASL settings.
+        target_config: The same for the target.
+        progress: Called with a `Status` after each commit and each poll, in the thread that calls `run`.
     """
 
     def __init__(
@@ -93,17 +101,27 @@ class Mirror:
         self._status = Status(0, 0)
 
     def stop(self) -> None:
-        """Let `run` return after the current commit. Any thread or signal handler may call this."""
+        """Make `run` return after the current commit. Safe to call from any thread or from a signal handler."""
         self._stop.set()
 
     def run(self, until: Literal["end"] | None = None) -> Status:
-        """Copy until `stop()`, or with `until="end"` until everything is copied that is visible at the call.
+        """Copy records and group offsets.
 
-        Without `until`, errors that may pass are logged, and the mirror tries again. Raises `ConfigError` for a source
-        that is its own target, `TopicSettingsError` and `OffsetConflictError` for a topic that it cannot continue,
-        `ProducerFencedError` when another mirror of the same stores has begun, and what opening and appending raise.
+        Args:
+            until: `"end"` returns once everything that is visible at the call is copied. `None` continues until
+                `stop()`, and logs and retries transient errors.
+
+        Returns:
+            The final status.
+
+        Raises:
+            ConfigError: The source and the target are the same store.
+            TopicSettingsError: The target's topic has records from elsewhere, or is mirrored back into the source.
+            OffsetConflictError: A topic was re-created, repartitioned or restored, so its copy cannot be resumed.
+            ProducerFencedError: Another mirror with the same source and target has started.
+            KafkaliteError: Opening a store or appending failed.
         """
-        has_begun = False
+        has_started = False
         while not self._stop.is_set():
             try:
                 with ExitStack() as stack:
@@ -114,47 +132,47 @@ class Mirror:
                     except StoreNotFoundError:
                         target = stack.enter_context(connect(self._target, config=target_config))
                         target.copy_permissions(source)
-                    session = Session(source, target, self._chooses, self._tell)
-                    has_begun = True
+                    session = Session(source, target, self._is_selected, self._report)
+                    has_started = True
                     session.run(self._stop, until)
                 break
             except ProducerFencedError as error:
                 raise ProducerFencedError(
-                    f"another mirror of {self._source} to {self._target} has begun, and continues in place of this one"
+                    f"another mirror of {self._source} to {self._target} has started, and has taken over from this one"
                 ) from error
             except KafkaliteError as error:
-                may_pass = error.retriable or (has_begun and isinstance(error, GONE))
-                if until == "end" or not may_pass:
+                is_transient = error.retriable or (has_started and isinstance(error, MISSING_ERRORS))
+                if until == "end" or not is_transient:
                     raise
                 log.warning("%s. Trying again in %.0f s", error, RETRY_SECONDS)
             self._stop.wait(RETRY_SECONDS)
         return self._status
 
-    def _chooses(self, topic: str) -> bool:
+    def _is_selected(self, topic: str) -> bool:
         topics, exclude = self._patterns
         return any(fnmatchcase(topic, one) for one in topics) and not any(fnmatchcase(topic, one) for one in exclude)
 
-    def _tell(self, records: int, lag: int) -> None:
+    def _report(self, records: int, lag: int) -> None:
         self._status = Status(self._status.records + records, lag)
         self._progress(self._status)
 
 
 class Session:
-    """Two open stores, and what is copied between them. After an error it cannot be used any more."""
+    """Two open stores and the topics that are copied between them. It cannot be used after an error."""
 
     def __init__(
-        self, source: Store, target: Store, chooses: Callable[[str], bool], tell: Callable[[int, int], object]
+        self, source: Store, target: Store, is_selected: Callable[[str], bool], report: Callable[[int, int], object]
     ) -> None:
         if source.cluster_id == target.cluster_id:
             raise ConfigError("the source and the target are the same store, or one is a backup of the other")
         self._source = source
         self._target = target
-        self._chooses = chooses
-        self._tell = tell
+        self._is_selected = is_selected
+        self._report = report
         identity = f"kafkalite-mirror-{source.cluster_id}"
         self._producer = target.producer(transactional_id=identity, compression_type="zstd")
         # From now on an earlier mirror cannot commit, so its progress can be read.
-        self._log = target.topic(TOPIC, cleanup_policy="compact")
+        self._progress_topic = target.topic(TOPIC, cleanup_policy="compact")
         self._topics: dict[str, MirroredTopic] = {}
         self._groups = GroupOffsets(source, target)
         self._commit_bytes = COMMIT_BYTES
@@ -163,71 +181,71 @@ class Session:
 
     def run(self, stop: threading.Event, until: Literal["end"] | None) -> None:
         """Copy until `stop` is set, or everything is copied."""
-        topics_at = groups_at = monotonic()
+        topics_due = groups_due = monotonic()
         while True:
             now = monotonic()
             for store in (self._source, self._target):
                 if not is_cluster(store):
                     store.ping()
-            if topics_at <= now:
-                self._look_at_topics(stop)
-                topics_at = now + TOPIC_SECONDS
+            if topics_due <= now:
+                self._sync_topics(stop)
+                topics_due = now + TOPIC_SECONDS
             committed = None
-            if groups_at <= now:
+            if groups_due <= now:
                 committed = self._groups.committed()  # before the records that these groups have read are copied
-                groups_at = now + GROUP_SECONDS
+                groups_due = now + GROUP_SECONDS
             is_idle = not self._copy(stop)
             if committed is not None:
-                self._groups.follow(committed, self._topics)
-            self._tell(0, self._lag())
+                self._groups.sync(committed, self._topics)
+            self._report(0, self._lag())
             if until == "end" or stop.is_set():
                 return
             if is_idle:
-                stop.wait(max(POLL_SECONDS, POLL_SHARE * (monotonic() - now)))
+                stop.wait(max(POLL_SECONDS, IDLE_FACTOR * (monotonic() - now)))
 
-    def _look_at_topics(self, stop: threading.Event) -> None:
-        """Begin new topics. Let the settings of the others follow."""
-        names = [name for name in self._source.topics() if self._chooses(name)]
+    def _sync_topics(self, stop: threading.Event) -> None:
+        """Start copying new topics, and synchronize the settings of the others."""
+        names = [name for name in self._source.topics() if self._is_selected(name)]
         new = [name for name in names if name not in self._topics]
         for name in self._topics.keys() & set(names):
-            self._topics[name].follow_settings()
+            self._topics[name].sync_settings()
         if new:
-            self._refuse_loops(new)
-            known = read_settled(self._target, self._log, self._producer, stop)
+            self._check_no_loop(new)
+            known = read_settled(self._target, self._progress_topic, self._producer, stop)
             if known is None:
                 return
-            begun = [MirroredTopic.opened(self._source, self._target, name, known) for name in new]
+            added = [MirroredTopic.open_copy(self._source, self._target, name, known) for name in new]
             with self._producer.transaction() as transaction:
-                for topic in begun:
+                for topic in added:
                     for number in range(len(topic.partitions)):
-                        self._note(transaction, topic, number)
-            self._topics |= {topic.name: topic for topic in begun}
+                        self._send_progress(transaction, topic, number)
+            self._topics |= {topic.name: topic for topic in added}
 
-    def _refuse_loops(self, names: Iterable[str]) -> None:
+    def _check_no_loop(self, names: Iterable[str]) -> None:
         """Raise `TopicSettingsError` for a topic that is mirrored from the target into the source."""
         if TOPIC not in self._source.topics():
             return
-        for place, progress in read_progress(self._source.topic(TOPIC, create=False)).items():
-            if place.topic in names and progress.source_id == self._target.cluster_id:
+        for topic_partition, progress in read_progress(self._source.topic(TOPIC, create=False)).items():
+            if topic_partition.topic in names and progress.source_id == self._target.cluster_id:
                 raise TopicSettingsError(
-                    f"topic {place.topic!r} of the source is mirrored from the target, and would go round in a loop: "
-                    "leave the topic out, or mirror it into a new store"
+                    f"topic {topic_partition.topic!r} of the source is mirrored from the target, and would be copied "
+                    "in a loop: exclude the topic, or mirror it into a new store"
                 )
 
-    def _note(self, transaction: Transaction, topic: MirroredTopic, partition: int) -> None:
+    def _send_progress(self, transaction: Transaction, topic: MirroredTopic, partition: int) -> None:
         """Add the progress of a partition to a transaction."""
         key = key_of(TopicPartition(topic.name, partition))
-        transaction.send(self._log, topic.partitions[partition].encode(), key=key)
+        transaction.send(self._progress_topic, topic.partitions[partition].encode(), key=key)
 
     def _copy(self, stop: threading.Event) -> int:
-        """Copy what is visible now; return how many records that were."""
+        """Copy the records that are visible now, and return their number."""
         count = 0
-        commit = Commit()
+        commit = PendingCommit()
         for topic, batch, copied in self._new_batches():
             start = copied
             while (start := commit.add(topic, batch, start, self._commit_bytes)) < len(batch):
                 count += self._commit(commit)
-                commit = Commit()
+                commit = PendingCommit()
                 if stop.is_set():
                     return count
         return count + self._commit(commit)
@@ -239,10 +257,10 @@ class Session:
                     yield topic, batch, copied
             except UnknownTopicError:
                 _ = topic.target.partition_count  # raises if it is the copy that was deleted
-                log.warning("topic %r was deleted in the source: its copy stays as it is", topic.name)
+                log.warning("topic %r was deleted in the source: its copy is kept", topic.name)
                 del self._topics[topic.name]
 
-    def _commit(self, commit: "Commit") -> int:
+    def _commit(self, commit: "PendingCommit") -> int:
         """Commit records together with the progress of their partitions."""
         if not commit.parts:
             return 0
@@ -251,25 +269,25 @@ class Session:
         with self._producer.transaction() as transaction:
             for (topic, number), part in commit.parts.items():
                 sent[topic, number] = topic.destination.send(transaction, number, part)
-                self._note(transaction, topic, number)
+                self._send_progress(transaction, topic, number)
         for (topic, number), deliveries in sent.items():
             offsets = commit.parts[topic, number].offsets
-            ranges = [found[number] for one in deliveries if number in (found := one.result())]
-            if ranges:  # or else the copy was repartitioned just now
+            ranges = [result[number] for delivery in deliveries if number in (result := delivery.result())]
+            if ranges:  # otherwise the copy was just repartitioned
                 topic.check_copied(number, ranges[0].start)
-                if ranges[-1].stop - ranges[0].start == len(offsets):  # or else a program wrote in between
+                if ranges[-1].stop - ranges[0].start == len(offsets):  # otherwise another producer wrote too
                     topic.partitions[number].offsets.add(offsets, ranges[0].start)
         for topic in altered:
-            topic.follow_settings()
+            topic.sync_settings()
         count = sum(len(part.offsets) for part in commit.parts.values())
-        self._tell(count, self._lag())
+        self._report(count, self._lag())
         return count
 
     def _lag(self) -> int:
         return sum(topic.lag() for topic in self._topics.values())
 
 
-class Commit:
+class PendingCommit:
     """Records that will be committed together, by topic and partition."""
 
     def __init__(self) -> None:
@@ -277,9 +295,9 @@ class Commit:
         self.size = 0
 
     def add(self, topic: MirroredTopic, batch: RawBatch, start: int, max_bytes: int) -> int:
-        """Add the records of a batch from index `start` on, as many as fit, and advance the partition's progress.
+        """Add as many records of a batch as fit, starting at index `start`, and advance the partition's progress.
 
-        Return the index of the first record that is left. An empty commit takes at least one.
+        Return the index of the first remaining record. An empty commit accepts at least one.
         """
         sizes = sizes_of(batch.keys[start:], batch.values[start:], batch.headers[start:])
         if self.size + sum(sizes) > max_bytes:

@@ -1,16 +1,16 @@
 """MirroredTopic: a topic, its copy, and the progress of each partition.
 
-`MirroredTopic.opened` creates the copy, or finds out whether an existing one can be continued:
+`MirroredTopic.open_copy` creates the copy, or checks whether an existing one can be resumed:
 
     the copy                                     what happens
-    is missing or empty                          it begins anew, at the first record that the source still has
-    has progress of this source                  it continues, if the source still has the last copied record
-    has records, and no progress of this source  `TopicSettingsError`: it would have records twice
+    is missing or empty                          it restarts at the source's log start offset
+    has progress of this source                  it resumes, if the source still has the last copied record
+    has records, and no progress of this source  `TopicSettingsError`: it could get duplicates
 
-An offset counts only in the log that it came from. So each read of the source checks that this is still the same log,
+An offset is valid only in the log that it came from. Each read of the source checks that the log is still the same,
 and raises `OffsetConflictError` if not:
 
-    the topic was            what shows it
+    the topic was            detected by
     created again            its id
     repartitioned            more partitions, which start `REPARTITION_GAP` above the old ends
     restored from a backup   it ends too early, or has another record at the offset that was copied last
@@ -39,8 +39,8 @@ log: Final = logging.getLogger("kafkalite.mirror")
 
 RawBatch = RecordBatch[bytes, bytes | None]
 
-OWN_SETTINGS: Final = ("compression_type",)
-"""Settings that a copy does not take over: clusters know codecs that a store does not have."""
+UNSYNCED_SETTINGS: Final = ("compression_type",)
+"""Settings that are not copied: clusters support codecs that a local store does not."""
 RESTORED: Final = "it was created again, restored from an older backup, or lost records"
 
 
@@ -57,37 +57,43 @@ class MirroredTopic:
         self._topic_ids = [urlsafe_b64decode(one.topic_id + "==").hex() for one in (self.source, self.target)]
         self._has_cluster = destination.is_cluster or is_cluster(source)
         self._high_watermarks: Mapping[int, int] = {}
-        """Those of the source when it was last read."""
+        """The source's high watermarks when it was last read."""
         self._seen: dict[int, int] = {}
         """The offsets up to which everything visible was read. Transaction markers may follow the last record."""
 
     @classmethod
-    def opened(cls, source: Store, target: Store, name: str, known: Mapping[TopicPartition, Progress]) -> Self:
-        """Begin or continue the copy of a topic; raises `TopicSettingsError`, `OffsetConflictError`."""
+    def open_copy(cls, source: Store, target: Store, name: str, known: Mapping[TopicPartition, Progress]) -> Self:
+        """Start or resume the copy of a topic. Raises `TopicSettingsError`, `OffsetConflictError`."""
         origin = source.topic(name, create=False)
         try:
             copy = target.topic(name, create=False)
         except UnknownTopicError:
             copy = target.topic(name, partitions=origin.partition_count)
-        found = cls(source, origin, Destination(target, copy))
-        if any(copy.end_offsets("read_uncommitted").values()):  # or else it is new, or was deleted and created again
-            found._resume({place.partition: one for place, one in known.items() if place.topic == name})
-        found.follow_settings()
-        return found
+        mirrored = cls(source, origin, Destination(target, copy))
+        if any(copy.end_offsets("read_uncommitted").values()):  # otherwise it is new, or was re-created
+            mirrored._resume(
+                {
+                    topic_partition.partition: progress
+                    for topic_partition, progress in known.items()
+                    if topic_partition.topic == name
+                }
+            )
+        mirrored.sync_settings()
+        return mirrored
 
     def _resume(self, known: Mapping[int, Progress]) -> None:
-        """Take over the progress of an earlier run; raise unless the copy can be continued from it."""
+        """Load the progress of an earlier run. Raise unless the copy can be resumed from it."""
         while (one := known.get(len(self.partitions))) and one.topic_ids[1:] in ([], self._topic_ids[1:]):
             self.partitions.append(one)
         if not self.partitions and self.target.end_offsets("read_uncommitted") != self.target.beginning_offsets():
             raise TopicSettingsError(
-                f"topic {self.name!r} of the target has records that no mirror copied there: leave the topic out, "
+                f"topic {self.name!r} of the target has records that no mirror copied there: exclude the topic, "
                 "mirror into another target, or delete the topic there"
             )
         for number, progress in enumerate(self.partitions):
             if progress.source_id != self._source_id:
                 raise TopicSettingsError(
-                    f"topic {self.name!r} of the target is mirrored from another source: leave the topic out, or "
+                    f"topic {self.name!r} of the target is mirrored from another source: exclude the topic, or "
                     "mirror it into another target"
                 )
             if progress.topic_ids[:1] not in ([], self._topic_ids[:1]):
@@ -95,38 +101,38 @@ class MirroredTopic:
             progress.topic_ids = self._topic_ids
         self._check_bounds(self.source.end_offsets("read_uncommitted"))
         lasts = {number: one.last[0] for number, one in enumerate(self.partitions) if one.last is not None}
-        self._check_lasts(lasts)
+        self._check_last_records(lasts)
 
-    # Whether the positions are still valid
+    # Validating positions
 
-    def _conflict(self, partition: int, why: str, end: int = -1) -> OffsetConflictError:
+    def _conflict(self, partition: int, reason: str, end: int = -1) -> OffsetConflictError:
         offset = self.partitions[partition].next_offset
         return OffsetConflictError(
-            f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: {why}. "
-            "Delete the topic in the target to copy it again, or leave it out",
+            f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: {reason}. "
+            "Delete the topic in the target to copy it again, or exclude it",
             offset,
             end,
         )
 
     def _check_bounds(self, high_watermarks: Mapping[int, int]) -> dict[int, int]:
-        """Raise `OffsetConflictError` if the source's offsets show another log; return its log start offsets."""
-        begins, stable_ends = self.source.beginning_offsets(), self.source.end_offsets()
+        """Return the source's log start offsets. Raise `OffsetConflictError` if they belong to another log."""
+        log_starts, stable_ends = self.source.beginning_offsets(), self.source.end_offsets()
         for number, progress in enumerate(self.partitions):
             end = high_watermarks.get(number, -1)
-            if number in begins:  # in a backup, a transaction whose records were copied may still be open
-                end = min(end, max(begins[number], stable_ends.get(number, -1)))
-            if progress.next_offset > end or number not in begins:
+            if number in log_starts:  # in a backup, a transaction whose records were copied may still be open
+                end = min(end, max(log_starts[number], stable_ends.get(number, -1)))
+            if progress.next_offset > end or number not in log_starts:
                 raise self._conflict(number, RESTORED, end)
-            is_far = begins[number] >= progress.next_offset + REPARTITION_GAP
+            is_far = log_starts[number] >= progress.next_offset + REPARTITION_GAP
             if is_far and self.source.partition_count > len(self.partitions):
                 raise self._conflict(number, "it was repartitioned in the source", end)
-        return begins
+        return log_starts
 
-    def _check_lasts(self, lasts: Mapping[int, int]) -> None:
+    def _check_last_records(self, lasts: Mapping[int, int]) -> None:
         """Raise `OffsetConflictError` unless the source has the records that were copied last, at these offsets."""
         while True:
-            begins = self.source.beginning_offsets()
-            starts = {number: offset for number, offset in lasts.items() if offset >= begins[number]}
+            log_starts = self.source.beginning_offsets()
+            starts = {number: offset for number, offset in lasts.items() if offset >= log_starts[number]}
             try:
                 for _ in self._read(starts, {number: offset + 1 for number, offset in starts.items()}):
                     pass
@@ -135,8 +141,8 @@ class MirroredTopic:
             else:
                 return
 
-    def _check_last(self, partition: int, batch: RawBatch | None) -> None:
-        """The same for one partition, given the first batch that a read from that offset has returned."""
+    def _check_last_record(self, partition: int, batch: RawBatch | None) -> None:
+        """Check one partition's last copied record against the first batch of a read from its offset."""
         last = self.partitions[partition].last
         assert last is not None
         if batch is not None and batch.offsets[0] == last[0]:
@@ -155,10 +161,10 @@ class MirroredTopic:
 
     # Settings
 
-    def follow_settings(self) -> None:
-        """Give the copy the source's settings, and as many partitions. Raises `OffsetConflictError`."""
+    def sync_settings(self) -> None:
+        """Apply the source's settings and partition count to the copy. Raises `OffsetConflictError`."""
         high_watermarks = self.source.end_offsets("read_uncommitted")
-        count, begins = len(high_watermarks), self._check_bounds(high_watermarks)
+        count, log_starts = len(high_watermarks), self._check_bounds(high_watermarks)
         starts = self.target.beginning_offsets()
         for number in range(min(len(self.partitions), len(starts))):
             self.check_copied(number, starts[number])
@@ -175,13 +181,13 @@ class MirroredTopic:
         new = range(len(self.partitions), count)
         ends = self.target.end_offsets("read_uncommitted") if new else {}
         for number in new:
-            self.partitions.append(Progress.begun(self._source_id, begins[number], ends[number]))
+            self.partitions.append(Progress.initial(self._source_id, log_starts[number], ends[number]))
             self.partitions[-1].topic_ids = self._topic_ids
 
     # Records
 
     def lag(self) -> int:
-        """How many offsets were not copied when the source was last read, including those after open transactions."""
+        """Return the number of uncopied offsets as of the last read, including those after open transactions."""
         ends = self._high_watermarks
         return sum(max(0, ends.get(number, 0) - self._reached(number)) for number in range(len(self.partitions)))
 
@@ -189,13 +195,13 @@ class MirroredTopic:
         return max(self.partitions[number].next_offset, self._seen.get(number, 0))
 
     def new_batches(self) -> Iterator[tuple[RawBatch, int]]:
-        """What is visible now and not copied: batches, each with the number of its records that were copied before.
+        """Yield the visible batches that have uncopied records, each with the number of records already copied.
 
         The caller advances the progress. Raises `OffsetConflictError`, and `UnknownTopicError` for a deleted topic.
         """
         high_watermarks = self.source.end_offsets("read_uncommitted")
         if len(high_watermarks) > len(self.partitions):
-            self.follow_settings()
+            self.sync_settings()
         self._high_watermarks = high_watermarks
         if high_watermarks == self._seen:
             return
@@ -207,68 +213,67 @@ class MirroredTopic:
             except OffsetOutOfRangeError:
                 continue  # removed while they were read, unless the next check raises
             except UnknownTopicError:
-                self._check_bounds(self.source.end_offsets("read_uncommitted"))  # tells a repartition from a deletion
+                self._check_bounds(self.source.end_offsets("read_uncommitted"))  # raises if it was repartitioned
                 raise
             self._seen = {number: ends[number] for number in range(len(self.partitions))}
             return
 
-    def _starts(self, begins: Mapping[int, int], ends: Mapping[int, int]) -> dict[int, int]:
-        """Where to read each partition that has changed: at the record that was copied last, if the source has it."""
+    def _starts(self, log_starts: Mapping[int, int], ends: Mapping[int, int]) -> dict[int, int]:
+        """Return the start offset of each changed partition: its last copied record, if the source still has it."""
         starts = {}
         for number, progress in enumerate(self.partitions):
-            if progress.next_offset < begins[number]:
-                if self._reached(number) < begins[number]:
+            if progress.next_offset < log_starts[number]:
+                if self._reached(number) < log_starts[number]:
                     log.warning(
                         "topic %r, partition %d: offsets %d to %d were removed from the source before they were copied",
-                        self.name, number, self._reached(number), begins[number] - 1,
+                        self.name, number, self._reached(number), log_starts[number] - 1,
                     )  # fmt: skip
-                progress.next_offset = begins[number]
+                progress.next_offset = log_starts[number]
             if progress.next_offset < ends.get(number, 0) != self._seen.get(number):
-                has_last = progress.last is not None and progress.last[0] >= begins[number]
+                has_last = progress.last is not None and progress.last[0] >= log_starts[number]
                 starts[number] = progress.last[0] if progress.last and has_last else progress.next_offset
         return starts
 
     def _read(self, starts: Mapping[int, int], ends: Mapping[int, int]) -> Iterator[tuple[RawBatch, int]]:
-        """As `new_batches`, between these offsets. Where it starts at a record that was copied, it compares that."""
+        """As `new_batches`, between these offsets. A read that starts at a copied record verifies that record."""
         unchecked = {number for number, offset in starts.items() if offset < self.partitions[number].next_offset}
         for batch in self.source.batches(start=starts, until=ends) if starts else ():
             if batch.partition in unchecked:
-                self._check_last(batch.partition, batch)
+                self._check_last_record(batch.partition, batch)
                 unchecked.remove(batch.partition)
             yield batch, bisect_left(batch.offsets, self.partitions[batch.partition].next_offset)
         for number in unchecked:
-            self._check_last(number, None)
+            self._check_last_record(number, None)
 
     def offset_in_copy(self, partition: int, offset: int) -> tuple[int, bool]:
-        """Where a reader of the copy continues that would continue at `offset` in the source, and whether that is
-        final: an open transaction on either side can hide the record for now.
+        """Translate a source offset. Also return whether the result is final: an open transaction can delay that.
 
-        If the map does not know the offset, this counts the records behind the nearest one that it knows. In a
-        compacted topic they cannot be counted, and the reader gets some records again.
+        If the map does not have the offset, this counts the records after the nearest one that it has. In a compacted
+        topic they cannot be counted, so the reader receives some records again.
         """
-        known, found = self.partitions[partition].offsets.find(offset)
-        begin, is_final = self.target.beginning_offsets()[partition], offset <= self._reached(partition)
-        if known < offset and found >= begin and "compact" not in self.source.settings["cleanup_policy"]:
+        known, translated = self.partitions[partition].offsets.find(offset)
+        log_start, is_final = self.target.beginning_offsets()[partition], offset <= self._reached(partition)
+        if known < offset and translated >= log_start and "compact" not in self.source.settings["cleanup_policy"]:
             start = max(known, self.source.beginning_offsets()[partition])
             until = max(start, min(offset, self.partitions[partition].next_offset))
-            passed = sum(map(len, self.source.batches(partition, start=start, until=until)))
-            if passed and found > self.target.end_offsets()[partition]:
-                return found, False
-            for batch in self.target.batches(partition, start=found) if passed else ():
-                if passed < len(batch):
-                    return batch.offsets[passed], is_final
-                passed -= len(batch)
-                found = batch.offsets[-1] + 1
-            is_final = is_final and not passed
-        return max(found, begin), is_final
+            skipped = sum(map(len, self.source.batches(partition, start=start, until=until)))
+            if skipped and translated > self.target.end_offsets()[partition]:
+                return translated, False
+            for batch in self.target.batches(partition, start=translated) if skipped else ():
+                if skipped < len(batch):
+                    return batch.offsets[skipped], is_final
+                skipped -= len(batch)
+                translated = batch.offsets[-1] + 1
+            is_final = is_final and not skipped
+        return max(translated, log_start), is_final
 
 
 def _changed(source: Mapping[str, Any], target: Mapping[str, Any]) -> dict[str, Any]:
-    """The settings that a copy has to take over from its source.
+    """Return the settings to change in a copy.
 
-    It keeps the records' timestamps, also those that the source's log gave them. It may allow larger records.
+    A copy keeps the records' timestamps, including those of LogAppendTime, and may allow larger records.
     """
-    wanted = {name: value for name, value in source.items() if name in target and name not in OWN_SETTINGS}
-    wanted["message_timestamp_type"] = "CreateTime"
-    wanted["max_message_bytes"] = max(source["max_message_bytes"], target["max_message_bytes"])
-    return {name: value for name, value in wanted.items() if target[name] != value}
+    settings = {name: value for name, value in source.items() if name in target and name not in UNSYNCED_SETTINGS}
+    settings["message_timestamp_type"] = "CreateTime"
+    settings["max_message_bytes"] = max(source["max_message_bytes"], target["max_message_bytes"])
+    return {name: value for name, value in settings.items() if target[name] != value}

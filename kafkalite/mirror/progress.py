@@ -1,4 +1,4 @@
-"""Progress: how far a partition is copied, as a record of the target's topic `kafkalite-mirror`.
+"""Progress: how far a partition has been copied, stored in the target's topic `kafkalite-mirror`.
 
 The key is the topic and the partition, `orders/3`. The value is JSON:
 
@@ -21,12 +21,12 @@ from zlib import crc32
 
 from kafkalite import CorruptRecordError, KafkaTimeoutError, Producer, Store, Topic, TopicPartition
 from kafkalite.mirror.destination import is_cluster
-from kafkalite.mirror.offset_map import OffsetMap, Run
+from kafkalite.mirror.offset_map import OffsetMap, OffsetRun
 
 TOPIC: Final = "kafkalite-mirror"
 BARRIER: Final = b"barrier"
 SETTLE_SECONDS: Final = 90.0
-"""How long to wait for another mirror's transaction. That of a killed one is aborted after 60 seconds."""
+"""How long to wait for another mirror's transaction. A killed mirror's is aborted after 60 seconds."""
 SETTLE_POLL_SECONDS: Final = 0.2
 
 RawTopic = Topic[bytes, bytes | None]
@@ -45,12 +45,12 @@ class Progress:
         self.topic_ids: list[str] = []
 
     @classmethod
-    def begun(cls, source_id: str, source: int, target: int) -> Self:
-        """The progress of a partition of which nothing is copied: the offsets where both begin."""
-        return cls(source_id, source, OffsetMap([Run(source, target, 0)]))
+    def initial(cls, source_id: str, source: int, target: int) -> Self:
+        """Return the progress of a partition before its first record: the offsets at which both sides start."""
+        return cls(source_id, source, OffsetMap([OffsetRun(source, target, 0)]))
 
     def encode(self) -> bytes:
-        """The value of the record."""
+        """Return the value of the progress record."""
         value = {
             "source": self.source_id,
             "topics": self.topic_ids,
@@ -62,32 +62,32 @@ class Progress:
 
     @classmethod
     def decode(cls, value: bytes) -> Self:
-        """Read a record's value; raises `ValueError`, `TypeError` or `LookupError` for any other."""
-        found: dict[str, Any] = json.loads(value)
-        runs = [Run(*map(int, run)) for run in found["runs"]]
-        last = found["last"]
+        """Parse a progress record. Raises `ValueError`, `TypeError` or `LookupError` if it is malformed."""
+        fields: dict[str, Any] = json.loads(value)
+        runs = [OffsetRun(*map(int, run)) for run in fields["runs"]]
+        last = fields["last"]
         progress = cls(
-            str(found["source"]),
-            int(found["next"]),
-            OffsetMap(runs or [Run(0, 0, 0)]),
+            str(fields["source"]),
+            int(fields["next"]),
+            OffsetMap(runs or [OffsetRun(0, 0, 0)]),
             None if last is None else (int(last[0]), int(last[1])),
         )
-        progress.topic_ids = list(map(str, found.get("topics", ())))
+        progress.topic_ids = list(map(str, fields.get("topics", ())))
         return progress
 
 
-def key_of(place: TopicPartition) -> bytes:
-    """The key of a partition's record."""
-    return f"{place.topic}/{place.partition}".encode()
+def key_of(topic_partition: TopicPartition) -> bytes:
+    """Return the key of a partition's progress record."""
+    return f"{topic_partition.topic}/{topic_partition.partition}".encode()
 
 
 def read_settled(
     store: Store, topic: RawTopic, producer: Producer, stop: threading.Event
 ) -> dict[TopicPartition, Progress] | None:
-    """As `read_progress`, with everything that was committed before the call; None if `stop` is set first.
+    """Return all progress that was committed before the call, or None if `stop` is set first.
 
-    Mirrors of several sources share the topic, and an open transaction of one hides all later records. So this commits
-    a barrier, and waits until that is visible. Raises `KafkaTimeoutError`.
+    Mirrors of several sources share the topic, and one mirror's open transaction hides all later records. This function
+    therefore commits a barrier, and waits until it is visible. Raises `KafkaTimeoutError`.
     """
     with producer.transaction() as transaction:
         sent = [transaction.send(topic, None, key=BARRIER, partition=one) for one in range(topic.partition_count)]
@@ -116,21 +116,21 @@ def _can_read_to(topic: RawTopic, partition: int, start: int, end: int) -> bool:
 
 
 def read_progress(topic: RawTopic, ends: Mapping[int, int] | None = None) -> dict[TopicPartition, Progress]:
-    """The latest progress of all partitions; raises `CorruptRecordError`."""
+    """Return the latest progress of all partitions. Raises `CorruptRecordError`."""
     latest = {record.key: record for record in topic.read(until=ends or "end") if record.key != BARRIER}
-    found = {}
+    progress = {}
     for key, record in latest.items():
         try:
-            name, _, number = (key or b"").decode().rpartition("/")
-            found[TopicPartition(name, int(number))] = Progress.decode(record.value or b"")
+            name, _, partition = (key or b"").decode().rpartition("/")
+            progress[TopicPartition(name, int(partition))] = Progress.decode(record.value or b"")
         except (ValueError, TypeError, LookupError) as error:
             raise CorruptRecordError(
                 f"the record at offset {record.offset} of topic {TOPIC!r} is not a mirror's ({error!r}): only mirrors "
                 "may write to this topic; append the record of its key that was there before"
             ) from error
-    return found
+    return progress
 
 
 def checksum(timestamp_ms: int, key: bytes | None, value: bytes | None) -> int:
-    """A record's checksum, to recognise it."""
+    """Return a checksum that identifies a record."""
     return crc32(repr((timestamp_ms, key, value)).encode())

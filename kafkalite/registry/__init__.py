@@ -5,9 +5,9 @@
     with kafkalite.connect("shop.klite") as store, Registry(store) as registry:
         print(registry.url)
 
-`api` computes an answer, and the records to append, from the state of all subjects. `schema_log` derives that state
-from the topic, and appends the records if no other process was first. So any number of registries on one store give out
-the same ids. The records are those of Confluent's registry: its topic can be mirrored here, and this one there.
+`api` computes a response and the records to append from the state of all subjects. `schema_log` derives that state from
+the topic, and appends the records conditionally, so all registries on one store assign the same ids. The record format
+is that of Confluent's registry, so the topic can be mirrored in either direction.
 
 This package needs the extra `registry`.
 """

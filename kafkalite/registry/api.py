@@ -1,7 +1,4 @@
-"""The requests of Confluent's REST API. Each is a function of the state.
-
-It returns the answer, and the records to append.
-"""
+"""The handlers of Confluent's REST API. Each is a pure function from the state to a response and new records."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from time import thread_time
@@ -14,7 +11,7 @@ from kafkalite.registry.schema import Fields
 from kafkalite.registry.subjects import Change, Subjects, Version, encoded, key_of, new_version
 
 MAX_COMPARISON_SECONDS: Final = 1.0
-"""CPU time for the compatibility checks of one request, during which other requests wait."""
+"""The CPU time limit for the compatibility checks of one request. Other requests wait meanwhile."""
 LEVELS: Final[Mapping[str, tuple[bool, bool]]] = {
     "NONE": (False, False),
     "BACKWARD": (True, False),
@@ -24,43 +21,46 @@ LEVELS: Final[Mapping[str, tuple[bool, bool]]] = {
     "FORWARD_TRANSITIVE": (False, True),
     "FULL_TRANSITIVE": (True, True),
 }
-"""Whether new schemas must read old records, and old schemas new records. This concerns the latest version, and with
-TRANSITIVE all."""
+"""Whether new schemas must read old records, and old schemas new records. TRANSITIVE levels check all versions, and the
+others only the latest.
+"""
 DEFAULT_LEVEL: Final = "BACKWARD"
 WRITABLE: Final = "READWRITE"
 MODES: Final = (WRITABLE, "READONLY")
 MAX_VERSION: Final = 2**31 - 1
 LATEST: Final = ("latest", "-1")
 ALL_CONTEXTS: Final = ":*:"
-"""What clients put before a prefix of subjects. There are no contexts here."""
+"""The prefix that clients use to search all contexts. Contexts are not supported here."""
 
 
 class Request(NamedTuple):
-    """A request: what the path has for each `*` of its route, the query, and the body."""
+    """A request: the path segments that match each `*` of its route, the query parameters, and the body."""
 
     path: Sequence[str]
     query: Mapping[str, str]
     body: Any = None
 
-    def asks_for(self, name: str) -> bool:
-        """Whether the query has this set to true."""
+    def flag(self, name: str) -> bool:
+        """Return whether a query parameter is true."""
         return self.query.get(name, "").lower() == "true"
 
 
-Answer = tuple[Any, Sequence[Change]]
-"""What is sent as JSON, and the records to append first."""
+Outcome = tuple[Any, Sequence[Change]]
+"""The JSON response, and the records to append before it is sent."""
 
 
-def route(method: str, path: str) -> tuple[Callable[[Subjects, Request], Answer], list[str]]:
-    """What answers a request, and the parts of its path that stand for `*`. Raises `ApiError`."""
+def route(method: str, path: str) -> tuple[Callable[[Subjects, Request], Outcome], list[str]]:
+    """Return the handler of a request, and the path segments that match `*`. Raises `ApiError`."""
     parts = [unquote(part) for part in path.strip("/").split("/")]
     methods = []
-    for (verb, pattern), handler in ROUTES.items():
-        wanted = pattern.split("/")
-        if len(wanted) == len(parts) and all(one in ("*", part) for one, part in zip(wanted, parts, strict=True)):
-            if verb == method:
-                return handler, [part for one, part in zip(wanted, parts, strict=True) if one == "*"]
-            methods.append(verb)
+    for (route_method, pattern), handler in ROUTES.items():
+        segments = pattern.split("/")
+        if len(segments) == len(parts) and all(
+            segment in ("*", part) for segment, part in zip(segments, parts, strict=True)
+        ):
+            if route_method == method:
+                return handler, [part for segment, part in zip(segments, parts, strict=True) if segment == "*"]
+            methods.append(route_method)
     if methods:
         raise ApiError(405, f"HTTP 405 Method Not Allowed: use {' or '.join(methods)}")
     raise ApiError(404, "HTTP 404 Not Found")
@@ -69,16 +69,16 @@ def route(method: str, path: str) -> tuple[Callable[[Subjects, Request], Answer]
 # Subjects and versions
 
 
-def _list_subjects(subjects: Subjects, request: Request) -> Answer:
+def _list_subjects(subjects: Subjects, request: Request) -> Outcome:
     prefix = request.query.get("subjectPrefix", "").removeprefix(ALL_CONTEXTS)
-    is_deleted_only = request.asks_for("deletedOnly")
-    names = subjects.names(deleted=is_deleted_only or request.asks_for("deleted"))
-    left_out = subjects.names() if is_deleted_only else ()
-    return [name for name in names if name.startswith(prefix) and name not in left_out], ()
+    is_deleted_only = request.flag("deletedOnly")
+    names = subjects.names(deleted=is_deleted_only or request.flag("deleted"))
+    excluded = subjects.names() if is_deleted_only else ()
+    return [name for name in names if name.startswith(prefix) and name not in excluded], ()
 
 
-def _list_versions(subjects: Subjects, request: Request) -> Answer:
-    deleted = request.asks_for("deleted")
+def _list_versions(subjects: Subjects, request: Request) -> Outcome:
+    deleted = request.flag("deleted")
     subjects.version(request.path[0], None, deleted=deleted)
     return [version.number for version in subjects.versions(request.path[0], deleted=deleted)], ()
 
@@ -90,47 +90,47 @@ def _version_of(subjects: Subjects, request: Request, *, deleted: bool = False) 
         raise ApiError(
             api_error.INVALID_VERSION, f"The specified version '{text}' is not a valid version id: use 1 … or latest"
         )
-    return subjects.version(subject, number, deleted=deleted or request.asks_for("deleted"))
+    return subjects.version(subject, number, deleted=deleted or request.flag("deleted"))
 
 
-def _get_version(subjects: Subjects, request: Request) -> Answer:
-    return _shown(_version_of(subjects, request)), ()
+def _get_version(subjects: Subjects, request: Request) -> Outcome:
+    return _describe(_version_of(subjects, request)), ()
 
 
-def _get_text(subjects: Subjects, request: Request) -> Answer:
+def _get_text(subjects: Subjects, request: Request) -> Outcome:
     return schema.document(_version_of(subjects, request).fields["schema"]), ()
 
 
-def _get_users(subjects: Subjects, request: Request) -> Answer:
-    return subjects.users_of(_version_of(subjects, request)), ()
+def _get_referrers(subjects: Subjects, request: Request) -> Outcome:
+    return subjects.referrers_of(_version_of(subjects, request)), ()
 
 
-def _shown(version: Version) -> dict[str, Any]:
-    return {"schemaType": schema.AVRO, **version.shown()}
+def _describe(version: Version) -> dict[str, Any]:
+    return {"schemaType": schema.AVRO, **version.as_json()}
 
 
-def _find(subjects: Subjects, request: Request) -> Answer:
-    """The version of a subject that has the request's schema."""
+def _look_up_schema(subjects: Subjects, request: Request) -> Outcome:
+    """Return the version of a subject that has the request's schema."""
     (subject,) = request.path
-    wanted = schema.identity(schema.given(request.body))
-    subjects.version(subject, None, deleted=request.asks_for("deleted"))
-    for version in reversed(subjects.versions(subject, deleted=request.asks_for("deleted"))):
-        if version.identity == wanted:
-            return _shown(version), ()
+    identity = schema.identity(schema.from_request(request.body))
+    subjects.version(subject, None, deleted=request.flag("deleted"))
+    for version in reversed(subjects.versions(subject, deleted=request.flag("deleted"))):
+        if version.identity == identity:
+            return _describe(version), ()
     raise ApiError(api_error.SCHEMA_NOT_FOUND, "Schema not found")
 
 
-def _register(subjects: Subjects, request: Request) -> Answer:
+def _register(subjects: Subjects, request: Request) -> Outcome:
     (subject,) = request.path
     _check_subject(subject)
-    fields = schema.given(request.body)
+    fields = schema.from_request(request.body)
     identity = schema.identity(fields)
     versions = subjects.versions(subject)
     for version in reversed(versions):
         if version.identity == identity:
-            return _shown(version), ()
+            return _describe(version), ()
     _check_writable(subjects, subject)
-    schema.check(fields, subjects.referenced_by(fields))
+    schema.check(fields, subjects.dependencies_of(fields))
     differences = _differences(subjects, subject, fields, versions)
     if differences:
         raise ApiError(
@@ -141,7 +141,7 @@ def _register(subjects: Subjects, request: Request) -> Answer:
     known = next((each.schema_id for each in subjects.all_versions() if each.identity == identity), None)
     number = max((each.number for each in subjects.versions(subject, deleted=True)), default=0) + 1
     version = new_version(subject, number, known or subjects.next_id(), fields)
-    return _shown(version), [version.change(is_deleted=False)]
+    return _describe(version), [version.change(is_deleted=False)]
 
 
 def _check_subject(subject: str) -> None:
@@ -149,13 +149,13 @@ def _check_subject(subject: str) -> None:
         raise ApiError(api_error.INVALID_SUBJECT, f"The specified subject {subject!r} is not a valid subject.")
 
 
-def _delete_subject(subjects: Subjects, request: Request) -> Answer:
+def _delete_subject(subjects: Subjects, request: Request) -> Outcome:
     (subject,) = request.path
     _check_writable(subjects, subject)
     live, versions = subjects.versions(subject), subjects.versions(subject, deleted=True)
     if not versions:
         raise ApiError(api_error.SUBJECT_NOT_FOUND, f"Subject '{subject}' not found.")
-    if request.asks_for("permanent"):
+    if request.flag("permanent"):
         if live:
             raise ApiError(
                 api_error.SUBJECT_NOT_SOFT_DELETED,
@@ -166,7 +166,7 @@ def _delete_subject(subjects: Subjects, request: Request) -> Answer:
         raise ApiError(
             api_error.SUBJECT_SOFT_DELETED, f"Subject '{subject}' was soft deleted. Set permanent=true to delete it"
         )
-    _check_unused(subjects, live)
+    _check_unreferenced(subjects, live)
     last = live[-1].number
     changes: list[Change] = [(key_of("DELETE_SUBJECT", subject), encoded({"subject": subject, "version": last}))]
     changes += [(key_of("CONFIG", subject), None)] if subject in subjects.levels else []
@@ -174,31 +174,32 @@ def _delete_subject(subjects: Subjects, request: Request) -> Answer:
     return [version.number for version in live], changes
 
 
-def _delete_version(subjects: Subjects, request: Request) -> Answer:
+def _delete_version(subjects: Subjects, request: Request) -> Outcome:
     version = _version_of(subjects, request, deleted=True)
     _check_writable(subjects, version.subject)
-    place = f"Subject '{version.subject}' Version {version.number}"
-    if request.asks_for("permanent"):
+    label = f"Subject '{version.subject}' Version {version.number}"
+    if request.flag("permanent"):
         if not version.is_deleted:
             raise ApiError(
-                api_error.VERSION_NOT_SOFT_DELETED, f"{place} was not deleted first before being permanently deleted"
+                api_error.VERSION_NOT_SOFT_DELETED, f"{label} was not deleted first before being permanently deleted"
             )
         return version.number, [(version.key, None)]
     if version.is_deleted:
         raise ApiError(
-            api_error.VERSION_SOFT_DELETED, f"{place} was soft deleted. Set permanent=true to delete permanently"
+            api_error.VERSION_SOFT_DELETED, f"{label} was soft deleted. Set permanent=true to delete permanently"
         )
-    _check_unused(subjects, [version])
+    _check_unreferenced(subjects, [version])
     return version.number, [version.change(is_deleted=True)]
 
 
-def _check_unused(subjects: Subjects, versions: Iterable[Version]) -> None:
+def _check_unreferenced(subjects: Subjects, versions: Iterable[Version]) -> None:
     for version in versions:
-        users = subjects.users_of(version)
-        if users:
+        referrers = subjects.referrers_of(version)
+        if referrers:
             raise ApiError(
                 api_error.IS_REFERENCED,
-                f"One or more references exist to the schema {version.subject} {version.number}: from the ids {users}",
+                f"One or more references exist to the schema {version.subject} {version.number}: "
+                f"from the ids {referrers}",
             )
 
 
@@ -207,84 +208,84 @@ def _check_unused(subjects: Subjects, versions: Iterable[Version]) -> None:
 
 def _with_id(subjects: Subjects, request: Request) -> list[Version]:
     text = request.path[0]
-    found = sorted(version for version in subjects.all_versions() if str(version.schema_id) == text)
-    if not found:
+    versions = sorted(version for version in subjects.all_versions() if str(version.schema_id) == text)
+    if not versions:
         raise ApiError(api_error.SCHEMA_NOT_FOUND, f"Schema {text} not found")
-    return found
+    return versions
 
 
 def _live_with_id(subjects: Subjects, request: Request) -> list[Version]:
-    return [each for each in _with_id(subjects, request) if request.asks_for("deleted") or not each.is_deleted]
+    return [each for each in _with_id(subjects, request) if request.flag("deleted") or not each.is_deleted]
 
 
-def _get_schema(subjects: Subjects, request: Request) -> Answer:
+def _get_schema(subjects: Subjects, request: Request) -> Outcome:
     return _with_id(subjects, request)[0].fields, ()
 
 
-def _get_schema_text(subjects: Subjects, request: Request) -> Answer:
+def _get_schema_text(subjects: Subjects, request: Request) -> Outcome:
     return schema.document(_with_id(subjects, request)[0].fields["schema"]), ()
 
 
-def _get_subjects_of_schema(subjects: Subjects, request: Request) -> Answer:
+def _get_subjects_of_schema(subjects: Subjects, request: Request) -> Outcome:
     return sorted({each.subject for each in _live_with_id(subjects, request)}), ()
 
 
-def _get_versions_of_schema(subjects: Subjects, request: Request) -> Answer:
+def _get_versions_of_schema(subjects: Subjects, request: Request) -> Outcome:
     return [{"subject": each.subject, "version": each.number} for each in _live_with_id(subjects, request)], ()
 
 
-def _list_schemas(subjects: Subjects, request: Request) -> Answer:
+def _list_schemas(subjects: Subjects, request: Request) -> Outcome:
     names, _ = _list_subjects(subjects, request)
-    latest = -1 if request.asks_for("latestOnly") else None
-    versions = [subjects.versions(name, deleted=request.asks_for("deleted"))[latest:] for name in names]
-    return [_shown(version) for each in versions for version in each], ()
+    latest = -1 if request.flag("latestOnly") else None
+    versions = [subjects.versions(name, deleted=request.flag("deleted"))[latest:] for name in names]
+    return [_describe(version) for each in versions for version in each], ()
 
 
 # Compatibility
 
 
 def _level(subjects: Subjects, subject: str) -> str:
-    found = subjects.levels.get(subject) or subjects.levels.get(None) or DEFAULT_LEVEL
-    return found if found in LEVELS else DEFAULT_LEVEL
+    level = subjects.levels.get(subject) or subjects.levels.get(None) or DEFAULT_LEVEL
+    return level if level in LEVELS else DEFAULT_LEVEL
 
 
 def _differences(subjects: Subjects, subject: str, fields: Fields, versions: Sequence[Version]) -> list[str]:
-    """Why a new schema breaks the subject's level, beside those of its versions that count there."""
+    """Explain how a new schema violates the subject's compatibility level with respect to these versions."""
     level = _level(subjects, subject)
     reads_old, is_read_by_old = LEVELS[level]
-    found: list[str] = []
-    end = thread_time() + MAX_COMPARISON_SECONDS
+    messages: list[str] = []
+    deadline = thread_time() + MAX_COMPARISON_SECONDS
 
-    def is_late() -> bool:
-        return thread_time() > end
+    def is_timed_out() -> bool:
+        return thread_time() > deadline
 
     for version in versions if level.endswith("_TRANSITIVE") else versions[-1:]:
-        if is_late():
-            return [*found, f"the schemas are too large to be compared in {MAX_COMPARISON_SECONDS:g} s"]
+        if is_timed_out():
+            return [*messages, f"the schemas are too large to be compared in {MAX_COMPARISON_SECONDS:g} s"]
         if reads_old:
-            difference = schema.difference(fields, version.fields, subjects.referenced_by, is_late)
-            found += [f"the new schema cannot read version {version.number}: {difference}"] if difference else []
+            difference = schema.difference(fields, version.fields, subjects.dependencies_of, is_timed_out)
+            messages += [f"the new schema cannot read version {version.number}: {difference}"] if difference else []
         if is_read_by_old:
-            difference = schema.difference(version.fields, fields, subjects.referenced_by, is_late)
-            found += [f"version {version.number} cannot read the new schema: {difference}"] if difference else []
-    return found
+            difference = schema.difference(version.fields, fields, subjects.dependencies_of, is_timed_out)
+            messages += [f"version {version.number} cannot read the new schema: {difference}"] if difference else []
+    return messages
 
 
-def _test_version(subjects: Subjects, request: Request) -> Answer:
+def _test_version(subjects: Subjects, request: Request) -> Outcome:
     subject, text = request.path
-    is_new = text in LATEST and not subjects.versions(subject)  # then all is compatible
+    is_new = text in LATEST and not subjects.versions(subject)  # then any schema is compatible
     return _test(subjects, request, [] if is_new else [_version_of(subjects, request)])
 
 
-def _test_versions(subjects: Subjects, request: Request) -> Answer:
+def _test_versions(subjects: Subjects, request: Request) -> Outcome:
     return _test(subjects, request, subjects.versions(request.path[0]))
 
 
-def _test(subjects: Subjects, request: Request, versions: Sequence[Version]) -> Answer:
-    fields = schema.given(request.body)
-    schema.check(fields, subjects.referenced_by(fields))
+def _test(subjects: Subjects, request: Request, versions: Sequence[Version]) -> Outcome:
+    fields = schema.from_request(request.body)
+    schema.check(fields, subjects.dependencies_of(fields))
     differences = _differences(subjects, request.path[0], fields, versions)
-    return {"is_compatible": not differences} | ({"messages": differences} if request.asks_for("verbose") else {}), ()
+    return {"is_compatible": not differences} | ({"messages": differences} if request.flag("verbose") else {}), ()
 
 
 # Settings
@@ -294,27 +295,27 @@ def _subject_or_all(request: Request) -> str | None:
     return request.path[0] if request.path else None
 
 
-def _get_level(subjects: Subjects, request: Request) -> Answer:
+def _get_level(subjects: Subjects, request: Request) -> Outcome:
     subject = _subject_or_all(request)
-    if subject is not None and subject not in subjects.levels and not request.asks_for("defaultToGlobal"):
+    if subject is not None and subject not in subjects.levels and not request.flag("defaultToGlobal"):
         raise ApiError(api_error.NO_LEVEL, f"Subject '{subject}' does not have subject-level compatibility configured")
     return {"compatibilityLevel": _level(subjects, subject or "")}, ()
 
 
-def _set_level(_: Subjects, request: Request) -> Answer:
+def _set_level(_: Subjects, request: Request) -> Outcome:
     for subject in request.path:
         _check_subject(subject)
-    given = request.body.get("compatibility") if isinstance(request.body, dict) else None
-    level = given.upper() if isinstance(given, str) else None
+    requested = request.body.get("compatibility") if isinstance(request.body, dict) else None
+    level = requested.upper() if isinstance(requested, str) else None
     if level not in LEVELS:
-        raise ApiError(api_error.INVALID_LEVEL, f"Invalid compatibility level {given!r}: use {', '.join(LEVELS)}")
+        raise ApiError(api_error.INVALID_LEVEL, f"Invalid compatibility level {requested!r}: use {', '.join(LEVELS)}")
     key = key_of("CONFIG", _subject_or_all(request))
     return {"compatibility": level}, [(key, encoded({"compatibilityLevel": level}))]
 
 
-def _delete_level(subjects: Subjects, request: Request) -> Answer:
-    answer, _ = _get_level(subjects, request)
-    return answer, [(key_of("CONFIG", _subject_or_all(request)), None)]
+def _delete_level(subjects: Subjects, request: Request) -> Outcome:
+    response, _ = _get_level(subjects, request)
+    return response, [(key_of("CONFIG", _subject_or_all(request)), None)]
 
 
 def _mode(subjects: Subjects, subject: str) -> str:
@@ -327,14 +328,14 @@ def _check_writable(subjects: Subjects, subject: str) -> None:
         raise ApiError(api_error.READ_ONLY, f"Subject {subject} is in {mode} mode: set it to {WRITABLE} first")
 
 
-def _get_mode(subjects: Subjects, request: Request) -> Answer:
+def _get_mode(subjects: Subjects, request: Request) -> Outcome:
     subject = _subject_or_all(request)
-    if subject is not None and subject not in subjects.modes and not request.asks_for("defaultToGlobal"):
+    if subject is not None and subject not in subjects.modes and not request.flag("defaultToGlobal"):
         raise ApiError(api_error.NO_MODE, f"Subject '{subject}' does not have subject-level mode configured")
     return {"mode": _mode(subjects, subject or "")}, ()
 
 
-def _set_mode(_: Subjects, request: Request) -> Answer:
+def _set_mode(_: Subjects, request: Request) -> Outcome:
     for subject in request.path:
         _check_subject(subject)
     mode = request.body.get("mode") if isinstance(request.body, dict) else None
@@ -343,22 +344,22 @@ def _set_mode(_: Subjects, request: Request) -> Answer:
     return {"mode": mode}, [(key_of("MODE", _subject_or_all(request)), encoded({"mode": mode}))]
 
 
-def _delete_mode(subjects: Subjects, request: Request) -> Answer:
-    answer, _ = _get_mode(subjects, request)
-    return answer, [(key_of("MODE", _subject_or_all(request)), None)]
+def _delete_mode(subjects: Subjects, request: Request) -> Outcome:
+    response, _ = _get_mode(subjects, request)
+    return response, [(key_of("MODE", _subject_or_all(request)), None)]
 
 
-ROUTES: Final[Mapping[tuple[str, str], Callable[[Subjects, Request], Answer]]] = {
+ROUTES: Final[Mapping[tuple[str, str], Callable[[Subjects, Request], Outcome]]] = {
     ("GET", ""): lambda *_: ({}, ()),
     ("GET", "subjects"): _list_subjects,
-    ("POST", "subjects/*"): _find,
+    ("POST", "subjects/*"): _look_up_schema,
     ("DELETE", "subjects/*"): _delete_subject,
     ("GET", "subjects/*/versions"): _list_versions,
     ("POST", "subjects/*/versions"): _register,
     ("GET", "subjects/*/versions/*"): _get_version,
     ("DELETE", "subjects/*/versions/*"): _delete_version,
     ("GET", "subjects/*/versions/*/schema"): _get_text,
-    ("GET", "subjects/*/versions/*/referencedby"): _get_users,
+    ("GET", "subjects/*/versions/*/referencedby"): _get_referrers,
     ("GET", "schemas"): _list_schemas,
     ("GET", "schemas/types"): lambda *_: (list(schema.LANGUAGES), ()),
     ("GET", "schemas/ids/*"): _get_schema,
@@ -379,4 +380,4 @@ ROUTES: Final[Mapping[tuple[str, str], Callable[[Subjects, Request], Answer]]] =
     ("PUT", "mode/*"): _set_mode,
     ("DELETE", "mode/*"): _delete_mode,
 }
-"""By method and path. Each `*` stands for a part of the path, which the request has in `path`."""
+"""The handlers by method and path. Each `*` matches one path segment, which is passed in `Request.path`."""

@@ -1,8 +1,8 @@
-"""Errors of the REST API: Confluent's codes, and the HTTP status that each has."""
+"""Errors of the REST API, with Confluent's error codes."""
 
 from typing import Final
 
-NO_RIGHT: Final = 40301
+FORBIDDEN: Final = 40301
 SUBJECT_NOT_FOUND: Final = 40401
 VERSION_NOT_FOUND: Final = 40402
 SCHEMA_NOT_FOUND: Final = 40403
@@ -25,7 +25,7 @@ STORE_FAILED: Final = 50001
 
 
 class ApiError(Exception):
-    """A request is refused. The code begins with its HTTP status."""
+    """A rejected request. The first three digits of the code are the HTTP status."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)

@@ -1,8 +1,8 @@
-"""Avro: whether a schema is valid, and whether one can read what another has written.
+"""Validates Avro schemas, and checks whether one can read data that was written with another.
 
-The rules are those of the specification's chapter "Schema Resolution". Schemas may be recursive, and a union matches if
-one of its branches does. So a pair of records counts as compatible until a difference is found, and the comparison is
-repeated until it finds no more.
+The rules are those of "Schema Resolution" in the Avro specification. Schemas may be recursive, and a union matches if
+one of its branches does. A pair of records is therefore assumed to be compatible until a difference is found, and the
+comparison repeats until it finds no new ones.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -17,30 +17,27 @@ PROMOTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "string": ("bytes",),
     "bytes": ("string",),
 }
-"""As what other types a reader may read a written type."""
+"""The types that each written type can be promoted to."""
 NAMED: Final = ("record", "error", "enum", "fixed")
 PRIMITIVE: Final = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
 MAX_STEPS: Final = 200_000
-"""Pairs of types that are compared, before two schemas count as too large."""
+"""The maximum number of type pairs to compare."""
 
 
 class AvroSchema(NamedTuple):
-    """A valid schema. In it a named type stands once in full, and elsewhere as its name."""
+    """A valid schema. Each named type is defined once, and referred to by name elsewhere."""
 
     root: Any
     names: Mapping[str, Any]
 
 
 def parse(document: Any, references: Iterable[Any]) -> AvroSchema:
-    """Check a schema; `references` are those whose types it uses, each after the ones that it needs itself.
-
-    Raises `ValueError`.
-    """
+    """Validate a schema. `references` are the schemas that it uses, dependencies first. Raises `ValueError`."""
     names: dict[str, Any] = {}
     try:
         for reference in references:
             parse_schema(reference, names, _force=True)
-        found = AvroSchema(parse_schema(document, names, _force=True), names)
+        parsed = AvroSchema(parse_schema(document, names, _force=True), names)
         for name, definition in names.items():
             fields = [field["name"] for field in definition.get("fields", ())]
             if len(set(fields)) < len(fields):
@@ -49,44 +46,44 @@ def parse(document: Any, references: Iterable[Any]) -> AvroSchema:
         raise ValueError(f"the attribute {error} is missing") from None
     except (SchemaParseException, ValueError, TypeError, AttributeError, RecursionError) as error:
         raise ValueError(f"{type(error).__name__}: {error}") from None
-    return found
+    return parsed
 
 
-def in_full(schema: Any, namespace: str = "") -> Any:
-    """A schema with all names in full, and `{"type": "int"}` as `"int"`. It need not be valid.
+def normalize(schema: Any, namespace: str = "") -> Any:
+    """Return a schema with fully qualified names, and `"int"` for `{"type": "int"}`. It need not be valid.
 
-    Java's library writes names as short as it can, and people write them as they like.
+    The Java library writes the shortest possible names, while handwritten schemas may use any form.
     """
     if isinstance(schema, str):
         return schema if schema in PRIMITIVE or "." in schema or not namespace else f"{namespace}.{schema}"
     if isinstance(schema, list):
-        return [in_full(branch, namespace) for branch in schema]
+        return [normalize(branch, namespace) for branch in schema]
     if not isinstance(schema, dict):
         return schema
     if schema.keys() == {"type"}:
-        return in_full(schema["type"], namespace)
-    found = dict(schema)
+        return normalize(schema["type"], namespace)
+    result = dict(schema)
     if schema.get("type") in NAMED:
-        given = found.pop("namespace", namespace)
-        found["name"] = name = in_full(schema.get("name"), given if isinstance(given, str) else "")
+        declared = result.pop("namespace", namespace)
+        result["name"] = name = normalize(schema.get("name"), declared if isinstance(declared, str) else "")
         namespace = str(name).rpartition(".")[0]
-    fields = found.get("fields")
+    fields = result.get("fields")
     if isinstance(fields, list):
-        found["fields"] = [
-            field | {"type": in_full(field.get("type"), namespace)} if isinstance(field, dict) else field
+        result["fields"] = [
+            field | {"type": normalize(field.get("type"), namespace)} if isinstance(field, dict) else field
             for field in fields
         ]
-    return found | {part: in_full(found[part], namespace) for part in ("items", "values") if part in found}
+    return result | {part: normalize(result[part], namespace) for part in ("items", "values") if part in result}
 
 
-def difference(reader: AvroSchema, writer: AvroSchema, is_late: Callable[[], bool] = bool) -> str | None:
-    """Why a reader with one schema cannot read records that were written with the other; None if it can."""
-    return _Resolution(reader, writer, is_late).run()
+def difference(reader: AvroSchema, writer: AvroSchema, is_timed_out: Callable[[], bool] = bool) -> str | None:
+    """Explain why the reader's schema cannot read the writer's data, or return None if it can."""
+    return _Resolution(reader, writer, is_timed_out).run()
 
 
 class _Resolution:
-    def __init__(self, reader: AvroSchema, writer: AvroSchema, is_late: Callable[[], bool]) -> None:
-        self._is_late = is_late
+    def __init__(self, reader: AvroSchema, writer: AvroSchema, is_timed_out: Callable[[], bool]) -> None:
+        self._is_timed_out = is_timed_out
         self._reader = reader
         self._writer = writer
         self._steps = 0
@@ -97,15 +94,15 @@ class _Resolution:
         while True:
             known = len(self._different)
             self._compared.clear()
-            found = next(self._compare(self._reader.root, self._writer.root, ""), None)
-            if found is not None or len(self._different) == known:
-                return found
+            message = next(self._compare(self._reader.root, self._writer.root, ""), None)
+            if message is not None or len(self._different) == known:
+                return message
 
     def _compare(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
-        """The differences; of unions only the first."""
+        """Yield the differences. For a union, only the first one."""
         self._steps += 1
-        reader, writer = _in_full(reader, self._reader.names), _in_full(writer, self._writer.names)
-        if self._steps > MAX_STEPS or self._is_late():
+        reader, writer = _resolve(reader, self._reader.names), _resolve(writer, self._writer.names)
+        if self._steps > MAX_STEPS or self._is_timed_out():
             yield "the schemas are too large to be compared"
         elif isinstance(writer, list):
             for branch in writer:
@@ -116,27 +113,27 @@ class _Resolution:
             yield f"{path or '/'}: no branch of the reader's union can read {_type(writer)}"
 
     def _compare_types(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
-        kind, written, place = _type(reader), _type(writer), path or "/"
+        kind, written, location = _type(reader), _type(writer), path or "/"
         if kind != written:
             if kind not in PROMOTIONS.get(written, ()):
-                yield f"{place}: a reader of {kind} cannot read {written}"
-        elif kind in NAMED and not _has_name_of(reader, writer):
-            yield f"{place}: the reader's {kind} is {reader['name']}, the writer's is {writer['name']}"
+                yield f"{location}: a reader of {kind} cannot read {written}"
+        elif kind in NAMED and not _names_match(reader, writer):
+            yield f"{location}: the reader's {kind} is {reader['name']}, the writer's is {writer['name']}"
         elif kind == "array":
             yield from self._compare(reader["items"], writer["items"], f"{path}/items")
         elif kind == "map":
             yield from self._compare(reader["values"], writer["values"], f"{path}/values")
         elif kind == "enum":
             known = set(reader["symbols"])
-            absent = [symbol for symbol in writer["symbols"] if symbol not in known]
-            if absent and "default" not in reader:
-                yield f"{place}: the reader's enum has neither a default nor the symbols {absent}"
+            missing = [symbol for symbol in writer["symbols"] if symbol not in known]
+            if missing and "default" not in reader:
+                yield f"{location}: the reader's enum has neither a default nor the symbols {missing}"
         elif kind in ("record", "error"):
             yield from self._compare_records(reader, writer, path)
         elif kind == "fixed" and reader["size"] != writer["size"]:
-            yield f"{place}: the reader's size is {reader['size']}, the writer's is {writer['size']}"
+            yield f"{location}: the reader's size is {reader['size']}, the writer's is {writer['size']}"
         elif None not in (_decimal(reader), _decimal(writer)) and _decimal(reader) != _decimal(writer):
-            yield f"{place}: precision or scale of the decimals differ"
+            yield f"{location}: precision or scale of the decimals differ"
 
     def _compare_records(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
         pair = reader["name"], writer["name"]
@@ -144,9 +141,9 @@ class _Resolution:
             self._compared.add(pair)
             written = {field["name"]: field["type"] for field in writer["fields"]}
             for field in reader["fields"]:
-                found = next(self._compare_field(field, written, path), None)
-                if found is not None:
-                    self._different[pair] = found
+                message = next(self._compare_field(field, written, path), None)
+                if message is not None:
+                    self._different[pair] = message
                     break
         if pair in self._different:
             yield self._different[pair]
@@ -160,8 +157,8 @@ class _Resolution:
             yield f"{path}: the writer lacks this field, and it has no default"
 
 
-def _in_full(schema: Any, names: Mapping[str, Any]) -> Any:
-    """The definition, where a schema is the name of a type."""
+def _resolve(schema: Any, names: Mapping[str, Any]) -> Any:
+    """Return the definition of a named type, and any other schema unchanged."""
     return schema if isinstance(schema, list) else names.get(_type(schema), schema)
 
 
@@ -175,8 +172,8 @@ def _decimal(schema: Any) -> tuple[Any, Any] | None:
     return schema.get("precision"), schema.get("scale", 0)
 
 
-def _has_name_of(reader: Any, writer: Any) -> bool:
-    """Whether the names without namespaces are equal, or the reader has the writer's name as an alias."""
+def _names_match(reader: Any, writer: Any) -> bool:
+    """Return whether the unqualified names are equal, or the reader has the writer's name as an alias."""
     namespace, _, name = reader["name"].rpartition(".")
     aliases = [alias if "." in alias or not namespace else f"{namespace}.{alias}" for alias in _aliases(reader)]
     return name == writer["name"].rpartition(".")[2] or writer["name"] in aliases

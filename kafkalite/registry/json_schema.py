@@ -1,14 +1,14 @@
-"""JSON Schema: whether a schema is valid, and whether it accepts every document that another accepts.
+"""Validates JSON Schemas, and checks whether one accepts every document that another accepts.
 
-These differences are judged:
+These differences are analyzed:
 
-- `type`, with integers as numbers; `enum` and `const`; lower and upper limits; `items`
-- properties: what a schema says of a property that it does not name is its `additionalProperties`. So a named property
-  may be added to a schema that allows no others, and not to one that allows any.
-- `required`; another branch in `anyOf`; `$ref` within the document
+- `type`, where integers are numbers; `enum` and `const`; lower and upper limits; `items`
+- properties: an undeclared property has the schema of `additionalProperties`. A property may therefore be added to a
+  closed schema, but not to an open one.
+- `required`; additional branches in `anyOf`; `$ref` within the document
 
-Of all other keywords some may be removed, which makes a schema accept more. Any other change counts as incompatible.
-Titles, descriptions and other annotations may change.
+Some other keywords may be removed, because that only makes a schema accept more. Any other change is considered
+incompatible. Titles, descriptions and other annotations may change.
 """
 
 import json
@@ -22,7 +22,7 @@ ANNOTATIONS: Final = {
     *("$comment", "$id", "id", "$schema", "$anchor", "$defs", "definitions", "title", "description", "default"),
     *("examples", "deprecated", "readOnly", "writeOnly", "format", "contentEncoding", "contentMediaType"),
 }
-"""Keywords that refuse no document."""
+"""Keywords that never reject a document."""
 LOWER_LIMITS: Final = {"minimum", "exclusiveMinimum", "minLength", "minItems", "minProperties"}
 UPPER_LIMITS: Final = {"maximum", "exclusiveMaximum", "maxLength", "maxItems", "maxProperties"}
 REMOVABLE: Final = {
@@ -31,23 +31,23 @@ REMOVABLE: Final = {
     *LOWER_LIMITS,
     *UPPER_LIMITS,
 }
-"""Keywords without which a schema accepts more."""
-OF_PROPERTIES: Final = {"properties", "additionalProperties", "required"}
+"""Keywords whose removal makes a schema accept more."""
+PROPERTY_KEYWORDS: Final = {"properties", "additionalProperties", "required"}
 TYPES: Final = {"null", "boolean", "object", "array", "number", "integer", "string"}
 MAX_STEPS: Final = 200_000
 MAX_PAIRS: Final = 1_000_000
-"""Pairs of items in arrays other than those of names or numbers. Validating and comparing schemas visits each pair."""
+"""The limit on pairs of items in arrays, except arrays of names or numbers. Validation visits each pair."""
 
 
 class JsonSchema(NamedTuple):
-    """A valid schema, and all that its references lead to."""
+    """A valid schema, and the schemas that it refers to."""
 
     root: Any
     references: tuple[Any, ...]
 
 
 def parse(document: Any, references: Iterable[Any]) -> JsonSchema:
-    """Check a schema. Raises `ValueError`."""
+    """Validate a schema. Raises `ValueError`."""
     if not isinstance(document, dict | bool):
         raise ValueError("a schema is an object or a boolean")  # noqa: TRY004  (a value that a client sent)
     if _pairs(document) > MAX_PAIRS:
@@ -72,14 +72,14 @@ def _pairs(value: Any) -> int:
     return len(value) * (len(value) - 1) // 2 + sum(map(_pairs, value))
 
 
-def difference(reader: JsonSchema, writer: JsonSchema, is_late: Callable[[], bool] = bool) -> str | None:
-    """Why the reader's schema may refuse a document that the writer's accepts; None if it accepts them all."""
-    return next(_Comparison(reader, writer, is_late).run(), None)
+def difference(reader: JsonSchema, writer: JsonSchema, is_timed_out: Callable[[], bool] = bool) -> str | None:
+    """Explain why the reader's schema may reject a document that the writer's accepts, or return None."""
+    return next(_Comparison(reader, writer, is_timed_out).run(), None)
 
 
 class _Comparison:
-    def __init__(self, reader: JsonSchema, writer: JsonSchema, is_late: Callable[[], bool]) -> None:
-        self._is_late = is_late
+    def __init__(self, reader: JsonSchema, writer: JsonSchema, is_timed_out: Callable[[], bool]) -> None:
+        self._is_timed_out = is_timed_out
         self._reader = reader
         self._writer = writer
         self._has_same_definitions = _text(_definitions(reader)) == _text(_definitions(writer))
@@ -89,32 +89,32 @@ class _Comparison:
         return self._compare(self._reader.root, self._writer.root, "#")
 
     def _compare(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
-        """The differences, where the reader may refuse more."""
-        reader, writer = _followed(reader, self._reader.root), _followed(writer, self._writer.root)
+        """Yield the ways in which the reader may be stricter."""
+        reader, writer = _resolve_ref(reader, self._reader.root), _resolve_ref(writer, self._writer.root)
         if writer is False or reader is True or reader == {} or (id(reader), id(writer)) in self._compared:
             return
         self._compared.add((id(reader), id(writer)))
-        if len(self._compared) > MAX_STEPS or self._is_late():
+        if len(self._compared) > MAX_STEPS or self._is_timed_out():
             yield "the schemas are too large to be compared"
         elif reader is False:
-            yield f"{path}: nothing is allowed here any more"
+            yield f"{path}: no value is allowed here anymore"
         else:
             yield from self._compare_keywords(reader, {} if writer is True else writer, path)
 
     def _compare_keywords(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
         types = _types(writer)
-        refused = types - _types(reader)
-        if refused:
-            yield f"{path}: the type {' or '.join(sorted(refused))} is refused"
+        rejected = types - _types(reader)
+        if rejected:
+            yield f"{path}: the type {' or '.join(sorted(rejected))} is rejected"
         if "object" in types:
             yield from self._compare_properties(reader, writer, path)
         has_plain_items = all(isinstance(each.get("items", True), dict | bool) for each in (reader, writer))
         if has_plain_items and "array" in types:
             yield from self._compare(reader.get("items", True), writer.get("items", True), f"{path}/items")
-        judged = ANNOTATIONS | OF_PROPERTIES | {"type"} | ({"items"} if has_plain_items else set())
-        for keyword in sorted((reader.keys() | writer.keys()) - judged):
+        analyzed = ANNOTATIONS | PROPERTY_KEYWORDS | {"type"} | ({"items"} if has_plain_items else set())
+        for keyword in sorted((reader.keys() | writer.keys()) - analyzed):
             if not self._allows(keyword, reader, writer):
-                yield f"{path}: {keyword} may refuse what was allowed"
+                yield f"{path}: {keyword} may reject documents that were valid"
 
     def _compare_properties(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
         named, written = reader.get("properties", {}), writer.get("properties", {})
@@ -129,7 +129,7 @@ class _Comparison:
                 yield f"{path}: the property {name!r} is required"
 
     def _allows(self, keyword: str, reader: Any, writer: Any) -> bool:
-        """Whether the reader's keyword accepts all that the writer's schema does."""
+        """Return whether the reader's keyword accepts everything that the writer's schema does."""
         if keyword not in reader:
             return keyword in REMOVABLE and not reader.keys() & {"unevaluatedProperties", "unevaluatedItems"}
         limit, written = reader[keyword], writer.get(keyword)
@@ -140,26 +140,27 @@ class _Comparison:
             return values is not None and values <= (_values({keyword: limit}) or set())
         if keyword == "anyOf":
             branches = [writer] if written is None else written
-            by_text = {_text(_bare(each)): _bare(each) for each in limit}
+            by_text = {_text(_without_annotations(each)): _without_annotations(each) for each in limit}
             return all(
-                _text(one) in by_text and self._is_same(by_text[_text(one)], one) for one in map(_bare, branches)
+                _text(one) in by_text and self._is_same(by_text[_text(one)], one)
+                for one in map(_without_annotations, branches)
             )
         if not _is_number(limit) or not _is_number(written):
             return False
         return (keyword in LOWER_LIMITS and limit <= written) or (keyword in UPPER_LIMITS and limit >= written)
 
     def _is_same(self, reader: Any, writer: Any) -> bool:
-        """Whether two parts are equal, and what they refer to as well."""
+        """Return whether two subschemas are equal, including what they refer to."""
         text = _text(reader)
         return text == _text(writer) and (self._has_same_definitions or 'ref": ' not in text.lower())
 
 
 def _other_properties(schema: Mapping[str, Any]) -> Any:
-    """What a schema says of properties that it does not name."""
+    """Return the schema of undeclared properties."""
     return schema.get("additionalProperties", schema.get("unevaluatedProperties", True))
 
 
-def _bare(schema: Any) -> Any:
+def _without_annotations(schema: Any) -> Any:
     return {key: each for key, each in schema.items() if key not in ANNOTATIONS} if isinstance(schema, dict) else schema
 
 
@@ -168,7 +169,7 @@ def _text(value: Any) -> str:
 
 
 def _definitions(schema: JsonSchema) -> Any:
-    """All that a `$ref` may lead to; the whole document, if it refers to other parts than definitions."""
+    """Return everything that a `$ref` may point to: the definitions, or else the entire document."""
     root = schema.root
     if not isinstance(root, dict):
         return []
@@ -177,32 +178,32 @@ def _definitions(schema: JsonSchema) -> Any:
     return [root if elsewhere else [root.get("$defs"), root.get("definitions")], schema.references]
 
 
-def _followed(schema: Any, root: Any) -> Any:
-    """What a `$ref` within the document leads to, if only annotations stand beside it."""
+def _resolve_ref(schema: Any, root: Any) -> Any:
+    """Resolve a `$ref` within the document, if its only siblings are annotations."""
     seen = 0
     while isinstance(schema, dict) and str(schema.get("$ref", "")).startswith("#/") and seen < len(TYPES):
         if schema.keys() - ANNOTATIONS != {"$ref"}:
             return schema
-        found = root
+        target = root
         for part in schema["$ref"][2:].split("/"):
             name = part.replace("~1", "/").replace("~0", "~")
-            if not isinstance(found, dict) or name not in found:
+            if not isinstance(target, dict) or name not in target:
                 return schema
-            found = found[name]
-        if not isinstance(found, dict | bool):
+            target = target[name]
+        if not isinstance(target, dict | bool):
             return schema
-        schema, seen = found, seen + 1
+        schema, seen = target, seen + 1
     return schema
 
 
 def _types(schema: Mapping[str, Any]) -> set[str]:
-    given = schema.get("type", sorted(TYPES))
-    types = {given} if isinstance(given, str) else set(given)
+    declared = schema.get("type", sorted(TYPES))
+    types = {declared} if isinstance(declared, str) else set(declared)
     return types | {"integer"} if "number" in types else types
 
 
 def _values(schema: Mapping[str, Any]) -> set[str] | None:
-    """The only values that a schema allows, as JSON."""
+    """Return the values that a schema is restricted to, as JSON."""
     if "const" in schema:
         return {_text(schema["const"])}
     return {_text(value) for value in schema["enum"]} if "enum" in schema else None

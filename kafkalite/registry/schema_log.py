@@ -1,4 +1,4 @@
-"""The topic `_schemas`: reads the state of all subjects from it, and appends changes if nobody else was first."""
+"""The topic `_schemas`: derives the state of all subjects from it, and appends changes conditionally."""
 
 import contextlib
 import threading
@@ -16,64 +16,64 @@ from kafkalite import (
 from kafkalite.registry.subjects import Change, Subjects
 
 TOPIC: Final = "_schemas"
-"""Confluent's name."""
-ATTEMPTS: Final = 100
+"""The name that Confluent's registry uses."""
+MAX_ATTEMPTS: Final = 100
 
 R = TypeVar("R")
 
 
 class SchemaLog:
-    """Threads may share it, and any number of processes may have one each."""
+    """The registry's log. It is thread-safe, and any number of processes may each have one."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._reading = threading.Lock()
-        self._writing = threading.Lock()
-        self._appends_at: int | None = None
+        self._read_lock = threading.Lock()
+        self._write_lock = threading.Lock()
+        self._pending_offset: int | None = None
         """The offset of an append that may not be flushed yet."""
-        self._begin()
+        self._open()
 
-    def _begin(self) -> None:
+    def _open(self) -> None:
         self._topic = self._store.topic(TOPIC, partitions=1, cleanup_policy="compact")
         self._subjects = Subjects()
 
     def run(self, decide: Callable[[Subjects], tuple[R, Sequence[Change]]]) -> R:
-        """Call `decide` with the current state. Append the records that it returns, and return its answer.
+        """Call `decide` with the current state, append the records that it returns, and return its result.
 
-        If another process appends meanwhile, `decide` is called again with the new state. Calls that change nothing do
-        not wait for an append that waits for the store.
+        If another process appends meanwhile, `decide` is called again with the new state. Read-only calls do not wait
+        for an append that is blocked on the store.
         """
-        with contextlib.ExitStack() as held:
-            for attempt in range(ATTEMPTS):
-                with self._reading:
+        with contextlib.ExitStack() as stack:
+            for attempt in range(MAX_ATTEMPTS):
+                with self._read_lock:
                     self._catch_up()
-                    topic, end, appends_at = self._topic, self._subjects.end, self._appends_at
-                    answer, changes = decide(self._subjects)
+                    topic, end, pending_offset = self._topic, self._subjects.end, self._pending_offset
+                    result, changes = decide(self._subjects)
                 if not changes:
-                    if appends_at is not None and appends_at < end:
+                    if pending_offset is not None and pending_offset < end:
                         self._store.flush()
-                    return answer
+                    return result
                 if not attempt:
-                    held.enter_context(self._writing)
+                    stack.enter_context(self._write_lock)
                 keys, values = zip(*changes, strict=True)
-                self._appends_at = end
+                self._pending_offset = end
                 try:
                     topic.append_many(values, keys=keys, expected_end_offset=end)
                 except OffsetConflictError:
-                    is_first = False
+                    is_appended = False
                 else:
-                    is_first = True
-                self._store.flush()  # clients keep ids forever; and this shows what others have appended
-                self._appends_at = None
-                if is_first:
-                    return answer
-        raise KafkaTimeoutError(f"other processes changed {TOPIC} {ATTEMPTS} times meanwhile: try again")
+                    is_appended = True
+                self._store.flush()  # clients keep ids forever; this also makes others' appends visible
+                self._pending_offset = None
+                if is_appended:
+                    return result
+        raise KafkaTimeoutError(f"other processes changed {TOPIC} {MAX_ATTEMPTS} times meanwhile: try again")
 
     def _catch_up(self) -> None:
         try:
             ends = self._topic.end_offsets()
-        except UnknownTopicError:  # somebody has deleted it
-            self._begin()
+        except UnknownTopicError:  # it was deleted
+            self._open()
             ends = self._topic.end_offsets()
         if len(ends) > 1:
             raise TopicSettingsError(
@@ -85,7 +85,7 @@ class SchemaLog:
             return
         try:
             records = self._topic.read(0, start=self._subjects.end, until=end)
-        except OffsetOutOfRangeError:  # records were deleted, or all of the topic
+        except OffsetOutOfRangeError:  # records or the entire topic were deleted
             self._subjects = Subjects()
             records = self._topic.read(0, until=end)
         for record in records:

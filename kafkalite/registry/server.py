@@ -1,10 +1,10 @@
-"""The registry as an HTTP server, in threads beside any program.
+"""The registry's HTTP server, which runs in background threads of any application.
 
-Other machines may reach it under the rules of `kafkalite.serve`: with users and TLS, or with `insecure=True`. Logins
-and the limits for a peer are those of `server.http_server`.
+Remote clients may connect under the rules of `kafkalite.serve`: with users and TLS, or with `insecure=True`.
+`server.http_server` handles authentication and per-client limits.
 
-The store's ACLs for the topic `_schemas` count: READ is the right to all requests, and those that change something need
-WRITE as well. A client that registers a schema which is there already changes nothing.
+The store's ACLs for the topic `_schemas` apply: every request needs READ, and requests that change something also need
+WRITE. Registering a schema that already exists changes nothing.
 """
 
 import json
@@ -14,8 +14,8 @@ from typing import Any, Final, Literal, Self
 from urllib.parse import parse_qsl, urlsplit
 
 from kafkalite import KafkaliteError, RecordTooLargeError, Store
-from kafkalite.registry.api import Answer, Request, route
-from kafkalite.registry.api_error import NO_RIGHT, SCHEMA_TOO_LARGE, STORE_FAILED, ApiError
+from kafkalite.registry.api import Outcome, Request, route
+from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAILED, ApiError
 from kafkalite.registry.schema import parse_json
 from kafkalite.registry.schema_log import TOPIC, SchemaLog
 from kafkalite.registry.subjects import Subjects
@@ -24,17 +24,26 @@ from kafkalite.server.http_server import Access, Handler, HttpError, HttpServer,
 from kafkalite.server.tls import server_context
 
 PORT: Final = 8081
-"""Confluent's."""
+"""The default port of Confluent's registry."""
 CONTENT_TYPE: Final = "application/vnd.schemaregistry.v1+json"
 
 
 class Registry:
-    """A running schema registry on a store; a context manager.
+    """A running schema registry, usable as a context manager. Any number of them may run on one store.
 
-    `tls_cert`, `tls_key`, `insecure` and `super_users` are those of `kafkalite.serve`. With `port=0` the system
-    chooses a free port. Any number of registries may run on one store. Raises `ConfigError`, `OSError` if the address
-    is in use, and `TopicSettingsError` if the store has a topic `_schemas` that is not compacted, or has several
-    partitions.
+    Args:
+        store: The store whose topic `_schemas` holds the schemas. The topic is created if it is missing.
+        host: The address to listen on.
+        port: The port to listen on. 0 picks a free one.
+        tls_cert: The path of a PEM certificate chain, which enables HTTPS.
+        tls_key: The path of the certificate's private key.
+        insecure: Allow remote clients without users and TLS, as in `kafkalite.serve`.
+        super_users: The users that ACLs do not restrict, as in `kafkalite.serve` (Kafka's `super.users`).
+
+    Raises:
+        ConfigError: The address or the TLS settings are invalid or unsafe.
+        OSError: The address is in use.
+        TopicSettingsError: The topic `_schemas` is not compacted, or has several partitions.
     """
 
     def __init__(
@@ -60,7 +69,7 @@ class Registry:
 
     @property
     def url(self) -> str:
-        """The address for clients: their `url`."""
+        """The URL for clients: their `schema.registry.url`."""
         return self._server.url
 
     def __enter__(self) -> Self:
@@ -70,7 +79,7 @@ class Registry:
         self.close()
 
     def close(self) -> None:
-        """Close the address and all connections; idempotent. The store stays open."""
+        """Stop listening and close all connections. The store stays open. Calling it again does nothing."""
         self._server.close()
 
 
@@ -79,15 +88,15 @@ class _Server(HttpServer):
 
 
 class _Handler(Handler):
-    """A connection."""
+    """Handles one connection."""
 
     server: _Server
     log = logging.getLogger("kafkalite.registry")
 
     def answer(self, client: Client, body: bytes) -> Response:
-        """Answer a request."""
+        """Handle a request."""
         try:
-            return _response(200, self._answer(client, body))
+            return _response(200, self._dispatch(client, body))
         except ApiError as error:
             return _error(error.status, error.code, error)
         except RecordTooLargeError as error:
@@ -97,30 +106,30 @@ class _Handler(Handler):
             return _error(500, STORE_FAILED, error)
 
     def refusal(self, error: HttpError) -> Response:
-        """An error in Confluent's form."""
+        """Format an error as Confluent's registry does."""
         return _error(error.status, error.status, error)
 
-    def _answer(self, client: Client, body: bytes) -> Any:
-        self._check_right(client, "READ")
+    def _dispatch(self, client: Client, body: bytes) -> Any:
+        self._authorize(client, "READ")
         address = urlsplit(self.path)
         handler, path = route(self.command, address.path)
         request = Request(path, dict(parse_qsl(address.query)), _json(body))
 
-        def decide(subjects: Subjects) -> Answer:
-            answer, changes = handler(subjects, request)
+        def decide(subjects: Subjects) -> Outcome:
+            result, changes = handler(subjects, request)
             if changes:
-                self._check_right(client, "WRITE")
-            return answer, changes
+                self._authorize(client, "WRITE")
+            return result, changes
 
         return self.server.schemas.run(decide)
 
-    def _check_right(self, client: Client, operation: Literal["READ", "WRITE"]) -> None:
+    def _authorize(self, client: Client, operation: Literal["READ", "WRITE"]) -> None:
         if message := self.missing_right(client, operation, "TOPIC", TOPIC):
-            raise ApiError(NO_RIGHT, message)
+            raise ApiError(FORBIDDEN, message)
 
 
-def _response(status: int, answer: Any) -> Response:
-    return Response(status, CONTENT_TYPE, json.dumps(answer).encode())
+def _response(status: int, result: Any) -> Response:
+    return Response(status, CONTENT_TYPE, json.dumps(result).encode())
 
 
 def _error(status: int, code: int, error: Exception) -> Response:

@@ -2,9 +2,9 @@
 
 A record's key is JSON with a `keytype`, and its value is JSON or null:
 
-    SCHEMA          subject, version    a version; `deleted` marks it as deleted softly, null removes it for good
-    DELETE_SUBJECT  subject             deletes all versions up to `version` softly
-    CONFIG          subject, or null    `compatibilityLevel`, of a subject or of all
+    SCHEMA          subject, version    a version; `deleted` marks it as soft-deleted, null removes it permanently
+    DELETE_SUBJECT  subject             soft-deletes all versions up to `version`
+    CONFIG          subject, or null    `compatibilityLevel`, of a subject or global
     MODE            subject, or null    `mode`, likewise
 
 Compaction keeps the last record of each key. Keys are therefore written byte for byte as Confluent's registry does.
@@ -35,13 +35,13 @@ class Version(NamedTuple):
     is_deleted: bool
     key: bytes
 
-    def shown(self) -> dict[str, Any]:
-        """The version as clients see it."""
+    def as_json(self) -> dict[str, Any]:
+        """Return the version as the API represents it."""
         return {"subject": self.subject, "version": self.number, "id": self.schema_id, **self.fields}
 
     def change(self, *, is_deleted: bool) -> Change:
-        """The record that keeps this version."""
-        return self.key, encoded({**self.shown(), "deleted": is_deleted})
+        """Return the record that stores this version."""
+        return self.key, encoded({**self.as_json(), "deleted": is_deleted})
 
 
 class Subjects:
@@ -55,12 +55,12 @@ class Subjects:
         self._last_id = 0
 
     def apply(self, key: bytes | None, value: bytes | None) -> None:
-        """Take in a record. Others than a registry's are passed over, with a warning."""
+        """Apply a record. Malformed records are skipped with a warning."""
         try:
             fields = json.loads(key or b"")
             self._apply(fields["keytype"], fields, key or b"", json.loads(value) if value else None)
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError, ApiError) as error:
-            log.warning("a record of _schemas is not a registry's, and has no effect: key %r, %r", key, error)
+            log.warning("a record of _schemas is not a registry record, and is ignored: key %r, %r", key, error)
 
     def _apply(self, kind: str, key: Any, raw_key: bytes, value: Any) -> None:
         subject: Any = key.get("subject")
@@ -72,8 +72,8 @@ class Subjects:
                 versions = self._versions.setdefault(subject, {})
                 versions.pop(key["version"], None)
                 if value is not None:
-                    versions[int(key["version"])] = found = _version(subject, raw_key, value)
-                    self._last_id = max(self._last_id, found.schema_id)
+                    versions[int(key["version"])] = added = _version(subject, raw_key, value)
+                    self._last_id = max(self._last_id, added.schema_id)
             case "DELETE_SUBJECT" if value is not None:
                 for number, version in self._versions.get(subject, {}).items():
                     if number <= value["version"]:
@@ -85,25 +85,25 @@ class Subjects:
                     settings[subject] = value[name]
 
     def next_id(self) -> int:
-        """An id that no schema has or had: an id is never less than the offset of its first record."""
+        """Return an id that was never used: an id is never less than the offset of its first record."""
         return max(self._last_id, self.end) + 1
 
     def names(self, *, deleted: bool = False) -> list[str]:
-        """All subjects, sorted; those whose versions are all deleted softly only with `deleted`."""
+        """Return the sorted subject names. `deleted` includes those whose versions are all soft-deleted."""
         return sorted(name for name in self._versions if self.versions(name, deleted=deleted))
 
     def versions(self, subject: str, *, deleted: bool = False) -> list[Version]:
-        """A subject's versions in order; empty if there is no such subject."""
-        found = self._versions.get(subject, {})
-        return [found[number] for number in sorted(found) if deleted or not found[number].is_deleted]
+        """Return a subject's versions in order, or an empty list if it does not exist."""
+        by_number = self._versions.get(subject, {})
+        return [by_number[number] for number in sorted(by_number) if deleted or not by_number[number].is_deleted]
 
     def all_versions(self) -> Iterator[Version]:
-        """The versions of all subjects, also deleted ones, in no order."""
+        """Yield the versions of all subjects, including deleted ones, in no particular order."""
         for versions in self._versions.values():
             yield from versions.values()
 
     def version(self, subject: str, number: int | None, *, deleted: bool = False) -> Version:
-        """One version; the latest for `None`. Raises `ApiError`."""
+        """Return one version, or the latest for `None`. Raises `ApiError`."""
         versions = self.versions(subject, deleted=deleted)
         if not versions:
             raise ApiError(SUBJECT_NOT_FOUND, f"Subject '{subject}' not found.")
@@ -114,31 +114,31 @@ class Subjects:
                 return version
         raise ApiError(VERSION_NOT_FOUND, f"Version {number} not found.")
 
-    def referenced_by(self, fields: Fields) -> list[str]:
-        """The texts of all schemas that a schema uses, each after those that it uses itself. Raises `ApiError`."""
-        found: dict[tuple[str, int], str] = {}
-        self._collect(fields, found)
-        return list(found.values())
+    def dependencies_of(self, fields: Fields) -> list[str]:
+        """Return the texts of all schemas that a schema uses, dependencies first. Raises `ApiError`."""
+        texts: dict[tuple[str, int], str] = {}
+        self._collect(fields, texts)
+        return list(texts.values())
 
-    def _collect(self, fields: Fields, found: dict[tuple[str, int], str]) -> None:
+    def _collect(self, fields: Fields, texts: dict[tuple[str, int], str]) -> None:
         for _, subject, number in schema.references(fields):
-            if (subject, number) not in found:
+            if (subject, number) not in texts:
                 try:
                     version = self.version(subject, number, deleted=True)
                 except ApiError as error:
-                    schema.refuse(f"a reference leads nowhere: {error}")
-                found[subject, number] = version.fields["schema"]  # ends a circle, which deletions make possible
-                self._collect(version.fields, found)
-                found[subject, number] = found.pop((subject, number))
+                    schema.reject(f"a reference cannot be resolved: {error}")
+                texts[subject, number] = version.fields["schema"]  # breaks cycles, which deletions make possible
+                self._collect(version.fields, texts)
+                texts[subject, number] = texts.pop((subject, number))
 
-    def users_of(self, version: Version) -> list[int]:
-        """The ids of schemas that refer to a version."""
-        place = version.subject, version.number
+    def referrers_of(self, version: Version) -> list[int]:
+        """Return the ids of the schemas that refer to a version."""
+        target = version.subject, version.number
         return sorted(
             {
-                user.schema_id
-                for user in self.all_versions()
-                if not user.is_deleted and place in [each[1:] for each in schema.references(user.fields)]
+                referrer.schema_id
+                for referrer in self.all_versions()
+                if not referrer.is_deleted and target in [each[1:] for each in schema.references(referrer.fields)]
             }
         )
 
@@ -157,16 +157,16 @@ def _version(subject: str, key: bytes, value: Any) -> Version:
 
 
 def new_version(subject: str, number: int, schema_id: int, fields: Fields) -> Version:
-    """A version that has no record yet."""
+    """Create a version that has no record yet."""
     key = key_of("SCHEMA", subject, version=number, magic=1)
     return Version(subject, number, schema_id, fields, schema.identity(fields), is_deleted=False, key=key)
 
 
 def key_of(kind: str, subject: str | None, **more: int) -> bytes:
-    """The key of a record, as Confluent's registry writes it."""
+    """Return a record key, exactly as Confluent's registry writes it."""
     return encoded({"keytype": kind, "subject": subject, **(more or {"magic": 0})})
 
 
 def encoded(value: Any) -> bytes:
-    """JSON without spaces."""
+    """Encode compact JSON."""
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode(errors="backslashreplace")

@@ -17,7 +17,7 @@ from kafkalite.sql.aggregation import Aggregation, Groups, is_aggregated
 from kafkalite.sql.database import Guard, add_table, connect
 from kafkalite.sql.insertion import NOTHING, Insertion, as_records, copied, is_copy, name_of, results
 from kafkalite.sql.joined_topic import JoinedTopic
-from kafkalite.sql.statement import Parameters, Statement, joins, shown, tree, words
+from kafkalite.sql.statement import Parameters, Statement, joins, parse_select, source_text, tokenize
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.syntax import Node, expression, parse, qualified, quoted, text_of
 from kafkalite.sql.table import ColumnTypeError
@@ -36,7 +36,7 @@ class StreamingQuery:
         self._statement = statement
         self._database = connect()
         self._guard = Guard(self._database)
-        self._node: Node = self._guard(lambda: tree(self._database, statement.select, parameters))
+        self._node: Node = self._guard(lambda: parse_select(self._database, statement.select, parameters))
         self._store, self._handles = store, handles
         self._has_value = "_value" in statement.select.lower()
         join_nodes = joins(self._node["from_table"])
@@ -80,7 +80,7 @@ class StreamingQuery:
         target = next(iter(referenced_topics(self._store, [target])), target)
         if target == self._stream.topic.name:
             raise ConfigError(f"{target!r} would read its own results: insert into another topic")
-        name = name_of(target, [word.text for word in words(self._statement.select)], parameters)
+        name = name_of(target, [token.text for token in tokenize(self._statement.select)], parameters)
         return Insertion(self._store, name, self._stream.topic.raw, target)
 
     def _topic(self, name: str) -> SourceTopic:
@@ -94,8 +94,9 @@ class StreamingQuery:
         topic = self._topic(join["right"]["table_name"])
         if not topic.is_compacted:
             raise UnsupportedError(
-                f"{shown(join, self._statement.select)!r} is not supported with EMIT CHANGES, as {topic.name!r} is not "
-                'compacted: only the latest state of a topic with cleanup_policy="compact" can be joined'
+                f"{source_text(join, self._statement.select)!r} is not supported with EMIT CHANGES, as "
+                f"{topic.name!r} is not compacted: only the latest state of a topic with "
+                'cleanup_policy="compact" can be joined'
             )
         joined = JoinedTopic(self._database, topic, has_value=self._has_value)
         join["right"] = joined.node(join["right"])
@@ -143,7 +144,7 @@ class StreamingQuery:
             query = "SELECT getvariable('now')::VARCHAR"
             ((now,),) = self._guard(lambda: self._database.execute(query).fetchall())
             text = self._statement.select.lower()
-            floats = [[name for name in table.fractions if name.lower() in text] for table in self._guard.tables]
+            floats = [[name for name in table.float_fields if name.lower() in text] for table in self._guard.tables]
             self._cached_state = json.dumps({"now": now, "fractions": floats})
         return self._cached_state
 

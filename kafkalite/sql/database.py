@@ -1,8 +1,8 @@
-"""A private database of DuckDB, which reads topics and nothing else.
+"""A private DuckDB database that can read only topics.
 
-DuckDB gets neither files nor the network (`enable_external_access`), does not look for Python variables with the names
-of tables, and lets no query change that. It has no directory for temporary files either: a query that needs more memory
-than `memory_limit`, by default 80% of what there is, fails.
+DuckDB has no access to files or the network (`enable_external_access`), does not resolve table names to Python
+variables, and does not let a query change these settings. It has no temporary directory either, so a query fails if it
+needs more than `memory_limit`, by default 80% of the machine's memory.
 """
 
 from collections.abc import Callable
@@ -16,8 +16,8 @@ from kafkalite.sql.table import TopicTable
 
 T = TypeVar("T")
 
-STEP_SECONDS: Final = 0.05
-"""The longest wait for a call before this thread looks for signals, or interrupts the call again."""
+POLL_SECONDS: Final = 0.05
+"""How long the calling thread waits before it checks for signals, or interrupts DuckDB again."""
 SETTINGS: Final[dict[str, Any]] = {
     "enable_external_access": False,
     "python_enable_replacements": False,
@@ -27,7 +27,7 @@ SETTINGS: Final[dict[str, Any]] = {
 
 
 def connect() -> duckdb.DuckDBPyConnection:
-    """A new database."""
+    """Create a database."""
 
     def connected() -> duckdb.DuckDBPyConnection:
         database = duckdb.connect(":memory:", config=SETTINGS)
@@ -38,24 +38,24 @@ def connect() -> duckdb.DuckDBPyConnection:
 
 
 def add_table(database: duckdb.DuckDBPyConnection, name: str, table: TopicTable) -> None:
-    """Let queries use a topic's table by its name."""
+    """Register a topic's table under a name."""
     columns = [duckdb.ColumnExpression(column) for column in table.columns]
     database.from_arrow(table).project(*columns).create_view(name)
 
 
 class Guard:
-    """Calls functions that use DuckDB: Ctrl-C ends them, and their errors are kafkalite's.
+    """Runs functions that use DuckDB, so that Ctrl-C interrupts them and they raise kafkalite's errors.
 
-    DuckDB does not notice Ctrl-C. So a thread makes the call, while this one waits for it, and interrupts DuckDB.
+    DuckDB ignores Ctrl-C. A helper thread therefore makes the call, while the calling thread waits and interrupts it.
     """
 
     def __init__(self, *connections: duckdb.DuckDBPyConnection) -> None:
         self._connections = connections
         self.tables: list[TopicTable] = []
-        """The tables that the calls read. Their errors are raised as they are."""
+        """The tables that the calls read. Their errors are raised unchanged."""
 
     def __call__(self, call: Callable[[], T]) -> T:
-        """Return what the call returns. Raises `QueryError`, and what reading a topic raises."""
+        """Return the result of the call. Raises `QueryError`, or the error from reading a topic."""
         try:
             with ThreadPoolExecutor(1, "kafkalite-sql") as thread:
                 return self._result(thread, call)
@@ -65,14 +65,14 @@ class Guard:
     def _result(self, thread: ThreadPoolExecutor, call: Callable[[], T]) -> T:
         running = thread.submit(call)
         try:
-            while not running.done():  # Polars installs a signal handler after which Ctrl-C does not end a wait
-                wait([running], STEP_SECONDS)
+            while not running.done():  # Polars installs a signal handler after which Ctrl-C cannot interrupt a wait
+                wait([running], POLL_SECONDS)
         finally:
-            while not running.done():  # an interruption has no effect before DuckDB has begun
+            while not running.done():  # an interrupt has no effect before DuckDB has started
                 for connection in self._connections:
                     connection.interrupt()
-                wait([running], STEP_SECONDS)
+                wait([running], POLL_SECONDS)
         try:
             return running.result()
         finally:
-            del running  # else an error keeps the database and its threads until the next garbage collection
+            del running  # otherwise an error keeps the database and its threads until the next garbage collection

@@ -1,16 +1,16 @@
-"""INSERT INTO topic SELECT … EMIT CHANGES: the result of a query as records of another topic, each exactly once.
+"""INSERT INTO topic SELECT … EMIT CHANGES: writes the result of a query to another topic, exactly once.
 
-A statement has a name, made from its text. It is the name of three things:
+A statement has a name that is derived from its text. Three things have that name:
 
-    a consumer group      its offsets say how far the statement has read
-    a transactional id    a process that runs the statement takes over from the one that did so before
-    a compacted topic     the groups of an aggregation; without one there is no such topic
+    a consumer group      its offsets record how far the statement has read
+    a transactional id    a process that runs the statement fences the previous one
+    a compacted topic     the groups of an aggregation, if there is one
 
-Each chunk of records is one transaction, which commits the results, the offsets and the changed groups. So a statement
-that was killed goes on where it stopped when it is run again.
+Each chunk of records is one transaction, which commits the results, the offsets and the changed groups. A statement
+that was killed therefore resumes where it stopped.
 
-`SELECT *` copies records as they are. Otherwise the value is JSON of the columns, except for those with the names of
-other parts of a record: `_key`, `_timestamp`, `_headers`, and `_value` for the whole value.
+`SELECT *` copies records unchanged. Otherwise, the value is a JSON object of the columns, except those named after
+other parts of a record: `_key`, `_timestamp`, `_headers`, and `_value` for the entire value.
 """
 
 from collections.abc import Mapping, Sequence
@@ -38,25 +38,25 @@ from kafkalite import (
     TransactionStateError,
 )
 from kafkalite.formats.tables.chunk import Chunk, from_batches, latest
-from kafkalite.formats.tables.layout import OWN
+from kafkalite.formats.tables.layout import METADATA_COLUMNS
 from kafkalite.model import REPEATS
 from kafkalite.sql.aggregation import Groups
 from kafkalite.sql.statement import Parameters
 from kafkalite.sql.syntax import Node, quoted
 from kafkalite.sql.topics import RawTopic
 
-LONGEST_TARGET: Final = 200
-"""Characters of the target's name that are in a statement's name, which may have 249."""
+MAX_TARGET_CHARACTERS: Final = 200
+"""How much of the target's name is used in a statement's name, which is limited to 249 characters."""
 NO_TIMESTAMP: Final = -1
 DIGEST_SIZE: Final = 6
 TIME_FORMATS: Final = {
     "TIMESTAMP": "%Y-%m-%dT%H:%M:%S.%f",
     "TIMESTAMP WITH TIME ZONE": "%Y-%m-%dT%H:%M:%S.%fZ",
 }
-"""How times stand in JSON, so that a `datetime` of a dataclass can be read from them."""
+"""The JSON format of timestamps, which a `datetime` field of a dataclass can decode."""
 
-PARTS: Final = {"_headers": ("MAP",), "_timestamp": ("TIMESTAMP", "DATE")}
-"""The types of columns that become parts of a record. All others can be text."""
+PART_TYPES: Final = {"_headers": ("MAP",), "_timestamp": ("TIMESTAMP", "DATE")}
+"""The required types of columns that become parts of a record. All other parts are cast to text."""
 
 
 class Results(NamedTuple):
@@ -73,23 +73,25 @@ NOTHING: Final = Results((), (), (), ())
 
 
 def name_of(target: str, words: Sequence[str], parameters: Parameters) -> str:
-    """The name of a statement. Spaces and comments do not matter, nor whether the parameters are a list or a tuple."""
+    """Return a statement's name. It ignores whitespace, comments, and whether parameters are a list or a tuple."""
     values = sorted(parameters.items()) if isinstance(parameters, Mapping) else tuple(parameters)
     digest = blake2b(repr((target, words, values)).encode(), digest_size=DIGEST_SIZE).hexdigest()
-    return f"sql-{target[:LONGEST_TARGET]}-{digest}"
+    return f"sql-{target[:MAX_TARGET_CHARACTERS]}-{digest}"
 
 
 def is_copy(node: Node) -> bool:
-    """Whether a SELECT is `SELECT *`, without changes to the columns."""
+    """Return whether a SELECT is a plain `SELECT *`."""
     first, *others = node["select_list"]
     lists = ("exclude_list", "replace_list", "rename_list", "qualified_exclude_list", "expr", "columns")
     return not others and first["class"] == "STAR" and not any(first.get(name) for name in lists)
 
 
 def copied(chunk: Chunk, rows: Sequence[tuple[int, int]]) -> Results:
-    """The records of a chunk with these partitions and offsets."""
-    places = {place: number for number, place in enumerate(zip(chunk.partitions, chunk.columns.offsets, strict=True))}
-    columns = chunk.pick([places[row] for row in rows]).columns
+    """Return the records of a chunk that have these partitions and offsets."""
+    indexes = {
+        position: index for index, position in enumerate(zip(chunk.partitions, chunk.columns.offsets, strict=True))
+    }
+    columns = chunk.pick([indexes[row] for row in rows]).columns
     timestamps_ms = columns.timestamps_ms
     if min(timestamps_ms, default=0) < NO_TIMESTAMP:  # Kafka clients can send any negative timestamp
         timestamps_ms = [max(timestamp_ms, NO_TIMESTAMP) for timestamp_ms in timestamps_ms]
@@ -97,35 +99,37 @@ def copied(chunk: Chunk, rows: Sequence[tuple[int, int]]) -> Results:
 
 
 def as_records(database: duckdb.DuckDBPyConnection, query: str) -> str:
-    """A query for the parts of records: value, key, timestamp, headers."""
-    found = database.sql(query)
-    names = [name.lower() for name in found.columns if name not in OWN]
-    if twice := next((name for name in names if names.count(name) > 1), None):
-        raise QueryError(f"two columns have the name {twice!r}: give one of them another name with AS, or leave it out")
-    types = dict(zip(found.columns, map(str, found.types), strict=True))
-    for name, kinds in PARTS.items():
+    """Wrap a query so that it returns the value, key, timestamp and headers of each record."""
+    relation = database.sql(query)
+    names = [name.lower() for name in relation.columns if name not in METADATA_COLUMNS]
+    if duplicate := next((name for name in names if names.count(name) > 1), None):
+        raise QueryError(f"two columns have the name {duplicate!r}: rename one with AS, or remove it")
+    types = dict(zip(relation.columns, map(str, relation.types), strict=True))
+    for name, kinds in PART_TYPES.items():
         if not types.get(name, kinds[0]).startswith(kinds):
-            raise QueryError(f"the column {name} becomes that part of the record. It is {types[name]}: give {kinds[0]}")
-    members = ", ".join(f"{_text(name)}, {_json(name, kind)}" for name, kind in types.items() if name not in OWN)
+            raise QueryError(f"the column {name} becomes part of the record, but is {types[name]}: use {kinds[0]}")
+    members = ", ".join(
+        f"{_string_literal(name)}, {_json(name, kind)}" for name, kind in types.items() if name not in METADATA_COLUMNS
+    )
     value = '"_value"::VARCHAR' if "_value" in types else f"json_object({members})::VARCHAR"
     key = '"_key"::VARCHAR' if "_key" in types else "NULL"
     time = 'epoch_ms("_timestamp")' if "_timestamp" in types else "NULL"
     return f"SELECT {value}, {key}, {time}, {'_headers' if '_headers' in types else 'NULL'} FROM ({query})"
 
 
-def _text(name: str) -> str:
+def _string_literal(name: str) -> str:
     return "'" + name.replace("'", "''") + "'"
 
 
 def _json(name: str, kind: str) -> str:
-    """A column for `json_object`."""
+    """Return the SQL for a column as an argument of `json_object`."""
     if kind in ("DOUBLE", "FLOAT"):
         return f"CASE WHEN isfinite({quoted(name)}) THEN {quoted(name)} END"  # JSON has no NaN
     return f"strftime({quoted(name)}, '{TIME_FORMATS[kind]}')" if kind in TIME_FORMATS else quoted(name)
 
 
 def results(rows: Sequence[tuple[Any, ...]]) -> Results:
-    """The records that the rows of `as_records` say."""
+    """Convert the rows of an `as_records` query to records."""
     return Results(
         [_encoded(value) for value, *_ in rows],
         [_encoded(key) for _, key, *_ in rows],

@@ -6,11 +6,11 @@ from typing import Any, Final, TypeVar
 import duckdb
 
 from kafkalite import QueryError, Store, UnsupportedError
-from kafkalite.formats.tables.layout import OWN
+from kafkalite.formats.tables.layout import METADATA_COLUMNS
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.sql.changes import StreamingQuery
 from kafkalite.sql.database import Guard, add_table, connect
-from kafkalite.sql.statement import Parameters, emitting, words
+from kafkalite.sql.statement import Parameters, parse_streaming, tokenize
 from kafkalite.sql.stored import StoredRecords
 from kafkalite.sql.table import ColumnTypeError, TopicTable
 from kafkalite.sql.topics import AnyTopic, SourceTopic, referenced_topics, with_hint
@@ -30,20 +30,22 @@ def run(
     store: Store, query: str, parameters: Parameters, handles: Sequence[AnyTopic]
 ) -> "StoredQuery | StreamingQuery":
     """Prepare one statement. `handles` provide the key and value types of their topics."""
-    statement = emitting(query)
+    statement = parse_streaming(query)
     if statement is not None:
         return StreamingQuery(store, statement, parameters, handles)
-    if [word.text.upper() for word in words(query) if word.text != ";"] == ["SHOW", "TABLES"]:
+    if [token.text.upper() for token in tokenize(query) if token.text != ";"] == ["SHOW", "TABLES"]:
         query, parameters = SHOW_TABLES, [store.topics()]
     stored, empty_topics = StoredQuery(query, parameters), list[str]()
     try:
         stored.guard(lambda: _check_read_only(stored.database, query))
-        tokens = [word.text for word in words(query)]
+        tokens = [token.text for token in tokenize(query)]
         for name in referenced_topics(store, tokens):
             topic = SourceTopic(store, name, handles)
             records = StoredRecords(topic)
             stored.tables[name] = TopicTable(topic.layout(has_value="_value" in query.lower()), records)
-            if not set(stored.tables[name].columns) - set(OWN) and not any(offset_ranges(topic.raw).values()):
+            if not set(stored.tables[name].columns) - set(METADATA_COLUMNS) and not any(
+                offset_ranges(topic.raw).values()
+            ):
                 empty_topics.append(name)
             occurs_once = sum(token.strip('"').lower() == name.lower() for token in tokens) == 1
             stored.has_fixed_order = len(stored.tables) == 1 and occurs_once and not topic.is_compacted

@@ -1,7 +1,7 @@
-"""DuckDB's syntax trees: a query taken apart, changed, and put together again.
+"""Parses and rewrites queries as DuckDB syntax trees.
 
-DuckDB writes a SELECT as JSON (`json_serialize_sql`), and turns such JSON into text again. So there is no parser here.
-An expression is an object with a `class`. Its first characters are at `query_location` of the query.
+DuckDB serializes a SELECT to JSON (`json_serialize_sql`) and back to SQL, so no parser is needed here. An expression is
+an object with a `class`. Its `query_location` is its offset in the query.
 """
 
 import json
@@ -14,37 +14,37 @@ from kafkalite.errors import QueryError
 
 Node = dict[str, Any]
 
-_PLACES: Final = ("query_location", "query_location_length", "alias")
+_IGNORED_KEYS: Final = ("query_location", "query_location_length", "alias")
 
 
 def parse(database: duckdb.DuckDBPyConnection, query: str) -> Node:
-    """The tree of a SELECT; raises `QueryError`."""
-    found = json.loads(_call(database, "json_serialize_sql(?)", query))
-    if found["error"]:
-        raise QueryError(found["error_message"])
-    node: Node = found["statements"][0]["node"]
+    """Parse a SELECT. Raises `QueryError`."""
+    result = json.loads(_call(database, "json_serialize_sql(?)", query))
+    if result["error"]:
+        raise QueryError(result["error_message"])
+    node: Node = result["statements"][0]["node"]
     return node
 
 
 def text_of(database: duckdb.DuckDBPyConnection, node: Node) -> str:
-    """The text of a SELECT."""
+    """Return the SQL text of a SELECT."""
     statements = [{"node": node, "named_param_map": []}]
     return _call(database, "json_deserialize_sql(?::JSON)", json.dumps({"error": False, "statements": statements}))
 
 
 def _call(database: duckdb.DuckDBPyConnection, function: str, argument: str) -> str:
-    ((found,),) = database.execute(f"SELECT {function}", [argument]).fetchall()
-    return str(found)
+    ((result,),) = database.execute(f"SELECT {function}", [argument]).fetchall()
+    return str(result)
 
 
 def expression(database: duckdb.DuckDBPyConnection, text: str) -> Node:
-    """The tree of an expression."""
-    found: Node = parse(database, f"SELECT {text}")["select_list"][0]
-    return found
+    """Parse an expression."""
+    node: Node = parse(database, f"SELECT {text}")["select_list"][0]
+    return node
 
 
 def walk(tree: Any) -> Iterator[Node]:
-    """All expressions in a tree, outer ones first."""
+    """Yield all expressions in a tree, outermost first."""
     if isinstance(tree, dict) and "class" in tree:
         yield tree
     for part in tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else ():
@@ -52,7 +52,7 @@ def walk(tree: Any) -> Iterator[Node]:
 
 
 def replace(tree: Any, change: Callable[[Node], Node | None]) -> Any:
-    """A copy of a tree, in which expressions are what `change` returns; None keeps one, and changes those inside."""
+    """Copy a tree, replacing each expression with what `change` returns. None keeps it and descends into it."""
     if isinstance(tree, list):
         return [replace(part, change) for part in tree]
     if not isinstance(tree, dict):
@@ -62,9 +62,9 @@ def replace(tree: Any, change: Callable[[Node], Node | None]) -> Any:
 
 
 def qualified(tree: Any, tables: Mapping[str, Iterable[str]]) -> Any:
-    """A copy of a tree, in which each column of these tables has the name of its table in front.
+    """Copy a tree, qualifying each column with its table, so that equal columns are equal expressions.
 
-    So equal columns are equal expressions. `tables` has the names that the query uses, and the columns of each.
+    `tables` maps the query's table names to their columns.
     """
     known = {table.lower(): {name.lower(): name for name in names} for table, names in tables.items()}
 
@@ -86,24 +86,28 @@ def qualified(tree: Any, tables: Mapping[str, Iterable[str]]) -> Any:
     return replace(tree, change)
 
 
-def named(database: duckdb.DuckDBPyConnection, items: Iterable[Node]) -> list[Node]:
-    """The items of a SELECT, in which those without a name have the one that DuckDB derives from their text."""
-    bare_select = parse(database, "SELECT 0")
+def with_aliases(database: duckdb.DuckDBPyConnection, items: Iterable[Node]) -> list[Node]:
+    """Add the alias that DuckDB would derive from its text to each select item that has no name."""
+    empty_select = parse(database, "SELECT 0")
     return [
         item
         if item["alias"] or item["class"] in ("COLUMN_REF", "STAR")
-        else item | {"alias": text_of(database, bare_select | {"select_list": [item]}).removeprefix("SELECT ")}
+        else item | {"alias": text_of(database, empty_select | {"select_list": [item]}).removeprefix("SELECT ")}
         for item in items
     ]
 
 
-def bare(tree: Any) -> Any:
-    """An expression without its place and name, to be compared."""
+def normalized(tree: Any) -> Any:
+    """Return an expression without its location and alias, for comparison."""
     if isinstance(tree, list):
-        return [bare(part) for part in tree]
-    return {name: bare(part) for name, part in tree.items() if name not in _PLACES} if isinstance(tree, dict) else tree
+        return [normalized(part) for part in tree]
+    return (
+        {name: normalized(part) for name, part in tree.items() if name not in _IGNORED_KEYS}
+        if isinstance(tree, dict)
+        else tree
+    )
 
 
 def quoted(name: str) -> str:
-    """A name as SQL writes it."""
+    """Quote an SQL identifier."""
     return '"' + name.replace('"', '""') + '"'

@@ -181,5 +181,5 @@ def test_the_console_runs_a_query_in_a_separate_process(store: kafkalite.Store) 
     assert [json.loads(event.removeprefix("data: ")) for event in events.strip().split("\n\n")] == [
         {"is_endless": False, "columns": ["total"]},
         [7],
-        {"is_cut": False},
+        {"is_truncated": False},
     ]

@@ -1,4 +1,4 @@
-// Elements, figures and requests. Whatever comes from a store enters the page as text, never as markup.
+// Elements, formatting and requests. Data from a store always enters the page as text, never as markup.
 
 export function h(tag, properties = {}, ...children) {
   const element = document.createElement(tag);
@@ -18,7 +18,7 @@ export const field = (label, control) => h("label", {}, h("span", {}, label), co
 export const select = (options, properties = {}) =>
   h("select", properties, Object.entries(options).map(([value, text]) => h("option", { value }, text)));
 
-// A table. Each column is [title, value of a row, class of its cells]; a value is a text or an element.
+// A table. Each column is [title, value of a row, class of its cells]; a value is a string or an element.
 export function table(columns, rows, onOpen) {
   const open = (row, event) => event.key === undefined || event.key === "Enter" ? onOpen(row, event) : undefined;
   const body = rows.map((row) =>
@@ -29,13 +29,13 @@ export function table(columns, rows, onOpen) {
     h("tbody", {}, body)));
 }
 
-export function tiles(facts) {
+export function tiles(values) {
   return h("dl", { className: "tiles" },
-    Object.entries(facts).filter(([, value]) => value !== null).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+    Object.entries(values).filter(([, value]) => value !== null).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 }
 
-const whole = new Intl.NumberFormat("en");
-export const count = (value) => (value === null || value === undefined ? null : whole.format(Math.round(value)));
+const numberFormat = new Intl.NumberFormat("en");
+export const count = (value) => (value === null || value === undefined ? null : numberFormat.format(Math.round(value)));
 
 export function size(bytes) {
   if (bytes === null || bytes === undefined) return null;
@@ -45,37 +45,37 @@ export function size(bytes) {
   return `${unit && bytes < 100 ? bytes.toFixed(1) : Math.round(bytes)} ${units[unit]}`;
 }
 
-export function moment(milliseconds) {
+export function formatTime(milliseconds) {
   const time = new Date(milliseconds);
   return Number.isNaN(time.getTime()) ? String(milliseconds) : time.toISOString().replace("T", " ").replace("Z", "");
 }
 
-export const SILENT = "The console does not answer. Is `kafkalite console` still running?";
+export const UNREACHABLE = "The console is not responding. Is `kafkalite console` still running?";
 
-const address = (path, given) => `/api/${path}?${new URLSearchParams(given)}`;
-export const valueAddress = (given) => address("value", given);
+const apiUrl = (path, params) => `/api/${path}?${new URLSearchParams(params)}`;
+export const valueUrl = (params) => apiUrl("value", params);
 
-export async function ask(path, given = {}, body = undefined) {
+export async function request(path, params = {}, body = undefined) {
   const options = body === undefined ? {} : { method: "POST", body: JSON.stringify(body), headers: { "content-type": "application/json" } };
-  let answer;
+  let response;
   try {
-    answer = await fetch(address(path, given), options);
+    response = await fetch(apiUrl(path, params), options);
   } catch {
-    throw new Error(SILENT);
+    throw new Error(UNREACHABLE);
   }
-  const text = await answer.text();
-  if (answer.ok) return JSON.parse(text);
+  const text = await response.text();
+  if (response.ok) return JSON.parse(text);
   let message = text;
   try {
     message = JSON.parse(text).error;
-  } catch { /* it is no JSON, but a text to show */ }
+  } catch { /* plain text, shown as it is */ }
   throw new Error(message);
 }
 
-// A stream of events; returns a function that ends it. `onEnd` is called if the connection breaks. Unless it returns
-// true, the stream is not asked for again.
-export function listen(path, given, onEvent, onEnd) {
-  const source = new EventSource(address(path, given));
+// Opens an event stream; returns a function that closes it. `onEnd` is called if the connection breaks. Unless it returns
+// true, the stream does not reconnect.
+export function listen(path, params, onEvent, onEnd) {
+  const source = new EventSource(apiUrl(path, params));
   source.onmessage = (event) => onEvent(JSON.parse(event.data));
   source.onerror = () => {
     if (!onEnd()) source.close();

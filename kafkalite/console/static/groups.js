@@ -1,17 +1,17 @@
-// Groups: who reads, and how far behind.
+// Groups: members, offsets and lag.
 import { Chart } from "./chart.js";
 import { count, h, panel, table } from "./dom.js";
 
-export function show(place, state, { argument }) {
-  const curve = h("div", { className: "chart" });
+export function show(container, state, { argument }) {
+  const chartArea = h("div", { className: "chart" });
   const list = h("div");
   const details = h("div");
-  place.append(panel("Lag over time", curve), panel("Groups", list), details);
-  const chart = new Chart(curve);
+  container.append(panel("Lag over time", chartArea), panel("Groups", list), details);
+  const chart = new Chart(chartArea);
 
   function update({ view, history }) {
     const names = view.groups.slice(0, 8).map((one) => one.group);
-    curve.parentElement.hidden = !names.length;
+    chartArea.parentElement.hidden = !names.length;
     if (names.length) {
       const lines = names.map((name) => [name, history.map((one) => one.lags[name] ?? null)]);
       chart.draw(history.map((one) => one.time), Object.fromEntries(lines));
@@ -24,8 +24,8 @@ export function show(place, state, { argument }) {
       ["Members", (one) => count(one.members), "number"],
       ["Lag", (one) => count(one.lag), "number"],
       ["Records/s", (one) => count(one.records_per_s), "number wide"],
-    ], view.groups) : h("p", { className: "empty" }, "No group reads this store yet."),
-    view.group_count > view.groups.length ? h("p", { className: "note" }, `These are the ${view.groups.length} with the greatest lag of ${count(view.group_count)} groups.`) : "");
+    ], view.groups) : h("p", { className: "empty" }, "There are no groups yet."),
+    view.group_count > view.groups.length ? h("p", { className: "note" }, `Showing the ${view.groups.length} of ${count(view.group_count)} groups with the highest lag.`) : "");
     if (focused) [...list.querySelectorAll("a")].find((link) => link.textContent === focused)?.focus();
     const group = view.groups.find((one) => one.group === argument) ?? (argument ? null : view.groups[0]);
     details.replaceChildren(...(group ? describe(group) : []));
@@ -41,7 +41,7 @@ function describe(group) {
       ["Client", (one) => one.client || null, "wide"],
       ["Host", (one) => one.host || null],
       ["Partitions", (one) => count(one.partitions), "number"],
-    ], group.member_list) : h("p", { className: "empty" }, "Nobody reads for this group now.")),
+    ], group.member_list) : h("p", { className: "empty" }, "This group has no active members.")),
     panel(`Partitions of ${group.group}`, table([
       ["Topic", (one) => one.topic, "name"],
       ["Partition", (one) => String(one.partition), "number"],

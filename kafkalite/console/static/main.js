@@ -1,5 +1,5 @@
-// The frame of the page: which screen is shown, the figures that come in, and the keys.
-import { SILENT, ask, h, listen } from "./dom.js";
+// The frame of the page: navigation, the metrics stream, and keyboard shortcuts.
+import { UNREACHABLE, request, h, listen } from "./dom.js";
 import * as cleaner from "./cleaner.js";
 import * as groups from "./groups.js";
 import * as messages from "./messages.js";
@@ -7,50 +7,50 @@ import * as sql from "./sql.js";
 import * as topics from "./topics.js";
 
 const SCREENS = { topics, messages, groups, cleaner, sql };
-const MOST_MOMENTS = 900;
-const place = document.getElementById("screen");
-const trouble = document.getElementById("trouble");
+const HISTORY_POINTS = 900;
+const container = document.getElementById("screen");
+const errorBanner = document.getElementById("error");
 const state = { about: null, view: null, history: [] };
-let shown = null;
+let current = null;
 
-function complain(error) {
-  trouble.hidden = !error;
-  trouble.textContent = error ? error.message ?? error : "";
+function showError(error) {
+  errorBanner.hidden = !error;
+  errorBanner.textContent = error ? error.message ?? error : "";
 }
 
-// A screen is a function of its place, the state and what follows its name in the address. It returns what it
-// does with new figures, and how it ends.
+// A screen's `show` takes its container, the state, and the rest of the URL fragment. It returns the optional
+// callbacks `update`, for new metrics, and `end`.
 function show() {
   const [name, ...rest] = location.hash.slice(1).split("/");
   const screen = SCREENS[name] ? name : "topics";
-  shown?.end?.();
-  complain(null);
+  current?.end?.();
+  showError(null);
   for (const link of document.querySelectorAll("nav a")) {
     if (link.hash === `#${screen}`) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
-  place.className = screen;
-  place.replaceChildren();
+  container.className = screen;
+  container.replaceChildren();
   document.title = `${screen === "sql" ? "SQL" : screen[0].toUpperCase() + screen.slice(1)} · ${state.about.store}`;
-  shown = SCREENS[screen].show(place, state, { complain, argument: decodeURIComponent(rest.join("/")) });
-  if (state.view) shown.update?.(state);
+  current = SCREENS[screen].show(container, state, { showError, argument: decodeURIComponent(rest.join("/")) });
+  if (state.view) current.update?.(state);
 }
 
 function receive(view) {
-  if (trouble.textContent === SILENT) complain(null);
+  if (errorBanner.textContent === UNREACHABLE) showError(null);
   if (view.history) state.history = view.history;
-  else if (view.moment) state.history = [...state.history, view.moment].slice(-MOST_MOMENTS);
-  if (view.error) return complain(view.error);
+  else if (view.point) state.history = [...state.history, view.point].slice(-HISTORY_POINTS);
+  if (view.error) return showError(view.error);
   if (!view.topics) return undefined;
   state.view = view;
   state.about.topics = view.topics.map((one) => one.topic);
-  // What is being clicked or selected stays as it is.
-  return document.querySelector(":active") || !getSelection().isCollapsed ? undefined : shown.update?.(state);
+  // Do not redraw during a click, or while text is selected.
+  return document.querySelector(":active") || !getSelection().isCollapsed ? undefined : current.update?.(state);
 }
 
 function move(event, step) {
   const row = document.activeElement?.closest?.("tr[tabindex]");
-  const next = row ? (step > 0 ? row.nextElementSibling : row.previousElementSibling) : place.querySelector("tr[tabindex]");
+  const next = row ? (step > 0 ? row.nextElementSibling : row.previousElementSibling) : container.querySelector("tr[tabindex]");
   if (next) {
     event.preventDefault();
     next.focus();
@@ -65,23 +65,23 @@ document.addEventListener("keydown", (event) => {
   else if (event.key === "ArrowUp" || event.key === "k") move(event, -1);
   else if (event.key === "/") {
     event.preventDefault();
-    place.querySelector("input[type=search], textarea")?.focus();
+    container.querySelector("input[type=search], textarea")?.focus();
   }
 });
 
 history.replaceState(null, "", location.pathname + location.hash); // without the token
 try {
-  state.about = await ask("store");
+  state.about = await request("store");
   const name = state.about.store.split("/").pop(); // a phone has no room for more
   document.getElementById("store").replaceChildren(
     h("span", { className: "path", title: state.about.store }, h("span", { className: "wide" }, state.about.store.slice(0, -name.length)), name),
-    h("span", { className: "badge" }, state.about.write ? "writing allowed" : "read-only"));
+    h("span", { className: "badge" }, state.about.write ? "read-write" : "read-only"));
   addEventListener("hashchange", show);
   show();
-  listen("figures", {}, receive, () => {
-    complain(SILENT);
+  listen("metrics", {}, receive, () => {
+    showError(UNREACHABLE);
     return true;
   });
 } catch (error) {
-  complain(error);
+  showError(error);
 }

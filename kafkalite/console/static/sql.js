@@ -1,14 +1,14 @@
 // SQL: a query, its rows as a table and as a plot.
 import { Chart } from "./chart.js";
-import { SILENT, ask, count, field, h, listen, panel, select, table } from "./dom.js";
+import { UNREACHABLE, request, count, field, h, listen, panel, select, table } from "./dom.js";
 
-const MOST_ROWS = 1000;
-const MOST_LABELS = 60;
+const MAX_ROWS = 1000;
+const MAX_LABELS = 60;
 const FEW_ROWS = 50;
-const PAUSE = 300; // milliseconds between two drawings of more rows
+const REDRAW_MS = 300; // milliseconds between redraws of a large result
 let last = ""; // the query, kept while other screens are shown
 
-export function show(place, state, { complain }) {
+export function show(container, state, { showError }) {
   const busiest = state.view?.topics[0]?.topic ?? state.about.topics[0] ?? "orders";
   const first = /^[a-z_]\w*$/i.test(busiest) ? busiest : `"${busiest}"`;
   const examples = {
@@ -21,19 +21,19 @@ export function show(place, state, { complain }) {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) run(event);
   } });
   const start = h("button", { className: "main" }, "Run");
-  const status = h("span", { className: "note", role: "status" }, "Ctrl+Enter runs it");
-  const rowsPlace = h("section", { className: "panel", hidden: true });
-  const curve = h("div", { className: "chart" });
+  const status = h("span", { className: "note", role: "status" }, "Press Ctrl+Enter to run");
+  const rowsPanel = h("section", { className: "panel", hidden: true });
+  const chartArea = h("div", { className: "chart" });
   const plotted = h("div", { className: "filters" });
-  const plot = panel("Plot", plotted, curve);
+  const plot = panel("Plot", plotted, chartArea);
   plot.hidden = true;
-  const chart = new Chart(curve, (value) => (Math.abs(value) < 100 && !Number.isInteger(value) ? value.toFixed(2) : count(value)));
-  place.append(panel("Query",
+  const chart = new Chart(chartArea, (value) => (Math.abs(value) < 100 && !Number.isInteger(value) ? value.toFixed(2) : count(value)));
+  container.append(panel("Query",
     h("p", { className: "chips" }, Object.entries(examples).map(([name, text]) => h("button", { type: "button", onclick: () => { query.value = text; query.focus(); } }, name))),
     h("form", { onsubmit: run }, query, h("p", { className: "buttons" }, start, status))),
-  plot, rowsPlace);
+  plot, rowsPanel);
 
-  const prepare = () => ask("sql/prepare").catch(complain); // the next query then starts at once
+  const prepare = () => request("sql/prepare").catch(showError); // the next query then starts at once
   prepare();
 
   let columns = [];
@@ -53,14 +53,14 @@ export function show(place, state, { complain }) {
     event.preventDefault();
     if (stop) return halt(`Stopped. ${count(rows.length)} rows.`);
     [columns, rows, last] = [[], [], query.value];
-    complain(null);
+    showError(null);
     plot.hidden = true;
-    rowsPlace.hidden = true;
+    rowsPanel.hidden = true;
     start.textContent = "Stop";
     status.textContent = "Running …";
     stop = listen("sql", { query: query.value }, receive, () => {
       halt("");
-      complain(SILENT);
+      showError(UNREACHABLE);
     });
     return undefined;
   }
@@ -68,36 +68,36 @@ export function show(place, state, { complain }) {
   function receive(line) {
     if (Array.isArray(line)) {
       rows.push(line);
-      if (rows.length > MOST_ROWS) rows.shift();
+      if (rows.length > MAX_ROWS) rows.shift();
     } else if (line.columns) {
       columns = line.columns;
-      // The plot comes first, except of records as they are.
-      if (columns.includes("_offset")) rowsPlace.after(plot);
-      else rowsPlace.before(plot);
+      // The plot comes first, unless the rows are plain records.
+      if (columns.includes("_offset")) rowsPanel.after(plot);
+      else rowsPanel.before(plot);
       if (line.is_endless) status.textContent = "Waiting for new records …";
     } else if (line.error) {
       halt("");
-      complain(line.error);
+      showError(line.error);
     } else {
-      halt(line.is_cut ? `The first ${count(rows.length)} rows. A LIMIT or a GROUP BY makes it less.` : `${count(rows.length)} rows.`);
+      halt(line.is_truncated ? `Showing the first ${count(rows.length)} rows. Add a LIMIT or a GROUP BY to reduce the result.` : `${count(rows.length)} rows.`);
     }
-    if (!isDue) { // many rows, one drawing: a page that draws all the time does not notice a click
+    if (!isDue) { // batch redraws, or the page would not respond to clicks
       isDue = true;
-      setTimeout(() => { isDue = false; draw(); }, rows.length > FEW_ROWS ? PAUSE : 0);
+      setTimeout(() => { isDue = false; draw(); }, rows.length > FEW_ROWS ? REDRAW_MS : 0);
     }
   }
 
   function draw() {
     if (!columns.length) return;
     const isNumber = columns.map((_, index) => rows.some((row) => row[index] !== null) && rows.every((row) => row[index] === null || number(row[index]) !== null));
-    rowsPlace.hidden = false;
-    rowsPlace.replaceChildren(table(columns.map((name, index) =>
+    rowsPanel.hidden = false;
+    rowsPanel.replaceChildren(table(columns.map((name, index) =>
       [name, (row) => (row[index] === null ? h("i", { className: "null" }, "null") : String(row[index])), isNumber[index] ? "number" : "value"]), rows));
-    choose(isNumber);
+    chooseAxes(isNumber);
   }
 
-  // The axes: time, or else the first column that is no number, against a column of numbers.
-  function choose(isNumber) {
+  // The x axis is a time, or else the first non-numeric column. The y axis is a numeric column.
+  function chooseAxes(isNumber) {
     const numbers = columns.map((_, index) => index).filter((index) => isNumber[index]);
     plot.hidden = rows.length < 2 || !numbers.length || columns.length < 2;
     if (plot.hidden) return;
@@ -107,25 +107,25 @@ export function show(place, state, { complain }) {
       const others = columns.map((_, index) => index).filter((index) => !isNumber[index]);
       const x = others.find((index) => time(rows[0][index]) !== null) ?? others[0] ?? numbers[0];
       const y = numbers.filter((index) => index !== x && !columns[index].startsWith("_")).at(-1) ?? numbers.at(-1);
-      const across = select(Object.fromEntries(columns.entries()), { value: x, onchange: () => curves(across.value, up.value) });
-      const up = select(Object.fromEntries(numbers.map((index) => [index, columns[index]])), { onchange: () => curves(across.value, up.value) });
-      [across.value, up.value] = [x, y];
-      plotted.replaceChildren(field("Across", across), field("Up", up));
+      const xAxis = select(Object.fromEntries(columns.entries()), { value: x, onchange: () => drawPlot(xAxis.value, yAxis.value) });
+      const yAxis = select(Object.fromEntries(numbers.map((index) => [index, columns[index]])), { onchange: () => drawPlot(xAxis.value, yAxis.value) });
+      [xAxis.value, yAxis.value] = [x, y];
+      plotted.replaceChildren(field("X axis", xAxis), field("Y axis", yAxis));
     }
-    const [across, up] = plotted.querySelectorAll("select");
-    curves(across.value, up.value);
+    const [xAxis, yAxis] = plotted.querySelectorAll("select");
+    drawPlot(xAxis.value, yAxis.value);
   }
 
-  function curves(x, y) {
+  function drawPlot(x, y) {
     const values = rows.map((row) => [row[x], number(row[y])]);
-    const isOnePlace = values.every(([at]) => at === values[0][0]);
-    if (isOnePlace) values.forEach((value, index) => { value[0] = index + 1; });
+    const hasSingleX = values.every(([at]) => at === values[0][0]);
+    if (hasSingleX) values.forEach((value, index) => { value[0] = index + 1; });
     const read = [["time", time], ["number", number]].find(([, as]) => values.every(([at]) => as(at) !== null));
     if (read) {
       const points = values.map(([at, value]) => [read[1](at), value]).sort((a, b) => a[0] - b[0]);
       chart.draw(points.map(([at]) => at), { [columns[y]]: points.map(([, value]) => value) }, { kind: read[0] });
     } else {
-      const few = values.slice(0, MOST_LABELS);
+      const few = values.slice(0, MAX_LABELS);
       chart.draw(few.map((_, index) => index), { [columns[y]]: few.map(([, value]) => value) }, { kind: "label", labels: few.map(([at]) => String(at).slice(0, 20)), bars: true });
     }
   }

@@ -1,7 +1,7 @@
-"""The fields of a topic's values, as columns: from the topic's type, or else from a sample of its JSON.
+"""The fields of a topic's values as columns, from the topic's type or from a sample of its JSON.
 
-A field has one of a few kinds. What fits none of them, such as lists, objects, and values of different types, is JSON
-text (`OTHER`). This module needs pyarrow (extra `sql`).
+Each field has one of a few kinds. Everything else, such as lists, objects and mixed types, is JSON text (`OTHER`). This
+module needs pyarrow (extra `sql`).
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -13,18 +13,18 @@ import msgspec
 import pyarrow as pa
 from msgspec import inspect
 
-MOST_FIELDS: Final = 1000
-"""Columns for the fields of a topic. Further fields can be read from `_value`."""
+MAX_FIELDS: Final = 1000
+"""The maximum number of field columns. Further fields can be read from `_value`."""
 
 
 class Kind(NamedTuple):
-    """What the values of a field are: the type that msgspec checks, and Arrow's."""
+    """The type of a field: the Python type that msgspec validates, and the Arrow type."""
 
     checked: Any
     arrow: pa.DataType
 
 
-WHOLE: Final = Kind(Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)], pa.int64())
+INTEGER: Final = Kind(Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)], pa.int64())
 REAL: Final = Kind(float, pa.float64())
 BOOL: Final = Kind(bool, pa.bool_())
 TEXT: Final = Kind(str, pa.string())
@@ -32,11 +32,11 @@ TIME: Final = Kind(datetime, pa.timestamp("us", tz="UTC"))
 DATE: Final = Kind(date, pa.date32())
 OTHER: Final = Kind(Any, pa.json_())
 UNKNOWN: Final = Kind(NoneType, pa.null())
-"""A field that was always null. `learn_wider` says what it is when a value comes."""
+"""A field that has always been null. `learn_wider` determines its kind when a value arrives."""
 
-_BY_CLASS: Final[Mapping[type, Kind]] = {int: WHOLE, float: REAL, bool: BOOL, str: TEXT}
+_BY_CLASS: Final[Mapping[type, Kind]] = {int: INTEGER, float: REAL, bool: BOOL, str: TEXT}
 _BY_TYPE: Final[Mapping[type, Kind]] = {
-    inspect.IntType: WHOLE,
+    inspect.IntType: INTEGER,
     inspect.FloatType: REAL,
     inspect.BoolType: BOOL,
     inspect.StrType: TEXT,
@@ -48,24 +48,24 @@ _BY_TYPE: Final[Mapping[type, Kind]] = {
 
 
 def usable(fields: Mapping[str, Kind | None], taken: Iterable[str], unknown: Kind = OTHER) -> dict[str, Kind]:
-    """The fields that can be columns. Names in SQL ignore case: of two that differ only in case, the first counts.
+    """Return the fields that can be columns. Fields without a kind get `unknown`.
 
-    Fields without a kind get `unknown`.
+    SQL names are case-insensitive, so of two fields that differ only in case, the first one is used.
     """
     names = set(taken)
-    found: dict[str, Kind] = {}
+    columns: dict[str, Kind] = {}
     for name, kind in fields.items():
-        if name and "\0" not in name and name.lower() not in names and len(found) < MOST_FIELDS:
+        if name and "\0" not in name and name.lower() not in names and len(columns) < MAX_FIELDS:
             names.add(name.lower())
-            found[name] = kind or unknown
-    return found
+            columns[name] = kind or unknown
+    return columns
 
 
 # From a type
 
 
 def of_type(tp: Any) -> dict[str, Kind | None]:
-    """The fields of a dataclass, Struct or TypedDict, or of all classes of a union."""
+    """Return the fields of a dataclass, Struct or TypedDict, or of all classes of a union."""
     fields: dict[str, Kind | None] = {}
     for name, kind in _members(inspect.type_info(tp)):
         _add(fields, name, kind)
@@ -87,7 +87,7 @@ def _members(info: inspect.Type) -> Iterator[tuple[str, Kind]]:
 def _kind(info: inspect.Type) -> Kind:
     if isinstance(info, inspect.UnionType):
         kinds = {_kind(part) for part in info.types if not isinstance(part, inspect.NoneType)}
-        return kinds.pop() if len(kinds) == 1 else REAL if kinds == {WHOLE, REAL} else OTHER
+        return kinds.pop() if len(kinds) == 1 else REAL if kinds == {INTEGER, REAL} else OTHER
     return _BY_TYPE.get(type(info), OTHER)
 
 
@@ -95,7 +95,7 @@ def _kind(info: inspect.Type) -> Kind:
 
 
 def learn(fields: dict[str, Kind | None], json: bytes | None) -> None:
-    """Add the fields of one more value. What is no JSON object has none. A field that was always null has no kind."""
+    """Add the fields of a value, if it is a JSON object. A field that has always been null has no kind."""
     try:
         value = None if json is None else msgspec.json.decode(json)
     except (msgspec.MsgspecError, ValueError, RecursionError):
@@ -108,11 +108,11 @@ def learn(fields: dict[str, Kind | None], json: bytes | None) -> None:
 
 
 def learn_wider(fields: dict[str, Kind | None], name: str, kind: Kind, value: Any) -> None:
-    """Add what a field is, if a value shows that it is more than the kind that it had so far."""
+    """Record a wider kind for a field, if this value needs one."""
     known = fields.get(name) or kind
     if known is UNKNOWN:
         fields[name] = _kind_of(value)
-    elif known is WHOLE and isinstance(value, float):
+    elif known is INTEGER and isinstance(value, float):
         fields[name] = REAL
 
 
@@ -126,4 +126,4 @@ def _fits(value: Any) -> bool:
 
 def _add(fields: dict[str, Kind | None], name: str, kind: Kind) -> None:
     known = fields.get(name) or kind
-    fields[name] = kind if known is kind else REAL if {known, kind} == {WHOLE, REAL} else OTHER
+    fields[name] = kind if known is kind else REAL if {known, kind} == {INTEGER, REAL} else OTHER

@@ -1,14 +1,14 @@
 r"""Records as Arrow: the columns of a topic, and its records as rows.
 
     the fields of the values   see `fields`
-    _key                       text; a whole number for `key=int`
+    _key                       text; an integer for `key=int`
     _partition _offset _timestamp
-    _headers                   a map of text; of several headers with one name, the last
-    _error                     why a value, or a field of it, cannot be read; null where all can
-    _value                     the whole value as text, where values have no fields, or on request
+    _headers                   a map of text; if a name repeats, the last value
+    _error                     why a value, or a field of it, cannot be read; otherwise null
+    _value                     the whole value as text, if values have no fields, or on request
 
-In text that is not UTF-8, `\xNN` stands for a byte. A record that does not fit has nulls and an `_error`: one broken
-record does not fail a query over the others. msgspec decodes only the fields that are asked for.
+In text that is not UTF-8, `\xNN` stands for a byte. A record that does not fit has nulls and an `_error`, so one
+malformed record does not fail a query. msgspec decodes only the requested fields.
 
 This module needs pyarrow (extra `sql`).
 """
@@ -29,17 +29,17 @@ from kafkalite.formats.serde.spec import OptionalSerde
 from kafkalite.formats.serde.typed import TypedSerde
 from kafkalite.formats.tables import fields
 from kafkalite.formats.tables.chunk import Chunk
-from kafkalite.formats.tables.fields import OTHER, UNKNOWN, WHOLE, Kind
+from kafkalite.formats.tables.fields import INTEGER, OTHER, UNKNOWN, Kind
 from kafkalite.formats.tables.readers import StoreReader, TopicReader, offset_ranges, read_ranges
 from kafkalite.formats.tables.registered import Schemas, is_registered
 
-SAMPLED: Final = 500
-"""So many of a topic's first records, and of its last, say which fields there are, if its type does not."""
+SAMPLE_RECORDS: Final = 500
+"""The number of records at each end of a topic that its fields are inferred from, if it has no type."""
 EARLIEST_MS: Final = int(datetime(1, 1, 2, tzinfo=UTC).timestamp()) * 1000
 LATEST_MS: Final = int(datetime(9999, 12, 31, tzinfo=UTC).timestamp()) * 1000
-"""Python's dates end here. A later timestamp is shown as this one."""
+"""The limit of Python's dates. Later timestamps are clamped to it."""
 
-OWN: Final[Mapping[str, pa.DataType]] = {
+METADATA_COLUMNS: Final[Mapping[str, pa.DataType]] = {
     "_key": pa.string(),
     "_partition": pa.int32(),
     "_offset": pa.int64(),
@@ -57,23 +57,23 @@ _decode: Final = msgspec.json.Decoder().decode
 
 
 class Layout:
-    """The columns of a topic, as a handle with these serdes reads it."""
+    """The columns of a topic, for a pair of serdes."""
 
     def __init__(
         self,
         key: BatchSerde[Any],
         value: BatchSerde[Any],
-        found: Mapping[str, Kind | None],
+        kinds: Mapping[str, Kind | None],
         convert: ToJson | None = None,
         *,
         has_value: bool,
         may_widen: bool = False,
     ) -> None:
-        """`convert` makes JSON of a value, if that is not what it is. With `may_widen`, columns can get other types."""
+        """`convert` turns a value into JSON, unless it is JSON already. With `may_widen`, column types can change."""
         self._key, self._value = _inner(key), _inner(value)
         self._to_json = convert
-        self.fields = fields.usable(found, OWN, UNKNOWN if may_widen else OTHER)
-        types = {name: kind.arrow for name, kind in self.fields.items()} | dict(OWN)
+        self.fields = fields.usable(kinds, METADATA_COLUMNS, UNKNOWN if may_widen else OTHER)
+        types = {name: kind.arrow for name, kind in self.fields.items()} | dict(METADATA_COLUMNS)
         for name, serde in (("_key", self._key), ("_value", self._value)):
             types[name] = pa.int64() if isinstance(serde, IntSerde) else pa.string()
         if self.fields and not has_value:
@@ -82,29 +82,29 @@ class Layout:
         self._decoders: dict[tuple[str, ...], Callable[[bytes], Any]] = {}
         self._may_widen = may_widen
         self.learned: dict[str, Kind | None] = {}
-        """Fields that are more than the sample showed, such as fractions and not whole numbers."""
+        """Fields that need a wider type than the sample showed, such as floats instead of integers."""
 
     def widen(self, kinds: Mapping[str, Kind | None]) -> None:
-        """Give these fields the types that they need."""
+        """Change the types of these fields."""
         for name, kind in kinds.items():
-            if kind is not None and self.fields.get(name) in (WHOLE, UNKNOWN):
+            if kind is not None and self.fields.get(name) in (INTEGER, UNKNOWN):
                 self.fields[name] = kind
                 self.schema = self.schema.set(self.schema.get_field_index(name), pa.field(name, kind.arrow))
         self._decoders.clear()
         self.learned = {}
 
     def select(self, names: Iterable[str]) -> pa.Schema:
-        """The schema of these columns."""
+        """Return the schema of these columns."""
         return pa.schema([self.schema.field(name) for name in names])
 
     def batch(self, chunk: Chunk, names: Sequence[str]) -> pa.RecordBatch:
-        """These columns of a chunk."""
+        """Convert these columns of a chunk to Arrow."""
         wanted = tuple(self.fields) if "_error" in names else tuple(name for name in names if name in self.fields)
         arrays = self._decoded(chunk.columns.values, wanted) if wanted else {}
-        columns = [arrays[name] if name in arrays else self._own(name, chunk) for name in names]
+        columns = [arrays[name] if name in arrays else self._metadata_column(name, chunk) for name in names]
         return pa.record_batch(columns, schema=self.select(names))
 
-    def _own(self, name: str, chunk: Chunk) -> pa.Array:
+    def _metadata_column(self, name: str, chunk: Chunk) -> pa.Array:
         columns = chunk.columns
         match name:
             case "_partition":
@@ -118,38 +118,38 @@ class Layout:
             case "_value" if self._to_json is None or isinstance(self._value, IntSerde):
                 return _scalars(self._value, columns.values)
             case "_value":
-                return pa.array([_text(self._quietly(data)) for data in columns.values], pa.string())
+                return pa.array([_text(self._json_or_raw(data)) for data in columns.values], pa.string())
             case "_headers":
-                return pa.array([_header_map(headers) for headers in columns.headers], OWN["_headers"])
+                return pa.array([_header_map(headers) for headers in columns.headers], METADATA_COLUMNS["_headers"])
         return pa.nulls(len(columns.values), pa.string())  # `_error`, where values have no fields
 
     def _decoded(self, values: Sequence[bytes | None], names: tuple[str, ...]) -> dict[str, pa.Array]:
-        """The columns of these fields, and `_error`."""
+        """Decode the columns of these fields, and `_error`."""
         decode = self._decoders.get(names) or self._decoders.setdefault(names, self._decoder(names))
         errors: list[str | None] = [None] * len(values)
         jsons: Any = values if self._to_json is None else map(self._to_json, values)
         try:
             rows = list(map(decode, jsons))
-        except Exception:  # noqa: BLE001  (a null, a broken value, or what a user's serde raises)
-            rows = [self._row(decode, names, data, errors, place) for place, data in enumerate(values)]
-        found = {"_error": pa.array(errors, pa.string())}
+        except Exception:  # noqa: BLE001  (a null, a malformed value, or an error of a user's serde)
+            rows = [self._row(decode, names, data, errors, index) for index, data in enumerate(values)]
+        arrays = {"_error": pa.array(errors, pa.string())}
         for number, name in enumerate(names):
             column = list(map(attrgetter(f"c{number}"), rows))
             if self.fields[name] is OTHER:
                 column = [None if part is None else _encode(part).decode() for part in column]
-            found[name] = pa.array(column, self.fields[name].arrow)
-        return found
+            arrays[name] = pa.array(column, self.fields[name].arrow)
+        return arrays
 
-    def _quietly(self, data: bytes | None) -> bytes | None:
-        """The JSON of a value; the value itself if it cannot be read."""
+    def _json_or_raw(self, data: bytes | None) -> bytes | None:
+        """Return a value as JSON, or unchanged if it cannot be decoded."""
         assert self._to_json is not None
         try:
             return self._to_json(data)
-        except Exception:  # noqa: BLE001  (what a user's serde raises)
+        except Exception:  # noqa: BLE001  (an error of a user's serde)
             return data
 
     def _decoder(self, names: tuple[str, ...]) -> Callable[[bytes], Any]:
-        """A function from JSON to an object with the attributes c0, c1 …: these fields, or None."""
+        """Return a function that decodes JSON into an object whose attributes c0, c1 … are these fields."""
         members = [(f"c{number}", self.fields[name].checked | None, None) for number, name in enumerate(names)]
         renamed = {f"c{number}": name for number, name in enumerate(names)}
         return msgspec.json.Decoder(msgspec.defstruct("Row", members, rename=renamed, gc=False)).decode
@@ -160,9 +160,9 @@ class Layout:
         names: tuple[str, ...],
         data: bytes | None,
         errors: list[str | None],
-        place: int,
+        index: int,
     ) -> Any:
-        """A row of any value. If it does not fit, takes the fields that do, and notes the error at its place."""
+        """Decode one value. If it does not fit, keep the fields that do, and store the error in `errors[index]`."""
         row = decode(b"{}")
         value: Any = None
         try:
@@ -172,7 +172,7 @@ class Layout:
             value = _decode(json)
             return decode(json)
         except Exception as error:  # noqa: BLE001  (as above)
-            errors[place] = str(error)
+            errors[index] = str(error)
         for number, name in enumerate(names if isinstance(value, dict) else ()):
             part, kind = value.get(name), self.fields[name]
             try:
@@ -202,28 +202,28 @@ def infer_layout(
     sample = _sample(topic)
     if isinstance(serde, BytesSerde) and any(map(is_registered, sample)):
         convert = Schemas(store).to_json
-    found: dict[str, Kind | None] = {}
+    kinds: dict[str, Kind | None] = {}
     for data in sample:
         try:
-            fields.learn(found, data if convert is None else convert(data))
+            fields.learn(kinds, data if convert is None else convert(data))
         except UnsupportedError:  # an extra is missing
             raise
-        except Exception:  # noqa: BLE001, S112  (what a user's serde raises: `_error` will say so)
+        except Exception:  # noqa: BLE001, S112  (an error of a user's serde, which `_error` will report)
             continue
-    return Layout(key, value, found, convert, has_value=has_value, may_widen=may_widen)
+    return Layout(key, value, kinds, convert, has_value=has_value, may_widen=may_widen)
 
 
 def _sample(topic: TopicReader) -> list[bytes | None]:
     """Return the values of the first and last records of each partition."""
     ranges = offset_ranges(topic)
-    count = SAMPLED // max(1, len(ranges)) + 1
+    count = SAMPLE_RECORDS // max(1, len(ranges)) + 1
     heads = {partition: offsets[:count] for partition, offsets in ranges.items()}
     tails = {partition: offsets[count:][-count:] for partition, offsets in ranges.items()}
     return [value for part in (heads, tails) for batch in read_ranges(topic, part) for value in batch.values]
 
 
 def to_json(serde: BatchSerde[Any]) -> ToJson | None:
-    """A function from a record's value to its JSON; None where a value is its own JSON, or no JSON at all."""
+    """Return a function that converts a value to JSON, or None if values need no conversion."""
     if isinstance(serde, BytesSerde | StrSerde) or (isinstance(serde, TypedSerde) and serde.format == "json"):
         return None
 
@@ -238,15 +238,15 @@ def _inner(serde: BatchSerde[Any]) -> BatchSerde[Any]:
     return serde.inner if isinstance(serde, OptionalSerde) else serde
 
 
-def _scalars(serde: BatchSerde[Any], datas: Sequence[bytes | None]) -> pa.Array:
-    """Whole keys or values: numbers, or text."""
+def _scalars(serde: BatchSerde[Any], items: Sequence[bytes | None]) -> pa.Array:
+    """Convert entire keys or values to integers or text."""
     if isinstance(serde, IntSerde):
-        numbers = [int.from_bytes(data, "big", signed=True) if data and len(data) == 8 else None for data in datas]
+        numbers = [int.from_bytes(data, "big", signed=True) if data and len(data) == 8 else None for data in items]
         return pa.array(numbers, pa.int64())
     try:
-        return pa.array(datas, pa.binary()).cast(pa.string())
+        return pa.array(items, pa.binary()).cast(pa.string())
     except pa.ArrowInvalid:
-        return pa.array([_text(data) for data in datas], pa.string())
+        return pa.array([_text(data) for data in items], pa.string())
 
 
 def _text(data: bytes | None) -> str | None:
@@ -260,4 +260,4 @@ def _header_map(headers: HeaderTuple) -> list[tuple[str, str | None]]:
 def _times(timestamps_ms: Sequence[int]) -> pa.Array:
     if max(timestamps_ms) > LATEST_MS or min(timestamps_ms) < EARLIEST_MS:
         timestamps_ms = [min(max(stamp, EARLIEST_MS), LATEST_MS) for stamp in timestamps_ms]
-    return pa.array(timestamps_ms, pa.timestamp("ms", tz="UTC")).cast(OWN["_timestamp"])
+    return pa.array(timestamps_ms, pa.timestamp("ms", tz="UTC")).cast(METADATA_COLUMNS["_timestamp"])

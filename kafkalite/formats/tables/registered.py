@@ -1,10 +1,10 @@
-"""Values that were written with a schema registry, as JSON.
+"""Converts values in Confluent's wire format to JSON. The offset and size of each field, in bytes:
 
     0  1  always 0
     1  4  the id of the schema
     5     the value, in Avro or JSON
 
-The schemas are in the topic `_schemas` of the same store (see `registry.subjects`), where clients found them too.
+The schemas are in the topic `_schemas` of the same store (see `registry.subjects`).
 """
 
 import json
@@ -18,15 +18,15 @@ from kafkalite.errors import DeserializationError, UnknownTopicError, Unsupporte
 from kafkalite.formats.tables.readers import StoreReader, offset_ranges, read_ranges
 
 TOPIC: Final = "_schemas"
-HEAD_SIZE: Final = 5
+HEADER_SIZE: Final = 5
 
 _encode: Final = msgspec.json.Encoder(enc_hook=str).encode
 _decode: Final = msgspec.json.Decoder().decode
 
 
 def is_registered(data: bytes | None) -> bool:
-    """Whether a value begins as those that name their schema. No text begins with a 0."""
-    return data is not None and len(data) > HEAD_SIZE and data[0] == 0
+    """Return whether a value has the header of the wire format. Text never starts with a zero byte."""
+    return data is not None and len(data) > HEADER_SIZE and data[0] == 0
 
 
 class Schemas:
@@ -40,21 +40,21 @@ class Schemas:
         self._readers: dict[int, Callable[[bytes], bytes]] = {}
 
     def to_json(self, data: bytes | None) -> bytes | None:
-        """The JSON of a value; the value itself if it names no schema. Raises `DeserializationError`."""
+        """Return a value as JSON, or unchanged if it has no schema id. Raises `DeserializationError`."""
         if data is None or not is_registered(data):
             return data
-        schema_id = int.from_bytes(data[1:HEAD_SIZE], "big")
+        schema_id = int.from_bytes(data[1:HEADER_SIZE], "big")
         read = self._readers.get(schema_id) or self._readers.setdefault(schema_id, self._reader(schema_id))
-        return read(data[HEAD_SIZE:])
+        return read(data[HEADER_SIZE:])
 
     def _reader(self, schema_id: int) -> Callable[[bytes], bytes]:
-        """A function from a value without its head to its JSON."""
+        """Return a function that converts a value without its header to JSON."""
         if schema_id not in self._by_id:
             self._catch_up()
-        found = self._by_id.get(schema_id)
-        if found is None:
+        registered = self._by_id.get(schema_id)
+        if registered is None:
             raise DeserializationError(f"the value names schema {schema_id}, which is not in the topic {TOPIC!r}")
-        kind = found.get("schemaType", "AVRO")
+        kind = registered.get("schemaType", "AVRO")
         if kind == "JSON":
             return bytes
         if kind != "AVRO":
@@ -64,17 +64,17 @@ class Schemas:
         except ModuleNotFoundError as error:
             raise UnsupportedError(missing_extra("decoding Avro", "registry", error)) from error
         names: dict[str, Any] = {}
-        for reference in self._referenced(found):
+        for reference in self._referenced(registered):
             fastavro.parse_schema(json.loads(reference["schema"]), names)
-        schema = fastavro.parse_schema(json.loads(found["schema"]), names)
+        schema = fastavro.parse_schema(json.loads(registered["schema"]), names)
         return lambda data: _encode(fastavro.schemaless_reader(BytesIO(data), schema, None))
 
     def _referenced(self, schema: Any) -> Iterator[Any]:
-        """The schemas that one refers to, each after those that it needs itself."""
+        """Yield the schemas that a schema refers to, dependencies first."""
         for one in schema.get("references") or ():
-            found = self._by_version[one["subject"], one["version"]]
-            yield from self._referenced(found)
-            yield found
+            registered = self._by_version[one["subject"], one["version"]]
+            yield from self._referenced(registered)
+            yield registered
 
     def _catch_up(self) -> None:
         """Read the schemas that were registered since the last call."""

@@ -50,6 +50,6 @@ async def test_follow_streams_new_records_that_match_until_the_topic_is_deleted(
 
 @in_loop
 async def test_metrics_are_streamed_after_their_history(shop: kafkalite.Store) -> None:
-    async with events(shop, "/api/figures") as next_event:
+    async with events(shop, "/api/metrics") as next_event:
         assert "history" in await next_event()
         assert [(topic["topic"], topic["records"]) for topic in (await next_event())["topics"]] == [("orders", 2)]

@@ -247,7 +247,7 @@ def test_a_full_target_is_waited_for(
     commit = mirror.Session._commit
     left = failures
 
-    def failing(self: mirror.Session, records: mirror.Commit) -> int:
+    def failing(self: mirror.Session, records: mirror.PendingCommit) -> int:
         nonlocal left
         left -= 1
         if left >= 0:

@@ -104,7 +104,7 @@ EVENTS = {
 def test_a_running_and_a_restarted_mirror_stop(
     shop: Store, copy: Store, event: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("RETRY_SECONDS", "POLL_SECONDS", "POLL_SHARE", "TOPIC_SECONDS"):
+    for name in ("RETRY_SECONDS", "POLL_SECONDS", "IDLE_FACTOR", "TOPIC_SECONDS"):
         monkeypatch.setattr(mirror, name, 0)
     backup = shop.backup(tmp_path / "backup.klite").path
     add(shop, range(20, 30))

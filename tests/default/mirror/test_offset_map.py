@@ -3,11 +3,11 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kafkalite.mirror.offset_map import MOST_RUNS, OffsetMap, Run
+from kafkalite.mirror.offset_map import MAX_RUNS, OffsetMap, OffsetRun
 
 
 def test_runs_are_joined_where_both_partitions_continue() -> None:
-    offsets = OffsetMap([Run(5, 0, 0)])
+    offsets = OffsetMap([OffsetRun(5, 0, 0)])
     offsets.add([5, 6, 7], 0)
     offsets.add([8, 10, 11], 3)  # the source has a gap
     offsets.add([12], 7)  # the copy has one
@@ -20,14 +20,14 @@ def test_runs_are_joined_where_both_partitions_continue() -> None:
 
 @given(st.lists(st.tuples(st.integers(1, 5), st.integers(0, 2), st.integers(0, 2)), max_size=200))
 def test_what_it_finds_is_a_true_pair_at_or_before_the_offset(steps: list[tuple[int, int, int]]) -> None:
-    offsets = OffsetMap([Run(0, 0, 0)])
+    offsets = OffsetMap([OffsetRun(0, 0, 0)])
     copies: dict[int, int] = {}
     source = target = 0
     for records, gap, other_gap in steps:
         offsets.add(range(source, source + records), target)
         copies |= dict(zip(range(source, source + records), range(target, target + records), strict=True))
         source, target = source + records + gap, target + records + other_gap
-    assert len(offsets.runs) <= MOST_RUNS
+    assert len(offsets.runs) <= MAX_RUNS
     for offset in range(source):
         known, found = offsets.find(offset)
         assert known <= offset

@@ -314,7 +314,7 @@ def test_schemas_are_read_while_a_registration_waits(store: kafkalite.Store, reg
     with ThreadPoolExecutor(1) as thread:
         with holding_write(store):
             waiting = thread.submit(call, registry, "POST", "/subjects/s/versions", {"schema": '"int"'})
-            until(registry._server.schemas._writing.locked, "the registration waits")
+            until(registry._server.schemas._write_lock.locked, "the registration waits")
             assert call(registry, "GET", "/subjects") == (200, [])
         assert waiting.result()[1]["id"] == 1
 

@@ -215,7 +215,7 @@ def test_what_is_refused(store: kafkalite.Store) -> None:
     with pytest.raises(kafkalite.UnsupportedError, match="LIMIT"):
         store.sql(f"{LARGE} LIMIT 3")
     for column in ("'x' AS _headers", "5 AS _timestamp"):
-        with pytest.raises(kafkalite.QueryError, match="that part of the record"):
+        with pytest.raises(kafkalite.QueryError, match="becomes part of the record"):
             store.sql(f"INSERT INTO x SELECT {column} FROM orders EMIT CHANGES")
     with pytest.raises(kafkalite.QueryError, match="two columns have the name 'n'"):
         store.sql("INSERT INTO x SELECT amount AS n, _offset AS N FROM orders EMIT CHANGES")

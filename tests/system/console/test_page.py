@@ -244,13 +244,13 @@ def test_a_cluster_says_what_it_lacks(browser: Browser, shop: Path) -> None:
         console(f"kafka://{server.bootstrap}") as address,
         page_of(browser, address) as page,
     ):
-        page.get_by_text("does not tell the sizes").wait_for()
+        page.get_by_text("does not report topic sizes").wait_for()
         page.get_by_role("link", name="orders").click()
         page.get_by_text("100 shown").wait_for()
         page.get_by_role("link", name="Groups").click()
         page.get_by_text("Members of").wait_for()
         page.get_by_role("link", name="Cleaner").click()
-        page.get_by_text("cleans by itself").wait_for()
+        page.get_by_text("runs its own cleaner").wait_for()
         page.get_by_role("link", name="SQL").click()
         page.get_by_role("button", name="Run").click()
         page.get_by_text("rows.").wait_for()

@@ -47,8 +47,8 @@ def test_queries_give_columns_rows_and_their_end(open_store: OpenStore, tmp_path
         )
 
     one, cut, wrong, endless, refused = asyncio.run(run())
-    assert one[1:] == [[7, None, "9007199254740993", "nan", '{"2026-01-01": [7]}'], {"is_cut": False}]
-    assert (len(cut), cut[-1]) == (1002, {"is_cut": True})
+    assert one[1:] == [[7, None, "9007199254740993", "nan", '{"2026-01-01": [7]}'], {"is_truncated": False}]
+    assert (len(cut), cut[-1]) == (1002, {"is_truncated": True})
     assert "nothing" in wrong[0]["error"]
     assert endless == [{"is_endless": True, "columns": ["n"]}, [0], [1]]
     assert "read-only" in refused[0]["error"]
@@ -60,11 +60,11 @@ def test_queries_give_columns_rows_and_their_end(open_store: OpenStore, tmp_path
 def test_a_query_that_does_not_end_is_ended(
     open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(query, "MOST_SECONDS", 1.5)
+    monkeypatch.setattr(query, "TIMEOUT_SECONDS", 1.5)
     store = open_store(tmp_path / "shop.klite")
     store.topic("orders").append(b"tea")
     endless = "SELECT sum(a.range * b.range) FROM range(10000000) a, range(10000000) b"
-    assert "ended after" in asyncio.run(lines_of(store, endless))[-1]["error"]
+    assert "timed out after" in asyncio.run(lines_of(store, endless))[-1]["error"]
 
 
 def test_a_store_that_is_gone_is_an_error(tmp_path: Path) -> None:
@@ -100,7 +100,7 @@ def test_a_process_waits_for_the_next_query(open_store: OpenStore, tmp_path: Pat
         return found
 
     one, other = asyncio.run(run())
-    assert one == other == ['{"is_endless": false, "columns": ["n"]}', "[1]", '{"is_cut": false}']
+    assert one == other == ['{"is_endless": false, "columns": ["n"]}', "[1]", '{"is_truncated": false}']
 
 
 def test_closing_ends_the_process_of_a_query_that_is_still_running(open_store: OpenStore, tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 import kafkalite
-from kafkalite.console.shown import MOST_DECODED, shown
+from kafkalite.console.display import MAX_DECODED_BYTES, render
 
 DEEP = b"[" * 100_000
 
@@ -24,7 +24,7 @@ DEEP = b"[" * 100_000
     ],
 )
 def test_bytes_are_text_of_their_type(data: bytes | None, kind: str, text: str | None, found: str) -> None:
-    assert shown(data, kind, 100) == {"text": text, "type": found, "cut": False, "problem": ""}
+    assert render(data, kind, 100) == {"text": text, "type": found, "truncated": False, "error": ""}
 
 
 @pytest.mark.parametrize(
@@ -38,24 +38,24 @@ def test_bytes_are_text_of_their_type(data: bytes | None, kind: str, text: str |
     ],
 )
 def test_what_is_not_of_the_chosen_type_is_shown_and_says_so(data: bytes, kind: str, text: str) -> None:
-    found = shown(data, kind, 100, pretty=True)
-    assert (found["text"], found["problem"][:8]) == (text, f"not {kind}: "[:8])
+    found = render(data, kind, 100, pretty=True)
+    assert (found["text"], found["error"][:8]) == (text, f"not {kind}: "[:8])
 
 
 def test_broken_json_is_text_unless_json_was_chosen() -> None:
-    assert shown(b"[INFO] ready", "auto", 100, pretty=True) == {
-        "text": "[INFO] ready", "type": "text", "cut": False, "problem": "",
+    assert render(b"[INFO] ready", "auto", 100, pretty=True) == {
+        "text": "[INFO] ready", "type": "text", "truncated": False, "error": "",
     }  # fmt: skip
-    assert "not json" in shown(b"[INFO] ready", "json", 100)["problem"]
+    assert "not json" in render(b"[INFO] ready", "json", 100)["error"]
 
 
 def test_a_huge_value_is_cut() -> None:
-    found = shown(b'{"a": "' + b"x" * (MOST_DECODED + 1), "auto", 50, pretty=True)
-    assert (len(found["text"]), found["cut"], found["type"]) == (50, True, "json")
-    assert shown("ü".encode() * 1000, "auto", 10)["text"] == "ü" * 10
-    assert shown(b"\xff" * MOST_DECODED * 2, "auto", 50)["cut"]
+    found = render(b'{"a": "' + b"x" * (MAX_DECODED_BYTES + 1), "auto", 50, pretty=True)
+    assert (len(found["text"]), found["truncated"], found["type"]) == (50, True, "json")
+    assert render("ü".encode() * 1000, "auto", 10)["text"] == "ü" * 10
+    assert render(b"\xff" * MAX_DECODED_BYTES * 2, "auto", 50)["truncated"]
 
 
 def test_json_is_laid_out_without_changing_large_numbers() -> None:
-    found = shown(b'{"id":12345678901234567890}', "auto", 100, pretty=True)
+    found = render(b'{"id":12345678901234567890}', "auto", 100, pretty=True)
     assert found["text"] == json.dumps({"id": 12345678901234567890}, indent=2)

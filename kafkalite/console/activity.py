@@ -1,7 +1,7 @@
-"""The activity of a store: two looks at it, and what happened between them.
+"""The activity of a store: two samples, and the rates between them.
 
-Each look sees the work of all processes, at no cost to them. `kafkalite top` and the console show the same figures. A
-Kafka cluster tells offsets and groups; figures of the journal are left out there, and sizes are None.
+A sample covers all processes, at no cost to them. `kafkalite top` and the console show the same metrics. A Kafka
+cluster reports only offsets and groups, so its journal metrics are omitted and its sizes are None.
 """
 
 from collections import Counter
@@ -12,10 +12,10 @@ import kafkalite
 from kafkalite.model import REPARTITION_GAP
 
 
-class Look(NamedTuple):
-    """The state of a store at one moment: counts by the name of a topic or group."""
+class Sample(NamedTuple):
+    """The state of a store at one moment, by topic or group name."""
 
-    at: float
+    time: float
     stats: kafkalite.Stats | None
     partitions: Counter[str]
     starts: Counter[str]
@@ -25,8 +25,8 @@ class Look(NamedTuple):
     groups: Mapping[str, kafkalite.GroupInfo]
 
 
-class Watch:
-    """Looks at a store repeatedly."""
+class Sampler:
+    """Takes samples of a store."""
 
     def __init__(self, store: kafkalite.Store) -> None:
         self._store = store
@@ -36,8 +36,8 @@ class Watch:
         except kafkalite.UnsupportedError:
             self._has_stats = False
 
-    def look(self, at: float) -> Look:
-        """The present figures; `at` is the time in seconds."""
+    def sample(self, time: float) -> Sample:
+        """Return the current state. `time` is the caller's clock, in seconds."""
         partitions, starts, ends, sizes, appended = (Counter[str]() for _ in range(5))
         for one in self._store.partition_stats() if self._has_stats else _offsets(self._store):
             partitions[one.topic] += 1
@@ -47,7 +47,7 @@ class Watch:
             appended[one.topic] += one.appended_bytes
         groups = {one.group_id: one for one in self._store.groups()}
         stats = self._store.stats() if self._has_stats else None
-        return Look(at, stats, partitions, starts, ends, sizes, appended, groups)
+        return Sample(time, stats, partitions, starts, ends, sizes, appended, groups)
 
 
 def _offsets(cluster: kafkalite.Store) -> Iterable[kafkalite.PartitionStats]:
@@ -60,15 +60,15 @@ def _offsets(cluster: kafkalite.Store) -> Iterable[kafkalite.PartitionStats]:
         yield from (kafkalite.PartitionStats(name, number, starts[number], end, 0, 0) for number, end in ends.items())
 
 
-def compare(before: Look, now: Look) -> dict[str, Any]:
-    """What happened between two looks, and what there is now."""
-    seconds = now.at - before.at
+def compare(before: Sample, now: Sample) -> dict[str, Any]:
+    """Return the current values, and the rates between two samples."""
+    seconds = now.time - before.time
 
     def rate(later: float, earlier: float) -> float:
         return round((later - earlier) / seconds, 1)
 
-    def advance(later: int, earlier: int) -> float:
-        """The rate of offsets; 0 for the jump of a repartition."""
+    def offset_rate(later: int, earlier: int) -> float:
+        """Return offsets per second, or 0 for the jump of a repartition."""
         return rate(later, earlier) if later - earlier < REPARTITION_GAP else 0.0
 
     has_sizes = now.stats is not None
@@ -76,20 +76,20 @@ def compare(before: Look, now: Look) -> dict[str, Any]:
         {
             "topic": name, "partitions": now.partitions[name], "records": now.ends[name] - now.starts[name],
             "bytes": now.sizes[name] if has_sizes else None,
-            "records_per_s": advance(now.ends[name], before.ends[name]),
+            "records_per_s": offset_rate(now.ends[name], before.ends[name]),
             "bytes_per_s": rate(now.appended[name], before.appended[name]) if has_sizes else None,
         } for name in now.partitions
     ]  # fmt: skip
     groups = [
         {
             "group": name, "state": one.state, "members": len(one.members), "lag": one.lag,
-            "records_per_s": advance(_done(one), _done(before.groups.get(name))),
+            "records_per_s": offset_rate(_committed_sum(one), _committed_sum(before.groups.get(name))),
         } for name, one in now.groups.items()
     ]  # fmt: skip
     return {
         "records_per_s": sum(one["records_per_s"] for one in topics),
         "bytes_per_s": sum(one["bytes_per_s"] for one in topics) if has_sizes else None,
-        "removed_per_s": advance(sum(now.starts.values()), sum(before.starts[name] for name in now.starts)),
+        "removed_per_s": offset_rate(sum(now.starts.values()), sum(before.starts[name] for name in now.starts)),
         **(_compare_stats(before.stats, now.stats, seconds) if before.stats and now.stats else {}),
         "topics": sorted(topics, key=lambda one: (-one["records_per_s"], -(one["bytes"] or 0), one["topic"])),
         "groups": sorted(groups, key=lambda one: (-one["lag"], one["group"])),
@@ -111,5 +111,5 @@ def _compare_stats(before: kafkalite.Stats, now: kafkalite.Stats, seconds: float
     }
 
 
-def _done(group: kafkalite.GroupInfo | None) -> int:
+def _committed_sum(group: kafkalite.GroupInfo | None) -> int:
     return sum(one.committed or 0 for one in group.partitions) if group else 0
