@@ -108,8 +108,8 @@ class MirroredTopic:
     def _conflict(self, partition: int, reason: str, end: int = -1) -> OffsetConflictError:
         offset = self.partitions[partition].next_offset
         return OffsetConflictError(
-            f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: {reason}. "
-            "Delete the topic in the target to copy it again, or exclude it",
+            f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: "
+            f"{reason}. Delete the topic in the target to copy it again, or exclude it",
             offset,
             end,
         )
