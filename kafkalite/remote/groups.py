@@ -72,7 +72,15 @@ def _partitions(cluster: Cluster, name: str, owners: dict[Any, str], offsets: di
     found = []
     for number, (start, end) in cluster.bounds(topic, range(topic.partition_count)).items():
         commit = offsets.get((name, number))
-        at, metadata = (None, "") if commit is None else (commit.offset, commit.metadata or "")
+        at, metadata = (None, "") if commit is None else (commit.offset, _metadata(commit))
         lag = None if at is None else max(0, end - at)
         found.append(GroupPartition(name, number, owners.get((name, number)), at, end, lag, None, start, metadata))
     return found
+
+
+def _metadata(commit: Any) -> str:
+    """Return an offset's metadata. confluent-kafka reads it as a C string, and can return extra bytes after its end."""
+    try:
+        return str(commit.metadata or "")
+    except UnicodeDecodeError as error:
+        return error.object[: error.start].decode()
