@@ -14,11 +14,13 @@ kafkalite is not affiliated with the Apache Software Foundation; Apache Kafka is
 import importlib
 from typing import TYPE_CHECKING, Any
 
+from kafkalite.api.batches import RecordBatch
+from kafkalite.api.connect import connect
 from kafkalite.api.copying import copy_topics
 from kafkalite.api.delivery import Delivery
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
-from kafkalite.api.store import Store, connect
+from kafkalite.api.store import Store
 from kafkalite.api.topic import Topic
 from kafkalite.errors import (
     AuthenticationError,
@@ -74,7 +76,6 @@ from kafkalite.errors import (
     WorkerError,
 )
 from kafkalite.formats.serde import JSON, MSGPACK, Serde, json, optional
-from kafkalite.local.read.iterators import RecordBatch
 from kafkalite.model import (
     Acl,
     GroupInfo,

@@ -21,7 +21,7 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:
-    from kafkalite.storage.maintenance.stats import Stats
+    from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 
 T = TypeVar("T")
 P = TypeVar("P")
@@ -180,7 +180,7 @@ class Subscription(NamedTuple):
 
     def names(self, existing: Callable[[], Sequence[str]]) -> tuple[str, ...]:
         """Return the subscribed topics, sorted. `existing` lists all topics, and is called only for patterns."""
-        return matching(existing(), self.patterns) if self.patterns else tuple(sorted(self.serdes))
+        return tuple(sorted({*self.serdes, *(matching(existing(), self.patterns) if self.patterns else ())}))
 
     def source(self, topic: TopicState) -> Source:
         """Return a subscribed topic with its serdes."""
@@ -335,6 +335,9 @@ class Topics(Protocol):
     def recent(self, topic: TopicState) -> TopicState:
         """Like `current`, but a remote backend asks only now and then, as a Kafka producer does."""
 
+    def validate(self, settings: Mapping[str, Any]) -> None:
+        """Refuse topic settings that need a feature which this backend lacks."""
+
     def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
         """Create a topic, or return the one that another client has just created."""
 
@@ -380,7 +383,9 @@ class Admin(Protocol):
 
     def alter(self, settings: Mapping[str, Any]) -> None: ...
     def flush(self, timeout: float | None) -> None: ...
+    def ping(self) -> None: ...
     def stats(self) -> "Stats": ...
+    def partition_stats(self) -> "list[PartitionStats]": ...
     def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]: ...
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None: ...
     def delete_group(self, group_id: str) -> None: ...
@@ -441,6 +446,9 @@ class Backend(Protocol):
 
     def engine(self, operation: str) -> Engine:
         """Return the engine, for an operation on files. A remote backend refuses that operation."""
+
+    def copy_permissions(self, source: "Backend") -> None:
+        """Give the store's files the mode, group and owner of another store's, if both have files of the user's."""
 
     def writer(self, settings: Mapping[str, Any]) -> Writer:
         """Return a writer with a producer's settings."""

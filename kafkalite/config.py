@@ -16,6 +16,7 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 GIB: Final = 1024 * MIB
 INT64_MAX: Final = 2**63 - 1
+ASSIGNORS: Final = ("range", "roundrobin", "sticky", "cooperative-sticky")
 
 
 class Setting(NamedTuple):
@@ -350,6 +351,16 @@ def check_topic(settings: Mapping[str, Any]) -> None:
             f"min_compaction_lag_ms={least} is more than max_compaction_lag_ms={most}: a record cannot stay longer "
             "than it may wait; lower the first, or raise the second"
         )
+
+
+def check_assignor(strategy: object) -> None:
+    """Raise `ConfigError` unless `partition_assignment_strategy` is a known name or a function."""
+    if isinstance(strategy, str) and strategy not in ASSIGNORS:
+        from difflib import get_close_matches  # noqa: PLC0415  (as below)
+
+        near = get_close_matches(strategy.lower().replace("_", "-"), ASSIGNORS, n=1)
+        hint = f"did you mean {near[0]!r}?" if near else f"there are {', '.join(ASSIGNORS)}, or a function of your own"
+        raise ConfigError(f"unknown partition_assignment_strategy {strategy!r}: {hint}")
 
 
 def _row(rows: Mapping[str, Setting], name: str, scope: Scope, shown: str | None = None) -> Setting:

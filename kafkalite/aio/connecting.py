@@ -6,10 +6,10 @@ from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Unpack
 
-from kafkalite.aio import cluster
 from kafkalite.aio.store import Store
 from kafkalite.aio.threads import Threads, outcome
 from kafkalite.api import store as sync
+from kafkalite.api.connect import connect as blocking_connect
 from kafkalite.config import ConfigMapping, StoreSettings
 from kafkalite.model import Durability
 
@@ -29,20 +29,18 @@ def connect(
     """
 
     def connected() -> sync.Store:
-        return sync.connect(
+        return blocking_connect(
             target, durability=durability, create=create, read_only=read_only, config=config, **settings
         )
 
-    is_cluster = str(target).startswith(sync.CLUSTER)
-    return Connecting(connected, cluster.Store if is_cluster else Store)
+    return Connecting(connected)
 
 
 class Connecting(Awaitable[Store], AbstractAsyncContextManager[Store]):
     """What `connect` returns: a store that opens when this is awaited or entered, once."""
 
-    def __init__(self, connected: Callable[[], sync.Store], kind: type[Store]) -> None:
+    def __init__(self, connected: Callable[[], sync.Store]) -> None:
         self._connected = connected
-        self._kind = kind
         self._store: Store | None = None
 
     def __await__(self) -> Generator[Any, None, Store]:
@@ -60,7 +58,7 @@ class Connecting(Awaitable[Store], AbstractAsyncContextManager[Store]):
         threads = Threads()
         opening = threads.start(self._connected)
         try:
-            return self._kind(await outcome(opening), threads)
+            return Store(await outcome(opening), threads)
         except BaseException:
             threads.start(lambda: _let_go(opening))
             threads.close()

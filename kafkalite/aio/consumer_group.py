@@ -13,16 +13,16 @@ from concurrent.futures import wait
 from functools import partial
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
-from kafkalite.aio.host import Host
+from kafkalite.aio.context import Context
 from kafkalite.aio.iteration import RECORDS_A_TURN
-from kafkalite.aio.steps import CANCELLED, NothingYet, Steps, nothing_yet
+from kafkalite.aio.steps import CANCELLED, Steps, nothing_yet
 from kafkalite.aio.threads import CALLBACKS, COMMITS
 from kafkalite.api import consumer_group as sync
+from kafkalite.api.batches import RecordBatch
+from kafkalite.backend import Subscription
 from kafkalite.errors import noted_on
-from kafkalite.local.groups.subscription import Subscription
-from kafkalite.local.read.iterators import RecordBatch
 from kafkalite.model import Record, TopicPartition
-from kafkalite.system.clock import Deadline
+from kafkalite.system.clock import Deadline, check_timeout
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -33,8 +33,8 @@ Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], Awaitable
 group.
 """
 
-_Ends = Callable[[], dict[int, int] | None]
-"""The ends at which an iteration ends, by log id. A thread asks for them."""
+_Ends = Callable[[], sync.Ends]
+"""The ends at which an iteration ends. A thread asks for them."""
 LOOK_SECONDS: Final = 1.0
 """How often a thread that waits for a callback checks that the loop is still open."""
 
@@ -44,20 +44,19 @@ class ConsumerGroup(Generic[K, V]):
 
     def __init__(
         self,
-        host: Host,
+        context: Context,
         group_id: str,
         subscription: Subscription,
         settings: Mapping[str, Any],
         callbacks: tuple[Callback | None, Callback | None, Callback | None],
     ) -> None:
-        self._host = host
+        self._context = context
         self._loop: asyncio.AbstractEventLoop | None = None
         assigned, revoked, lost = (None if one is None else self._caller(one) for one in callbacks)
-        self._sync: sync.ConsumerGroup[K, V] = host.store._group_of(
-            group_id, subscription, settings, (assigned, revoked, lost), wait=nothing_yet
+        self._sync: sync.ConsumerGroup[K, V] = sync.ConsumerGroup(
+            context.store, group_id, subscription, settings, (assigned, revoked, lost), wait=nothing_yet
         )
-        host.store._made.add(self._sync)
-        self._steps = Steps(host, f"member of group {group_id!r}", CALLBACKS if any(callbacks) else COMMITS)
+        self._steps = Steps(context, f"member of group {group_id!r}", CALLBACKS if any(callbacks) else COMMITS)
         self.group_id = group_id
         self.settings: Mapping[str, Any] = self._sync.settings
 
@@ -78,7 +77,7 @@ class ConsumerGroup(Generic[K, V]):
         """Become a member, as entering the block does. A cancelled join leaves the group again. Raises
         `UnknownTopicError`.
         """
-        self._host.use()
+        self._context.use()
         self._loop = asyncio.get_running_loop()
         try:
             await self._steps.do(self._sync.join)
@@ -108,17 +107,21 @@ class ConsumerGroup(Generic[K, V]):
         self, *, until: Literal["end"] | None = "end", max_records: int | None = None, timeout: float | None = None
     ) -> AsyncIterator[Record[K, V]]:
         """Records of this member's partitions, for `async for`; as the synchronous `ConsumerGroup.records`."""
-        self._host.use()
+        self._context.use()
+        sync._check_reading(until, max_records, timeout)
         return _Records(self, self._ends(until), max_records, timeout)
 
     def batches(
         self, *, until: Literal["end"] | None = None, timeout: float | None = None
     ) -> AsyncIterator[RecordBatch[K, V]]:
         """Like `records`, but in batches. Asking for the next batch confirms all of the one before."""
-        self._host.use()
+        self._context.use()
+        sync._check_reading(until, None, timeout)
         return _GroupBatches(self, self._ends(until), timeout)
 
     def _ends(self, until: Literal["end"] | None) -> _Ends:
+        if self._context.is_remote:
+            return self._steps.begin(partial(self._sync._ends, until)).result
         ends = self._sync._ends(until)
         return lambda: ends
 
@@ -127,23 +130,15 @@ class ConsumerGroup(Generic[K, V]):
 
         Confirms the records that the previous call returned.
         """
+        check_timeout(timeout)
         return await self._take(lambda left: self._sync.poll(max_records, left), timeout)
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T:
-        return await self._steps.take(partial(self._ask, take), timeout, self._put_back)
-
-    def _ask(self, take: Callable[[float | None], T], left: float | None) -> T:
-        """A step that asks for records. If it has to wait, the member counts as waiting until the next step."""
-        with self._sync._use():
-            try:
-                return take(left)
-            except NothingYet:
-                self._sync._entered().waits()  # it may have joined again meanwhile
-                raise
+        return await self._steps.take(take, timeout, self._put_back)
 
     def _put_back(self) -> None:
         """Put back records that no task got: they are the next to be handed out."""
-        with self._sync._use():
+        with sync._Call(self._sync):
             self._sync._settle(confirms=False)
 
     # Callbacks
@@ -224,7 +219,7 @@ class ConsumerGroup(Generic[K, V]):
         return await self._used(self._sync.members)
 
     async def _used(self, work: Callable[[], T]) -> T:
-        self._host.use()
+        self._context.use()
         return await self._steps.do(work)
 
 

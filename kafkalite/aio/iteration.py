@@ -1,4 +1,4 @@
-"""Asynchronous iterators, which `read` and `batches` return. They use the synchronous `BatchIterator`.
+"""Asynchronous iterators, which `read` and `batches` return. They use a backend's `Reader`.
 
 A look-up in the index takes no lock of the store, so it runs in the loop, as decoding does. A long read regularly gives
 other tasks their turn. An iterator that follows a topic sleeps on the loop's watch. Like the synchronous ones, these
@@ -10,15 +10,14 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from operator import methodcaller
 from typing import Any, Final, Generic, TypeVar
 
-from kafkalite.aio.host import Host
+from kafkalite.aio.context import Context
 from kafkalite.aio.steps import CANCELLED, NothingYet
 from kafkalite.aio.threads import OwnThread, outcome
+from kafkalite.api.batches import RecordBatch, decode_batch, decode_records
+from kafkalite.backend import Reader
 from kafkalite.errors import ConcurrentUseError
-from kafkalite.local.read import iterators
-from kafkalite.local.read.iterators import RecordBatch
 from kafkalite.model import Record
 from kafkalite.system.clock import Deadline
 
@@ -37,28 +36,29 @@ _END: Final = object()
 
 
 class _Feed(Generic[S]):
-    """Takes records or batches from a `BatchIterator`, one task at a time, without blocking the loop."""
+    """Takes records or batches from a `Reader`, one task at a time, without blocking the loop."""
 
-    def __init__(self, host: Host, begin: Callable[[], S], *, in_thread: bool = False) -> None:
+    def __init__(self, context: Context, begin: Callable[[], S], *, in_thread: bool = False) -> None:
         """What begins `in_thread` may wait for a flush, and begins when the first batch is asked for."""
-        self._host = host
+        self._context = context
         self._begin = begin
         self._in_thread = in_thread
         self._is_in_use = False
         self._spent = 0
-        self._batches = begin() if host.may_look() and not in_thread else None
+        self._batches = begin() if context.may_look() and not in_thread else None
 
-    async def take(self, what: Callable[[S], T]) -> T:
+    async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
         """The next records or batch; waits for them when following. Raises `StopAsyncIteration` at the end."""
         with self._one_task():
-            self._host.use()
+            self._context.use()
             await self._give_way()
+            deadline = Deadline(timeout)
             while True:
-                if not self._host.may_look():
-                    await self._host.until_may_look()
-                    self._host.use()
+                if not self._context.may_look():
+                    await self._context.until_may_look()
+                    self._context.use()
                 if self._batches is None:
-                    self._batches = await self._host.threads.call(self._begin) if self._in_thread else self._begin()
+                    self._batches = await self._context.threads.call(self._begin) if self._in_thread else self._begin()
                 try:
                     return what(self._batches)
                 except StopIteration:
@@ -66,7 +66,8 @@ class _Feed(Generic[S]):
                 except NothingYet as nothing:
                     self._spent = 0
                     log_ids, has_more = nothing.log_ids, nothing.ready
-                await self._grown(log_ids, has_more)
+                if not await self._grown(log_ids, has_more, deadline):
+                    raise StopAsyncIteration
 
     async def _give_way(self) -> None:
         self._spent += RECORDS_A_LOOKUP
@@ -78,14 +79,14 @@ class _Feed(Generic[S]):
         """Count records that were handed out."""
         self._spent += count
 
-    async def _grown(self, log_ids: list[int], has_more: Callable[[], bool]) -> None:
+    async def _grown(self, log_ids: list[int], has_more: Callable[[], bool], deadline: Deadline) -> bool:
         """Wait until there is more; raises `ClosedError` as soon as the store is being closed."""
 
         def ready() -> bool:
-            self._host.use()
-            return not self._host.may_look() or has_more()  # if the index is locked, `take` waits for it
+            self._context.use()
+            return not self._context.may_look() or has_more()  # if the index is locked, `take` waits for it
 
-        await self._host.watch().until(log_ids, ready, Deadline(None))
+        return await self._context.watch().until(log_ids, ready, deadline)
 
     @contextlib.contextmanager
     def _one_task(self) -> Iterator[None]:
@@ -101,15 +102,15 @@ class _Feed(Generic[S]):
 class ThreadFeed(_Feed[S]):
     """Takes them in a thread of its own, from any iterator: batches of a cluster wait for the network."""
 
-    def __init__(self, host: Host, begin: Callable[[], S]) -> None:
-        super().__init__(host, begin, in_thread=True)
+    def __init__(self, context: Context, begin: Callable[[], S]) -> None:
+        super().__init__(context, begin, in_thread=True)
         self._thread = OwnThread()
         self._taking: Future[Any] | None = None
 
-    async def take(self, what: Callable[[S], T]) -> T:
+    async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:  # noqa: ARG002  (`what` applies it)
         """As `_Feed`. What the thread takes for a cancelled task, the next call returns."""
         with self._one_task():
-            self._host.use()
+            self._context.use()
             taking = self._taking = self._taking or self._thread.begin(partial(self._take, what))
             try:
                 found = await outcome(taking)
@@ -133,18 +134,21 @@ class ThreadFeed(_Feed[S]):
             return _END
 
 
-def _feed(host: Host, begin: Callable[[], S], *, in_thread: bool = False) -> _Feed[S]:
-    return ThreadFeed(host, begin) if host.waits_in_threads else _Feed(host, begin, in_thread=in_thread)
+def _feed(context: Context, begin: Callable[[], S], *, in_thread: bool = False) -> _Feed[S]:
+    if not context.is_remote:
+        return _Feed(context, begin, in_thread=in_thread)
+    return ThreadFeed(context, begin if in_thread else context.lookups.begin(begin).result)  # before later appends
 
 
 class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
     """Batches of one or several topics; partitions take turns."""
 
-    def __init__(self, host: Host, begin: Callable[[], iterators.BatchIterator[K, V]]) -> None:
-        self._feed = _feed(host, begin)
+    def __init__(self, context: Context, begin: Callable[[], Reader], timeout: float | None = None) -> None:
+        self._feed = _feed(context, begin)
+        self._timeout = timeout
 
     async def __anext__(self) -> RecordBatch[K, V]:
-        batch = await self._feed.take(next)
+        batch = await self._feed.take(lambda reader: reader.take(decode_batch, self._timeout), self._timeout)
         self._feed.spend(len(batch))
         return batch
 
@@ -153,9 +157,10 @@ class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
     """Records of one or several topics, in order within a partition; partitions take turns by batch."""
 
     def __init__(
-        self, host: Host, begin: Callable[[], iterators.BatchIterator[K, V]], *, in_thread: bool = False
+        self, context: Context, begin: Callable[[], Reader], timeout: float | None = None, *, in_thread: bool = False
     ) -> None:
-        self._feed = _feed(host, begin, in_thread=in_thread)
+        self._feed = _feed(context, begin, in_thread=in_thread)
+        self._timeout = timeout
         self._run: Iterator[Record[Any, Any]] = iter(())
         self._left = RECORDS_A_TURN
 
@@ -167,4 +172,4 @@ class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
         while True:
             for record in self._run:
                 return record
-            self._run = await self._feed.take(methodcaller("next_records"))
+            self._run = await self._feed.take(lambda reader: reader.take(decode_records, self._timeout), self._timeout)

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Any, Final, Self, TypeVar, overload
 
 from kafkalite.aio.consumer_group import ConsumerGroup
-from kafkalite.aio.host import Host
+from kafkalite.aio.context import Context
 from kafkalite.aio.threads import tell_loop
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
@@ -23,7 +23,6 @@ from kafkalite.api import producer as sync
 from kafkalite.api.commit_queue import RETRY_SECONDS
 from kafkalite.api.delivery import Delivery, PendingBatch
 from kafkalite.errors import ClosedError, KafkaTimeoutError, noted_on
-from kafkalite.local.transactions.transactional_id import Identity
 from kafkalite.model import Headers, Raw, RecordMetadata
 from kafkalite.system.clock import Deadline
 
@@ -48,30 +47,35 @@ class _Turns:
 
     def __init__(
         self,
-        host: Host,
+        context: Context,
         settings: Mapping[str, Any],
-        identity: Identity | None,
         tell: Callable[[BaseException | None], None],
     ) -> None:
         """The thread that commits calls `tell` after each commit, with the error that stopped it, or None."""
-        self._host = host
+        self._context = context
         self._tell = tell
         self._linger: float = settings["linger_ms"] / 1000
         pace = sync.Pace(self._commit_later, self.commit_soon, self._check_room)
-        self.producer = sync.Producer(host.engine, host.store._known_topic, settings, identity, pace)
-        host.store._made.add(self.producer)
+        self.producer = sync.Producer(context.store._handle, context.store._own_topic, settings, pace)
         self._begin()
-        host.engine.after_fork(self._begin)
+        context.backend.after_fork(self._begin)
 
     def _begin(self) -> None:
         self._guard = threading.Lock()
         self._is_running = self._is_wanted = False
         self._due_in: asyncio.AbstractEventLoop | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
 
     # What the synchronous producer asks for
 
     def _commit_later(self) -> None:
-        """Schedule a commit, as a batch was opened in the loop."""
+        """Schedule a commit, because a batch was opened: in the loop, or for a connection in the lookup thread."""
+        if self._context.is_remote and self._loop is not None:
+            tell_loop(self._loop, self._schedule)
+        else:
+            self._schedule()
+
+    def _schedule(self) -> None:
         loop = asyncio.get_running_loop()
         if self._due_in is loop:
             return
@@ -89,6 +93,7 @@ class _Turns:
 
     def begin_anew_in(self, loop: asyncio.AbstractEventLoop) -> None:
         """Send from this loop from now on, and commit what an earlier loop left."""
+        self._loop = loop
         if self._due_in is not None and self._due_in is not loop:
             self._due_in = None
             self.commit_soon()
@@ -105,7 +110,7 @@ class _Turns:
                 return
             self._is_running = True
         try:
-            self._host.threads.start(self._run)
+            self._context.threads.start(self._run)
         except ClosedError:  # closing commits the rest
             self._is_running = False
 
@@ -136,16 +141,15 @@ class _Turns:
 class Producer:
     """Sends records to topics of one store; from `Store.producer`. The tasks of one loop at a time may share it."""
 
-    def __init__(self, host: Host, settings: Mapping[str, Any], identity: Identity | None = None) -> None:
-        self._host = host
-        self._identity = identity
+    def __init__(self, context: Context, settings: Mapping[str, Any]) -> None:
+        self._context = context
         self._is_closing = False
         self._made: weakref.WeakSet[Transaction] = weakref.WeakSet()
         self._begin()
-        self._turns = _Turns(host, settings, identity, self._was_run)
+        self._turns = _Turns(context, settings, self._was_run)
         self._sync = self._turns.producer
         self.settings: Mapping[str, Any] = self._sync.settings
-        host.engine.after_fork(self._begin)
+        context.backend.after_fork(self._begin)
 
     def _begin(self) -> None:
         """Start without waiting tasks: at first, in another loop, and in a forked child."""
@@ -155,12 +159,12 @@ class Producer:
         self._for_many: dict[asyncio.Future[None], Delivery[Any]] = {}
 
     def __repr__(self) -> str:
-        return f"<aio.Producer of {str(self._host.store.path)!r}{', closed' if self._is_closing else ''}>"
+        return f"<aio.Producer of {self._context.backend.location!r}{', closed' if self._is_closing else ''}>"
 
     async def __aenter__(self) -> Self:
         self._use()
-        if self._identity is not None:
-            await self._host.threads.call(partial(self._identity.claim, self.settings["max_block_ms"] / 1000))
+        if self.settings["transactional_id"] is not None:
+            await self._context.threads.call(self._sync._claim)
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -170,7 +174,7 @@ class Producer:
     def _use(self) -> asyncio.AbstractEventLoop:
         if self._is_closing:
             raise ClosedError("the producer is closed: make another with store.producer()")
-        self._host.use()
+        self._context.use()
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
             self._begin()  # forgets the tasks of an earlier loop
@@ -239,13 +243,10 @@ class Producer:
 
     async def _added(self, add: Callable[[], Delivery[T]]) -> Delivery[T]:
         """Call `add` as soon as there is memory for the record, and return its delivery."""
-        if not self._host.may_look():
-            await self._host.until_may_look()
-            self._use()
         deadline: Deadline | None = None
         while True:
             try:
-                return add()
+                return add() if self._context.may_look() else await self._context.look_up(add)
             except _NoRoom:
                 deadline = deadline or Deadline(self.settings["max_block_ms"] / 1000)
             await self._room(deadline)
@@ -370,7 +371,7 @@ class Producer:
         `ProducerFencedError`, with nothing written; or `OutcomeUnknownError`.
         """
         self._use()
-        transaction = Transaction(self._host, self._sync.transaction, group)
+        transaction = Transaction(self._context, self._sync.transaction, group)
         self._made.add(transaction)
         return transaction
 
@@ -408,7 +409,9 @@ class Producer:
     async def flush(self, timeout: float | None = None) -> None:
         """Commit everything sent so far; raises `KafkaTimeoutError`. Each `send` raises its own failure."""
         self._use()
-        await self._host.threads.call(lambda: self._sync.flush(timeout))
+        if self._context.is_remote:  # as in `close`
+            await self._context.look_up(bool)
+        await self._context.threads.call(lambda: self._sync.flush(timeout))
 
     async def close(self) -> None:
         """Abort an open transaction, commit the rest, and close. Idempotent.
@@ -419,13 +422,15 @@ class Producer:
         if self._sync._closed:
             return
         self._is_closing = True
-        if not self._host.engine.is_open:
+        if not self._context.backend.is_open:
             self._sync.close()
             return
         for transaction in list(self._made):
             await transaction.close()
         try:
-            await self._host.threads.call(self._turns.settle)
+            if self._context.is_remote:  # records that tasks have sent may still be in that thread
+                await self._context.look_up(bool)
+            await self._context.threads.call(self._turns.settle)
         except KafkaTimeoutError:
             self._sync._refuse_more()
             raise

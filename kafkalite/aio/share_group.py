@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Generic, Literal, Self, TypeVar
 
-from kafkalite.aio.host import Host
+from kafkalite.aio.context import Context
 from kafkalite.aio.iteration import RECORDS_A_TURN
 from kafkalite.aio.steps import CANCELLED, Steps, nothing_yet
 from kafkalite.api import share_group as sync
@@ -30,16 +30,16 @@ class ShareGroup(Generic[K, V]):
     them, and `stop`.
     """
 
-    def __init__(self, host: Host, group_id: str, make: Callable[[], sync.ShareGroup[K, V]]) -> None:
+    def __init__(self, context: Context, group_id: str, make: Callable[[], sync.ShareGroup[K, V]]) -> None:
         """`make` creates the synchronous group. It looks up topics, so it runs in a thread."""
-        self._host = host
+        self._context = context
         self._make = make
         self._sync: sync.ShareGroup[K, V] | None = None
-        self._steps = Steps(host, f"member of share group {group_id!r}")
+        self._steps = Steps(context, f"member of share group {group_id!r}")
         self.group_id = group_id
 
     def __repr__(self) -> str:
-        path = str(self._host.store.path)
+        path = self._context.backend.location
         return f"<aio.ShareGroup {self.group_id!r} of {path!r}{self._state()}>"
 
     def _state(self) -> str:
@@ -55,7 +55,7 @@ class ShareGroup(Generic[K, V]):
     # Being a member
 
     async def __aenter__(self) -> Self:
-        self._host.use()
+        self._context.use()
         try:
             await self._steps.do(self._enter)
         except CANCELLED:
@@ -98,7 +98,7 @@ class ShareGroup(Generic[K, V]):
             self._sync.stop()
 
     def _use(self) -> sync.ShareGroup[K, V]:
-        self._host.use()
+        self._context.use()
         if self._sync is None:
             raise ClosedError(
                 f"the share group {self.group_id!r} is used outside of its block: enter it with `async with`"
@@ -180,7 +180,7 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         self._group = group
         self._begin = begin
         self._timeout = timeout
-        self._reading = begin() if group._steps.is_idle and group._host.may_look() else None
+        self._reading = begin() if group._steps.is_idle and group._context.may_look() else None
         self._left = RECORDS_A_TURN
 
     async def __anext__(self) -> ShareRecord[K, V]:

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, wait
 from typing import Any, Final, NoReturn, TypeVar
 
-from kafkalite.aio.host import Host
-from kafkalite.aio.threads import COMMITS, outcome
+from kafkalite.aio.context import Context
+from kafkalite.aio.threads import COMMITS, OwnThread, outcome
 from kafkalite.errors import ClosedError, ConcurrentUseError
 from kafkalite.system.clock import Deadline
 
@@ -41,17 +41,18 @@ def nothing_yet(log_ids: Iterable[int], ready: Callable[[], bool], deadline: Dea
 class Steps:
     """The steps of one member, or of one transaction, in threads of this pool. Errors call it `name`."""
 
-    def __init__(self, host: Host, name: str, pool: str = COMMITS) -> None:
-        self._host = host
+    def __init__(self, context: Context, name: str, pool: str = COMMITS) -> None:
+        self._context = context
         self._name = name
         self._pool = pool
         self._begin_anew()
-        host.engine.after_fork(self._begin_anew)
+        context.backend.after_fork(self._begin_anew)
 
     def _begin_anew(self) -> None:
         """Start without a step: at first, and in a forked child, which has none of the parent's threads."""
         self._last: Future[Any] | None = None
         self._is_taking = False
+        self._thread = OwnThread() if self._context.is_remote else None  # its steps wait for the network
 
     @property
     def is_idle(self) -> bool:
@@ -61,7 +62,7 @@ class Steps:
     @property
     def are_over(self) -> bool:
         """Whether the store is being closed, so that no step can begin."""
-        return self._host.threads.is_closed
+        return self._context.threads.is_closed
 
     async def do(self, work: Callable[[], T]) -> T:
         """Run `work` after all earlier steps, and return its result. Cancelling the task does not stop it."""
@@ -69,7 +70,10 @@ class Steps:
 
     def begin(self, work: Callable[[], T]) -> "Future[T]":
         """Begin `work` after all earlier steps, without waiting for its result."""
-        self._last = done = self._host.threads.start(functools.partial(_after, self._last, work), self._pool)
+        if self._thread is not None and not self.are_over:
+            self._last = done = self._thread.begin(work)
+            return done
+        self._last = done = self._context.threads.start(functools.partial(_after, self._last, work), self._pool)
         return done
 
     def begin_if_open(self, work: Callable[[], object]) -> None:
@@ -87,7 +91,7 @@ class Steps:
         deadline = Deadline(timeout)
         with self.one_task():
             while True:
-                self._host.use()
+                self._context.use()
                 try:
                     return await self.do(functools.partial(take, deadline.timeout()))
                 except CANCELLED:
@@ -95,11 +99,12 @@ class Steps:
                     raise
                 except NothingYet as nothing:
                     log_ids, is_there, soonest = nothing.log_ids, nothing.ready, nothing.deadline
-                await self._host.watch().until(log_ids, functools.partial(self._ready, is_there), soonest)
+                if not self._context.is_remote:  # otherwise the step itself has waited for a moment
+                    await self._context.watch().until(log_ids, functools.partial(self._ready, is_there), soonest)
 
     def _ready(self, is_there: Callable[[], bool]) -> bool:
-        self._host.use()
-        return not self._host.may_look() or is_there()  # if the index is locked, a thread looks
+        self._context.use()
+        return not self._context.may_look() or is_there()  # if the index is locked, a thread looks
 
     @contextlib.contextmanager
     def one_task(self) -> Iterator[None]:

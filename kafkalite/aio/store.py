@@ -9,7 +9,7 @@ import contextlib
 import os
 import re
 import weakref
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
@@ -18,7 +18,7 @@ from typing import Any, Self, TypeVar, Unpack, overload
 from kafkalite import config as settings_table
 from kafkalite.aio.batching import BatchQueue
 from kafkalite.aio.consumer_group import Callback, ConsumerGroup
-from kafkalite.aio.host import Host
+from kafkalite.aio.context import Context
 from kafkalite.aio.iteration import RecordIterator, ThreadFeed
 from kafkalite.aio.producer import Producer
 from kafkalite.aio.query_result import QueryResult
@@ -29,16 +29,13 @@ from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
-from kafkalite.api import topic as sync_topic
+from kafkalite.api.handle import DEFAULT_TIMEOUT
+from kafkalite.api.subscription import given_group_settings, subscription
+from kafkalite.backend import Commit, Writer
 from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
-from kafkalite.local.groups.subscription import given_group_settings, subscription
-from kafkalite.local.read import iterators
-from kafkalite.local.read.iterators import source
 from kafkalite.model import Acl, Durability, GroupInfo, Position, Raw, Record, TopicPartition, Until
-from kafkalite.storage.commit import Operation
-from kafkalite.storage.engine import Engine
 from kafkalite.storage.maintenance.backup import BackupReport, Progress
 from kafkalite.storage.maintenance.check import Report
 from kafkalite.storage.maintenance.cleaner import CompactReport
@@ -58,30 +55,31 @@ class Store:
 
     def __init__(self, store: sync.Store, threads: Threads | None = None) -> None:
         self._sync = store
-        self._host = self._host_of(store, threads or Threads())
-        self._appender = BatchQueue(partial(_commit_all, self._host.engine), self._host.threads)
-        self._host.engine.after_fork(self._appender.reset)
+        self._context = Context(store, threads or Threads())
+        self._appender = BatchQueue(partial(_commit_all, store._handle.writer), self._context.threads)
+        self._context.backend.after_fork(self._appender.reset)
         self._made: weakref.WeakSet[Producer | Transaction | ConsumerGroup[Any, Any] | ShareGroup[Any, Any]]
         self._made = weakref.WeakSet()
         self._closing: Future[None] | None = None
-
-    @staticmethod
-    def _host_of(store: sync.Store, threads: Threads) -> Host:
-        return Host(store, threads)
 
     @property
     def path(self) -> Path:
         """The store's file or directory."""
         return self._sync.path
 
+    @property
+    def location(self) -> str:
+        """The store's path or URL."""
+        return self._sync.location
+
     def __repr__(self) -> str:
-        return f"<aio.Store {str(self.path)!r}{', closed' if self._host.is_closed else ''}>"
+        return f"<aio.Store {self.location!r}{', closed' if self._context.is_closed else ''}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self._sync,)
 
     async def __aenter__(self) -> Self:
-        self._host.use()
+        self._context.use()
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -149,63 +147,60 @@ class Store:
 
         Raises `InvalidTopicError`, `TopicSettingsError`, `UnknownTopicError`, `ConfigError`.
         """
-        self._host.use()
-        found = await self._host.threads.call(
+        self._context.use()
+        found = await self._context.threads.call(
             lambda: self._sync.topic(
                 name, key=key, value=value, partitions=partitions, create=create, config=config, **settings
             )
         )
-        return self._topic_of(found)
-
-    def _topic_of(self, found: sync_topic.Topic[Any, Any]) -> Topic[Any, Any]:
         return Topic(self, found)
 
     async def topics(self) -> list[str]:
         """The names of all topics, sorted, without internal ones."""
-        self._host.use()
-        return await self._host.threads.call(self._sync.topics)
+        self._context.use()
+        return await self._context.threads.call(self._sync.topics)
 
     async def delete_topic(self, name: str) -> None:
         """Delete a topic and all its records, for everybody; raises `UnknownTopicError`."""
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.delete_topic(name))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.delete_topic(name))
 
     # Users
 
     async def users(self) -> list[str]:
         """The names of the users who may log in at a server of this store, sorted."""
-        self._host.use()
-        return await self._host.threads.call(self._sync.users)
+        self._context.use()
+        return await self._context.threads.call(self._sync.users)
 
     async def add_user(self, name: str, password: str) -> None:
         """Add a user, or change the password of the one who has this name. Raises `ConfigError`."""
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.add_user(name, password))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.add_user(name, password))
 
     async def delete_user(self, name: str) -> None:
         """Delete a user, as `kafkalite.Store.delete_user`. Raises `ConfigError`."""
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.delete_user(name))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.delete_user(name))
 
     async def acls(self) -> list[Acl]:
         """What the users of a server of this store may do, sorted by resource."""
-        self._host.use()
-        return await self._host.threads.call(self._sync.acls)
+        self._context.use()
+        return await self._context.threads.call(self._sync.acls)
 
     async def add_acls(self, *acls: Acl) -> None:
         """Add ACLs, as `kafkalite.Store.add_acls`. Raises `ConfigError`."""
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.add_acls(*acls))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.add_acls(*acls))
 
     async def delete_acls(self, *acls: Acl) -> None:
         """Delete ACLs, as `kafkalite.Store.delete_acls`."""
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.delete_acls(*acls))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.delete_acls(*acls))
 
     async def clear_acls(self) -> None:
         """Delete all ACLs, and let every client do everything again."""
-        self._host.use()
-        await self._host.threads.call(self._sync.clear_acls)
+        self._context.use()
+        await self._context.threads.call(self._sync.clear_acls)
 
     # Reading
 
@@ -213,21 +208,11 @@ class Store:
         self, topics: Sequence[str | Topic[Any, Any]], *, start: Position = "earliest", until: Until = "end"
     ) -> AsyncIterator[Record[Any, Any]]:
         """Records of several topics, without a group; like `Topic.read`. Topics given by name have bytes as values."""
-        self._host.use()
+        self._context.use()
         if isinstance(topics, str | bytes | Topic):
             raise ConfigError(f"topics={topics!r} is a single topic: give [{topics!r}]")
-        given = list(topics)
-        return RecordIterator(self._host, lambda: self._batches(given, start, until))
-
-    def _batches(
-        self, topics: Sequence[str | Topic[Any, Any]], start: Position, until: Until
-    ) -> iterators.BatchIterator[Any, Any]:
-        engine = self._host.engine
-        handles = [one._sync if isinstance(one, Topic) else self._sync.topic(one, create=False) for one in topics]
-        sources = [
-            source(engine, topic._state, topic.key_serde, topic.value_serde, None, start, until) for topic in handles
-        ]
-        return iterators.BatchIterator(engine, sources, follow=until is None, wait=nothing_yet)
+        given = [handle_of(one) for one in topics]
+        return RecordIterator(self._context, partial(self._sync._reader, given, start, until, nothing_yet))
 
     async def sql(
         self,
@@ -240,9 +225,9 @@ class Store:
 
         The result can also be had as a table, such as `await result.arrow()`. Raises `QueryError`, `UnsupportedError`.
         """
-        self._host.use()
+        self._context.use()
         handles = [handle_of(one) for one in topics]
-        feed = ThreadFeed(self._host, lambda: self._sync.sql(query, parameters, topics=handles))
+        feed = ThreadFeed(self._context, lambda: self._sync.sql(query, parameters, topics=handles))
         return QueryResult(feed, await feed.take(lambda result: result))
 
     # Producers
@@ -253,41 +238,36 @@ class Store:
         `linger_ms` is 0 by default, as everything that tasks send in one turn of the loop shares a commit anyway. The
         producer claims its `transactional_id` when it is entered, or else at its first transaction.
         """
-        self._host.use()
-        self._sync._use_to_write()
+        self._context.use()
+        self._sync._handle.use_to_write()
         given = settings_table.given("producer", settings, config)
-        name = given.get("transactional_id")
-        identity = None if name is None else self._sync._identity(name)
-        producer = Producer(self._host, settings_table.defaults("producer") | {"linger_ms": 0.0} | given, identity)
+        producer = Producer(self._context, sync.producer_settings({"linger_ms": 0.0} | given, None))
         self._made.add(producer)
         return producer
 
     def transaction(self, group: ConsumerGroup[Any, Any] | None = None) -> Transaction:
         """Like `Producer.transaction`, without a producer. Any number of them may be open at once."""
-        self._host.use()
-        transaction = self._transaction_of(self._sync.transaction, group)
+        self._context.use()
+        transaction = Transaction(self._context, self._sync.transaction, group)
         self._made.add(transaction)
         return transaction
-
-    def _transaction_of(self, *given: Any) -> Transaction:
-        return Transaction(self._host, *given)
 
     # Groups
 
     async def groups(self, *names: str) -> list[GroupInfo]:
         """These groups, or all by name, as `kafkalite.Store.groups`."""
-        self._host.use()
-        return await self._host.threads.call(lambda: self._sync.groups(*names))
+        self._context.use()
+        return await self._context.threads.call(lambda: self._sync.groups(*names))
 
     async def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Set the committed offsets of a group without members, as `kafkalite.Store.alter_offsets`."""
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.alter_offsets(group_id, offsets))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.alter_offsets(group_id, offsets))
 
     async def delete_group(self, group_id: str) -> None:
         """Delete a group without members, and its offsets."""
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.delete_group(group_id))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.delete_group(group_id))
 
     @overload
     def consumer_group(
@@ -356,19 +336,22 @@ class Store:
 
         The callbacks are functions or coroutine functions. The loop calls them with the group and partitions.
         """
-        self._host.use()
-        self._sync._use_to_write()
-        given = [topics] if isinstance(topics, str | re.Pattern | Topic) else list(topics)
+        self._context.use()
+        self._sync._handle.use_to_write()
+        given = (
+            [topics]
+            if isinstance(topics, str | re.Pattern | Topic) or not isinstance(topics, Iterable)
+            else list(topics)
+        )
         wanted = subscription(
             [one._sync if isinstance(one, Topic) else one for one in given], resolve_key(key), resolve(value)
         )
         callbacks = (on_assigned, on_revoked, on_lost)
-        group = self._group_of(group_id, wanted, given_group_settings(settings, config), callbacks)
+        group: ConsumerGroup[Any, Any] = ConsumerGroup(
+            self._context, group_id, wanted, given_group_settings(settings, config), callbacks
+        )
         self._made.add(group)
         return group
-
-    def _group_of(self, *given: Any) -> ConsumerGroup[Any, Any]:
-        return ConsumerGroup(self._host, *given)
 
     @overload
     def share_group(
@@ -413,8 +396,8 @@ class Store:
 
         Raises `ConfigError`, `InvalidGroupIdError`; entering raises `UnknownTopicError`.
         """
-        self._host.use()
-        self._sync._use_to_write()
+        self._context.use()
+        self._sync._handle.use_to_write()
         sync_share_group.check_settings(group_id, max_delivery_count, acquire_timeout_ms)
         wanted = [handle_of(one) for one in ([topics] if isinstance(topics, str | Topic) else topics)]
         letters = None if dead_letter is None else handle_of(dead_letter)
@@ -428,7 +411,7 @@ class Store:
                 dead_letter=letters,
             )
 
-        group: ShareGroup[Any, Any] = ShareGroup(self._host, group_id, make)
+        group: ShareGroup[Any, Any] = ShareGroup(self._context, group_id, make)
         self._made.add(group)
         return group
 
@@ -445,50 +428,45 @@ class Store:
 
         If `durability` changes to "commit", everything is flushed before the change takes effect.
         """
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.alter(durability=durability, config=config, **settings))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.alter(durability=durability, config=config, **settings))
 
     @property
     def settings(self) -> Mapping[str, Any]:
-        """The store's current settings, including `durability`."""
-        self._host.use()
-        return self._sync.settings
+        """The store's current settings, including `durability`. Over `kafka://`, as of the last lookup."""
+        self._context.use()
+        return self._context.backend.admin.settings(may_block=False)
 
     @property
     def cluster_id(self) -> str:
         """Kafka's cluster id, as `kafkalite.Store.cluster_id`."""
-        self._host.use()
+        self._context.use()
         return self._sync.cluster_id
-
-    @property
-    def location(self) -> str:
-        """The store's path or URL."""
-        return self._sync.location
 
     async def ping(self) -> None:
         """Check that the store is still at its location; raises `StoreGoneError`."""
-        self._host.use()
-        await self._host.threads.call(self._sync.ping, pool=CHORES)
+        self._context.use()
+        await self._context.threads.call(self._sync.ping, pool=CHORES)
 
     async def copy_permissions(self, source: "Store") -> None:
         """Set the mode, group and owner of this store's files to those of `source`."""
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.copy_permissions(source._sync), pool=CHORES)
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.copy_permissions(source._sync), pool=CHORES)
 
     async def partition_stats(self) -> list[PartitionStats]:
         """Return the offsets and sizes of all partitions."""
-        self._host.use()
-        return await self._host.threads.call(self._sync.partition_stats, pool=CHORES)
+        self._context.use()
+        return await self._context.threads.call(self._sync.partition_stats, pool=CHORES)
 
     async def flush(self, timeout: float | None = 60.0) -> None:
         """Return when everything committed so far is on the disk; raises `StoreFailedError`."""
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.flush(timeout))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.flush(timeout))
 
     async def stats(self) -> Stats:
         """Current figures of the store: its contents, and what all processes together did with it."""
-        self._host.use()
-        return await self._host.threads.call(self._sync.stats, pool=CHORES)
+        self._context.use()
+        return await self._context.threads.call(self._sync.stats, pool=CHORES)
 
     async def check(self, *, progress: Progress | None = None) -> Report:
         """Read the whole journal and compare the index with it; see `report.ok`, `print(report)`.
@@ -515,10 +493,10 @@ class Store:
 
     async def _chore(self, progress: Progress | None, work: Callable[[Progress], T]) -> T:
         """Run long work in a thread. Its progress callback can end it."""
-        self._host.use()
+        self._context.use()
         reported = _Progress(asyncio.get_running_loop(), progress)
         try:
-            return await self._host.threads.call(lambda: work(reported), pool=CHORES)
+            return await self._context.threads.call(lambda: work(reported), pool=CHORES)
         except (asyncio.CancelledError, GeneratorExit):
             reported.stop = ClosedError("the task that asked for this was cancelled")
             raise
@@ -534,14 +512,14 @@ class Store:
                 stack.push_async_callback(self._close)
                 for made in list(self._made):
                     stack.push_async_callback(made.close)
-                self._host.close()
+                self._context.close()
         else:
             await outcome(self._closing)
 
     async def _close(self) -> None:
         if self._closing is None:
-            self._closing = self._host.threads.start(self._close_in_thread)
-            self._host.threads.close()
+            self._closing = self._context.threads.start(self._close_in_thread)
+            self._context.threads.close()
         await outcome(self._closing)
 
     def _close_in_thread(self) -> None:
@@ -549,10 +527,10 @@ class Store:
         self._sync.close()
 
 
-def _commit_all(engine: Engine, operations: Sequence[Operation]) -> list[BaseException | None]:
+def _commit_all(writer: Writer, operations: Sequence[Commit]) -> list[BaseException | None]:
     """Commit operations with a shared flush, and return the error of each."""
     try:
-        engine.commit_all(operations)
+        writer.commit_all(operations, DEFAULT_TIMEOUT)
     except BaseException as failure:  # noqa: BLE001  (raised in every task)
         return [operation.error or failure for operation in operations]
     return [operation.error for operation in operations]

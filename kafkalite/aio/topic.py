@@ -4,20 +4,22 @@ Names and meanings are those of the synchronous topic. The loop serializes value
 raise at once. A thread commits.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack
 
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
 from kafkalite.aio.steps import nothing_yet
 from kafkalite.aio.threads import CHORES
 from kafkalite.api import topic as sync
+from kafkalite.api.batches import RecordBatch
+from kafkalite.backend import Commit
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.local.read import iterators
-from kafkalite.local.read.iterators import RecordBatch
 from kafkalite.model import Headers, Position, Record, RecordMetadata, Until
-from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.system.clock import check_timeout
 
 if TYPE_CHECKING:
     from kafkalite.aio.store import Store
@@ -31,7 +33,7 @@ class Topic(Generic[K, V]):
 
     def __init__(self, store: "Store", topic: sync.Topic[K, V]) -> None:
         self._store = store
-        self._host = store._host
+        self._context = store._context
         self._appender = store._appender
         self._sync = topic
         self.name: str = topic.name
@@ -40,22 +42,29 @@ class Topic(Generic[K, V]):
 
     def __repr__(self) -> str:
         count = self._sync._state.partition_count
-        return f"<aio.Topic {self.name!r}, {count} partitions, of {str(self._host.store.path)!r}>"
+        return f"<aio.Topic {self.name!r}, {count} partitions, of {self._context.backend.location!r}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Topic, (self._store, self._sync)
 
     @property
     def partition_count(self) -> int:
-        """How many partitions there are now. They are numbered from 0."""
-        self._host.use()
-        return self._sync.partition_count
+        """How many partitions there are now. They are numbered from 0. Over `kafka://`, as of the last lookup."""
+        return self._state().partition_count
+
+    @property
+    def topic_id(self) -> str:
+        """Kafka's topic id (KIP-516), in base64. A topic that is deleted and created again gets a new one."""
+        return self._sync.topic_id
+
+    def _state(self) -> TopicState:
+        self._context.use()
+        return self._sync._state if self._context.is_remote else self._sync._now()
 
     @property
     def settings(self) -> Mapping[str, Any]:
-        """The topic's current settings, by Kafka's names with `_` for `.`."""
-        self._host.use()
-        return self._sync.settings
+        """The topic's current settings, by Kafka's names with `_` for `.`. Over `kafka://`, as of the last lookup."""
+        return dict(self._state().settings)
 
     async def alter(
         self, *, partitions: int | None = None, config: ConfigMapping | None = None, **settings: Unpack[TopicSettings]
@@ -64,16 +73,16 @@ class Topic(Generic[K, V]):
 
         Like the synchronous `Topic.alter`.
         """
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.alter(partitions=partitions, config=config, **settings))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.alter(partitions=partitions, config=config, **settings))
 
     async def repartition(self, partitions: int, *, progress: Callable[[int, int], object] | None = None) -> None:
         """Give the topic more partitions, and keep the order of each key; as the synchronous `Topic.repartition`.
 
         `progress` is called in a thread.
         """
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.repartition(partitions, progress=progress), CHORES)
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.repartition(partitions, progress=progress), CHORES)
 
     # Appending
 
@@ -93,16 +102,10 @@ class Topic(Generic[K, V]):
         Cancelling the task does not take the record back. Raises as the synchronous `Topic.append`.
         """
         self._use_to_write()
-        topic = self._sync
-        state = topic._state
-        log_ids = state.log_ids
-        number, batch = topic._encoder.one(value, key, partition, headers, timestamp_ms, expected_end_offset)
-        operation = Operation([Append(state.chosen_log(log_ids, number), batch, state, expected_end_offset)])
-        if expected_key_offset is not None:
-            topic._expect(operation, (key,), expected_key_offset)
-        await self._appender.submit(operation, sum(len(one.batch.payload) for one in operation.appends))
-        number = state.log_ids.index(operation.appends[0].log_id)
-        return RecordMetadata(self.name, number, operation.offsets[0], batch.max_timestamp)
+        arguments = value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
+        commit, number = await self._context.look_up(partial(self._sync._one, *arguments))
+        await self._commit(commit)
+        return self._sync._metadata(commit, number)
 
     async def append_many(
         self,
@@ -121,43 +124,30 @@ class Topic(Generic[K, V]):
         the task does not take the records back.
         """
         self._use_to_write()
-        topic = self._sync
-        keys = keys if expected_key_offset is None or keys is None else list(keys)
-        state = topic._state
-        log_ids = state.log_ids
-        batches = topic._encoder.many(values, keys, partition, headers, timestamps_ms, expected_end_offset)
-        if not batches:
-            return {}
-        appends = []
-        expected = expected_end_offset
-        for number, batch in batches:
-            appends.append(Append(state.chosen_log(log_ids, number), batch, state, expected))
-            if expected is not None:
-                expected += batch.count
-        operation = Operation(appends)
-        if expected_key_offset is not None:
-            topic._expect(operation, keys, expected_key_offset)
-        await self._appender.submit(operation, sum(len(one.batch.payload) for one in operation.appends))
-        return topic._ranges(operation)
+        arguments = values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset
+        commit = await self._context.look_up(partial(self._sync._many, *arguments))
+        if commit.appends:
+            await self._commit(commit)
+        return self._sync._ranges(commit)
+
+    def _commit(self, commit: Commit) -> Awaitable[object]:
+        return self._appender.submit(commit, sum(len(one.batch.payload) for one in commit.appends))
 
     def _use_to_write(self) -> None:
-        self._host.use()
-        self._sync._store._use_to_write()
+        self._context.use()
+        self._sync._handle.use_to_write()
 
     # Reading
 
     async def get(self, key: K, *, partition: int | None = None) -> Record[K, V] | None:
         """The last record of a key, or None; as the synchronous topic's."""
-        self._host.use()
-        return await self._host.threads.call(lambda: self._sync.get(key, partition=partition))
+        self._context.use()
+        return await self._context.threads.call(lambda: self._sync.get(key, partition=partition))
 
     def items(self) -> AsyncIterator[Record[K, V]]:
         """The last record of each key, for `async for`, as of the first one; as the synchronous topic's."""
-        self._host.use()
-        return RecordIterator(self._host, self._latest, in_thread=True)
-
-    def _latest(self) -> iterators.BatchIterator[K, V]:
-        return iterators.BatchIterator(self._host.engine, [self._sync._latest()], follow=False)
+        self._context.use()
+        return RecordIterator(self._context, self._sync._table_reader, in_thread=True)
 
     def read(
         self,
@@ -166,6 +156,7 @@ class Topic(Generic[K, V]):
         key: K | None = None,
         start: Position = "earliest",
         until: Until = "end",
+        timeout: float | None = None,
     ) -> AsyncIterator[Record[K, V]]:
         """Records of one partition, or of all, from `start` until `until` (exclusive), for `async for`.
 
@@ -176,8 +167,11 @@ class Topic(Generic[K, V]):
         Raises as the synchronous `Topic.read`, and `ConcurrentUseError` when two tasks wait for the next record of one
         iterator.
         """
-        self._host.use()
-        return RecordIterator(self._host, lambda: self._batches(partition, key, start, until))
+        self._context.use()
+        check_timeout(timeout)
+        return RecordIterator(
+            self._context, partial(self._sync._reader, partition, key, start, until, nothing_yet), timeout
+        )
 
     def batches(
         self,
@@ -186,46 +180,39 @@ class Topic(Generic[K, V]):
         key: K | None = None,
         start: Position = "earliest",
         until: Until = "end",
+        timeout: float | None = None,
     ) -> AsyncIterator[RecordBatch[K, V]]:
         """Like `read`, but in batches: sequences of records, with their parts as columns."""
-        self._host.use()
-        return BatchIterator(self._host, lambda: self._batches(partition, key, start, until))
+        self._context.use()
+        check_timeout(timeout)
+        return BatchIterator(
+            self._context, partial(self._sync._reader, partition, key, start, until, nothing_yet), timeout
+        )
 
     def tail(self, n: int = 10) -> AsyncIterator[Record[K, V]]:
         """The last `n` records of each partition, oldest first."""
-        if not isinstance(n, int) or n < 0:
-            raise ConfigError(f"tail({n!r}) is not valid: give the number of records, 0 or more")
-        self._host.use()
-        return RecordIterator(self._host, lambda: self._batches(None, None, self._last(n), "end"))
-
-    def _batches(
-        self, partition: int | None, key: K | None, start: Position, until: Until
-    ) -> iterators.BatchIterator[K, V]:
-        wanted = self._sync._source(partition, key, start, until)
-        return iterators.BatchIterator(self._host.engine, [wanted], follow=until is None, wait=nothing_yet)
-
-    def _last(self, n: int) -> dict[int, int]:
-        first, ends = self._sync.beginning_offsets(), self._sync.end_offsets()
-        return {number: max(start, ends[number] - n) for number, start in first.items()}
+        self._context.use()
+        sync._check_tail(n)
+        return RecordIterator(self._context, partial(self._sync._tail_reader, n), in_thread=True)
 
     async def delete_records(self, before: Mapping[int, int]) -> None:
         """Remove the records before an offset, by partition, for everybody; like the synchronous
         `Topic.delete_records`.
         """
-        self._host.use()
-        await self._host.threads.call(lambda: self._sync.delete_records(before))
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.delete_records(before))
 
     async def beginning_offsets(self) -> dict[int, int]:
         """The offset of the first record, by partition."""
-        self._host.use()
-        await self._host.until_may_look()
-        return self._sync.beginning_offsets()
+        self._context.use()
+        return await self._context.look_up(self._sync.beginning_offsets)
 
-    async def end_offsets(self) -> dict[int, int]:
+    async def end_offsets(
+        self, *, isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed"
+    ) -> dict[int, int]:
         """The offset after the last visible record, by partition."""
-        self._host.use()
-        await self._host.until_may_look()
-        return self._sync.end_offsets()
+        self._context.use()
+        return await self._context.look_up(partial(self._sync.end_offsets, isolation_level=isolation_level))
 
 
 def handle_of(topic: Any) -> Any:

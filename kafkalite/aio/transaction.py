@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar, overload
 
 from kafkalite.aio.consumer_group import ConsumerGroup
-from kafkalite.aio.host import Host
+from kafkalite.aio.context import Context
 from kafkalite.aio.steps import Steps
 from kafkalite.aio.threads import settled
 from kafkalite.aio.topic import Topic, handle_of
@@ -35,21 +35,21 @@ class Transaction:
     """
 
     def __init__(
-        self, host: Host, make: Callable[[Any], sync.Transaction], group: ConsumerGroup[Any, Any] | None
+        self, context: Context, make: Callable[[Any], sync.Transaction], group: ConsumerGroup[Any, Any] | None
     ) -> None:
         """`make` creates the synchronous transaction for the synchronous group."""
         if not isinstance(group, ConsumerGroup | None):
             raise ConfigError(f"group={group!r} is not valid: give a group of this store, from store.consumer_group()")
-        self._host = host
+        self._context = context
         self._sync = make(None if group is None else group._sync)
-        self._steps = Steps(host, "transaction") if group is None else group._steps
+        self._steps = Steps(context, "transaction") if group is None else group._steps
         self._is_open = False
 
     def __repr__(self) -> str:
         return f"<aio.Transaction that {self._sync._phase.value}>"
 
     async def __aenter__(self) -> Self:
-        self._host.use()
+        self._context.use()
         try:
             await self._steps.do(self._sync.__enter__)
         except asyncio.CancelledError:
@@ -117,7 +117,7 @@ class Transaction:
         transaction then goes on without the record.
         """
         handle = handle_of(topic)
-        await self._use()
+        self._refuse_over()
         return await self._added(
             self._sync.send,
             handle,
@@ -173,7 +173,7 @@ class Transaction:
     ) -> Delivery[dict[int, range]]:
         """Add records to the transaction, the fast path. If this raises, none of them is added. Like `send`."""
         handle = handle_of(topic)
-        await self._use()
+        self._refuse_over()
         return await self._added(
             self._sync.send_many,
             handle,
@@ -189,19 +189,18 @@ class Transaction:
 
     async def _added(self, add: Callable[..., Delivery[Any]], *given: Any, **more: Any) -> Delivery[Any]:
         """Add records to the synchronous transaction, which takes no lock."""
-        return add(*given, **more)
-
-    async def _use(self) -> None:
-        self._refuse_over()
-        if not self._host.may_look():
-            await self._host.until_may_look()
+        if self._context.is_remote:  # a topic may have to be looked up
+            return await self._steps.do(partial(add, *given, **more))
+        if not self._context.may_look():
+            await self._context.until_may_look()
             self._refuse_over()
+        return add(*given, **more)
 
     def _refuse_over(self) -> None:
         """Raise `TransactionStateError` unless the transaction is open. Takes no lock: a thread holds it while it ends
         the transaction.
         """
-        self._host.use()
+        self._context.use()
         if not self._is_open:
             self._sync._refuse_over()
             raise TransactionStateError("another task is beginning or ending this transaction: begin one for each task")

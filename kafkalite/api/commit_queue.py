@@ -1,9 +1,12 @@
 """The queue behind a producer: sealed batches in order, and one thread at a time that commits them.
 
 The thread that commits takes all that are there, up to `COMMIT_BYTES`. Each batch is a commit of its own; together they
-share a transaction and a flush (`Engine.commit_all`). A batch leaves the queue when its outcome is known, so an
+share a flush or a request (`Writer.commit_all`). A batch leaves the queue when its outcome is known, so an
 interrupt loses none. After a retriable failure the batches stay until `delivery_timeout_ms` is over. Committing them
-again is safe: an `Operation` is appended once.
+again is safe: a `Commit` is appended once.
+
+A local store is written by the threads that send or wait. A remote one is written by a thread of the queue, so that
+senders fill the next batches during a round trip, and timeouts hold while a broker does not answer.
 
 A batch is settled first and removed afterward, so other threads can see a queued batch whose delivery is done. Only
 `PendingBatch.is_settled` tells whether a record is still pending; being in the queue does not.
@@ -16,6 +19,7 @@ from typing import Any, Final
 
 from kafkalite.api.callbacks import Callbacks
 from kafkalite.api.delivery import PendingBatch
+from kafkalite.backend import Commit, Writer
 from kafkalite.errors import (
     InterruptedCallError,
     KafkaliteError,
@@ -23,12 +27,11 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     StoreBusyError,
 )
-from kafkalite.formats.records import compression
 from kafkalite.storage.catalogue import TopicState
-from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import TopicEncoder
-from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
+from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Lock, is_own
 
@@ -45,15 +48,23 @@ class CommitQueue:
     """
 
     def __init__(
-        self, engine: Engine, settings: Mapping[str, Any], encoder_of: Callable[[TopicState], TopicEncoder[Any, Any]]
+        self,
+        writer: Writer,
+        settings: Mapping[str, Any],
+        encoder_of: Callable[[TopicState], TopicEncoder[Any, Any]],
+        *,
+        is_remote: bool = False,
     ) -> None:
         self.lock = threading.RLock()
         self._bytes_added = self._bytes_settled = 0
         self.failed: list[PendingBatch] = []
         self._most_failed = LEAST_FAILED
-        self._engine = engine
+        self._writer = writer
+        self._thread = BackgroundThread("kafkalite-sender") if is_remote else None
+        self._is_scheduled = False
+        self._error: KafkaliteError | None = None
+        """Why the last attempt of that thread left batches in the queue."""
         self._encoder_of = encoder_of
-        self._codec = compression.CODECS[settings["compression_type"]]
         self._awaits = str(settings["acks"]) != "0"
         self._max_block: float = settings["max_block_ms"] / 1000
         self._batches: deque[PendingBatch] = deque()
@@ -78,10 +89,34 @@ class CommitQueue:
 
     def commit_all(self, deadline: Deadline) -> KafkaliteError | None:
         """Commit the queue; return the retriable error that keeps some batches in it."""
+        if self._thread is not None:
+            self.start()
+            self._thread.finish(deadline.timeout())
+            return self._error
         try:
             return self._committing.holding(deadline.timeout(), self._commit_queued)
         except StoreBusyError:
             return KafkaTimeoutError("another thread is still committing this producer's batches: allow more time")
+
+    def start(self) -> bool:
+        """Have the queue's own thread commit, without waiting for it. Return False if there is no such thread."""
+        if self._thread is not None and not self._is_scheduled:
+            self._is_scheduled = True
+            self._thread.after(0, self._commit_next)
+        return self._thread is not None
+
+    def _commit_next(self) -> None:
+        """The task of the queue's thread. It makes one commit, so that `commit_all` does not wait for later ones."""
+        assert self._thread is not None
+        self._is_scheduled = False
+        delay = RETRY_SECONDS
+        try:
+            self._error = self._commit(self._next())
+            delay = 0 if self._error is None else RETRY_SECONDS
+        finally:
+            if self._batches and not self._is_scheduled:
+                self._is_scheduled = True
+                self._thread.after(delay, self._commit_next)
 
     def commit_until(self, is_done: Callable[[], bool], deadline: Deadline) -> KafkaliteError | None:
         """Commit until `is_done()` or the deadline passes, and retry where that may help. Return the last retriable
@@ -137,7 +172,7 @@ class CommitQueue:
         operations = [operation for operation in operations if operation.error is None]
         try:
             if operations:
-                self._engine.commit_all(operations, self._max_block)
+                self._writer.commit_all(operations, self._max_block)
         except InterruptedCallError:
             raise
         except KafkaliteError as error:
@@ -152,11 +187,12 @@ class CommitQueue:
             raise
         return self._settle(batches, None)
 
-    def _sealed(self, batch: PendingBatch) -> Operation:
+    def _sealed(self, batch: PendingBatch) -> Commit:
         """The batch as an operation. It is kept, since an operation that is committed again is appended once."""
-        operation = Operation()
+        operation = Commit()
+        operation.is_atomic = False
         try:
-            sealed = self._encoder_of(batch.topic).seal(*batch.sealed_columns().sealable(), codec=self._codec)
+            sealed = self._encoder_of(batch.topic).seal(*batch.sealed_columns().sealable(), codec=self._writer.codec)
             batch.append = Append(batch.log_id, sealed, batch.topic)
             operation.appends = [batch.append]
         except KafkaliteError as error:
@@ -169,7 +205,7 @@ class CommitQueue:
         queue.
         """
         kept: KafkaliteError | None = None
-        known: list[tuple[PendingBatch, int, BaseException | None]] = []
+        known: list[tuple[PendingBatch, Sequence[int], BaseException | None]] = []
         now = clock.monotonic()
         for batch in batches:
             operation = batch.operation
@@ -178,8 +214,9 @@ class CommitQueue:
             if error is failure and isinstance(error, KafkaliteError) and error.retriable and now < batch.expires:
                 kept = kept or error
             else:
-                known.append((batch, operation.offsets[0] if error is None and self._awaits else -1, error))
-        for batch, offset, error in known:
+                known.append((batch, operation.offsets_of(0) if error is None and self._awaits else (), error))
+                batch.append = operation.appends[0] if error is None else batch.append  # with the broker's timestamp
+        for batch, offsets, error in known:
             # Release the memory first: a caller who sees the outcome may send again immediately.
             self._bytes_settled, batch.queued_size = self._bytes_settled + batch.queued_size, 0
             if error is not None and batch not in self.failed:  # an interrupted batch is settled twice
@@ -187,7 +224,7 @@ class CommitQueue:
             if error is None and batch.operation and batch.operation.is_moved:
                 batch.settle_moved(batch.operation)
             else:
-                batch.settle(offset, error)
+                batch.settle(offsets, error)
         for batch, _, _ in known:  # last: `flush` returns when they are gone
             self._batches.remove(batch)
         return kept

@@ -8,64 +8,59 @@ The setting `on_error` decides what happens to a record that cannot be decoded. 
 hand like any other. Any call that asks for more records confirms it, even in a new loop. So it is raised again only if
 the member leaves the group at once.
 
-Records are handed out in runs (`in_flight`). The member's file has a position for each of its partitions: all records
-before it are confirmed. In the partition in flight, that is the offset of the record in hand. These positions are
-committed
-
-- by the background thread every `auto_commit_interval_ms`, and when the member begins to wait for records,
-- by the member at the end of a loop, and when it leaves,
-- by the process that takes a partition from the member, or removes it after it was killed, in the same step.
-
-When the group changes, the background thread ends the run early. Before the next run, the member applies the group's
-decision (`_reconcile`).
+Records are delivered in runs (`in_flight`). The backend's `Member` stores the confirmed positions and commits them.
+When the group changes, it interrupts the run, and applies the change before the next one.
 """
 
 import contextlib
 import threading
 import warnings
+import weakref
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain, repeat
-from operator import itemgetter, setitem
+from operator import itemgetter
 from types import TracebackType
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
-from kafkalite.api.in_flight import Ending, InFlight, InFlightBatch, Write
+from kafkalite.api.batches import RecordBatch, Runs, decode_batch
+from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
+from kafkalite.api.in_flight import Ending, InFlight, InFlightBatch
+from kafkalite.api.subscription import CHOICES, check_topics
 from kafkalite.api.topic import Topic
-from kafkalite.api.use import Use
+from kafkalite.backend import Commit, Fetched, Member, MemberConfig, MemberOffsets, Subscription
 from kafkalite.errors import (
     ClosedError,
+    ConcurrentUseError,
     ConfigError,
     CorruptRecordError,
     DeserializationError,
     FencedMemberError,
+    ForkedError,
     OffsetOutOfRangeError,
     RecordTooLargeError,
     TransactionStateError,
     noted_on,
 )
-from kafkalite.formats.records.native import Columns
 from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.assignment import Assignment
-from kafkalite.local.groups.dead_letter import DeadLetters, check_dead_letter
-from kafkalite.local.groups.heartbeat import members_of_store
-from kafkalite.local.groups.member import Membership
-from kafkalite.local.groups.step import fence, resolved
-from kafkalite.local.groups.subscription import CHOICES, Subscription
-from kafkalite.local.read import log_reader
-from kafkalite.local.read.iterators import RecordBatch, Runs, decoded
+from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.log import log
 from kafkalite.model import Record, TopicPartition
-from kafkalite.storage.engine import Engine
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.dead_letter import dead_letter as dead_letter_append
+from kafkalite.storage.encoder import TopicEncoder
+from kafkalite.storage.offsets import check_offsets, check_partition
 from kafkalite.system import background
-from kafkalite.system.clock import Deadline
+from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], object]
+Ends = dict[Any, int] | None
+"""The offsets at which an iteration ends, by the member's keys of partitions."""
 CLOSE_PATIENCE: Final = 5.0
 POLL: Final = "poll"
 """The asker of every `poll`: each call confirms what the call before gave."""
@@ -79,42 +74,43 @@ class ConsumerGroup(Generic[K, V]):
 
     def __init__(
         self,
-        engine: Engine,
+        store: Owner,
         group_id: str,
         subscription: Subscription,
         settings: Mapping[str, Any],
         callbacks: tuple[Callback | None, Callback | None, Callback | None] = (None, None, None),
         *,
-        store: object = None,
         wait: Wait | None = None,
+        is_worker: bool = False,
     ) -> None:
         check_group_id(group_id)
-        self._wait = wait
-        self._store = store
-        """Held so that the store stays open as long as this group is in use."""
+        for callback in callbacks:
+            if callback is not None and not callable(callback):
+                raise ConfigError(
+                    f"the callback {callback!r} is not valid: pass a function of the group and partitions"
+                )
         self.group_id = group_id
         self.settings = dict(settings)
-        self._engine = engine
+        self._store = store
+        self._backend = store._handle.backend
         self._subscription = subscription
         self._on_assigned, self._on_revoked, self._on_lost = callbacks
-        self._incarnation = engine.incarnation
-        self._member: Membership | None = None
-        self._assignment = Assignment(self._engine, self._subscription, self.settings)
-        self._letters: DeadLetters | None = None
+        self._wait = wait
+        self._is_worker = is_worker
+        self._incarnation = self._backend.incarnation
+        self._member: Member[Any] | None = None
         self._in_flight: InFlight | InFlightBatch | None = None
-        self._taking: int | None = None
+        self._taking: Hashable = None
         """The partition whose records are being taken. If that is interrupted, its reader is ahead of its position."""
         self._asker: object = None
         self._stops = False
-        self._is_synced = False
-        self._in_transaction = False
-        self._is_worker = False
-        self._given_up: set[int] = set()
-        """Partitions that were taken away with uncommitted records handed out: a transaction must not rely on them."""
+        self._held: Member[Any] | None = None
+        """The member whose offsets an open transaction will commit."""
         self._thread = threading.RLock()  # callbacks may commit and seek
+        store._handle.children.add(self)
 
     def __del__(self) -> None:
-        if getattr(self, "_member", None) is not None and self._incarnation == self._engine.incarnation:
+        if getattr(self, "_member", None) is not None and self._incarnation == self._backend.incarnation:
             self._on_revoked = None  # a callback could block the background thread
             background.after(0, self.close)  # not here: the garbage collector may have interrupted a commit
             warnings.warn(
@@ -136,77 +132,45 @@ class ConsumerGroup(Generic[K, V]):
 
     def join(self) -> None:
         """Become a member, as entering the block does; raises `UnknownTopicError`, `FencedMemberError`."""
-        with self._use(joins=True):
-            if self._member is None:
-                self._stops = False
-                try:
-                    self._join()
-                except BaseException:
-                    self._withdraw()
-                    raise
-
-    def _join(self) -> None:
-        names = tuple(sorted(self._subscription.serdes))
-        for name in names:
-            self._engine.topic(name)  # raises UnknownTopicError
-        if (letters := self.settings["dead_letter"]) is not None:
-            check_dead_letter(self._engine, letters, self._subscription)
-            self._letters = DeadLetters(self._engine, self.group_id, letters)
-        has_callbacks = any((self._on_assigned, self._on_revoked, self._on_lost))
-        is_passive = not has_callbacks and bool(self.settings["enable_auto_commit"])
-        members_of_store(self._engine).expel_dead()
-        member = Membership(self._engine, self.group_id, self.settings, is_passive=is_passive)
-        try:
-            member.join(names, self._subscription.patterns)
-        except BaseException:
-            member.end()
-            raise
-        member.interrupts(self._cut)
-        members_of_store(self._engine).add(member)
-        self._member = member
-        self._is_synced = False
-        self._reconcile()
-
-    def _withdraw(self) -> None:
-        """Undo an entry that failed half way."""
-        member, self._member = self._member, None
-        self._forget()
-        if member is not None:
-            self._leave(member, is_final=True)
-
-    def _leave(self, member: Membership, *, is_final: bool) -> None:
-        members_of_store(self._engine).remove(member)
-        member.leave(is_final=is_final)
+        with _Call(self, needs_member=False):
+            if self._member is not None:
+                return
+            self._stops = False
+            check_topics(self._backend, self._subscription, self.settings["dead_letter"])
+            wanted = self.group_id, self._subscription, self.settings, _Listener(self), self._wait, self._is_worker
+            self._member = member = self._backend.member(MemberConfig(*wanted))
+            try:
+                member.sync()
+            except BaseException:
+                self._member = self._in_flight = None
+                member.leave(is_final=True)
+                raise
 
     def close(self) -> None:
         """Leave the group: commit the confirmed offsets, give up all partitions. Idempotent; stops a waiting thread."""
-        if self._incarnation != self._engine.incarnation or self._member is None or not self._engine.is_open:
+        if self._incarnation != self._backend.incarnation or self._member is None or not self._backend.is_open:
             self._member = None
             return
-        with self._use(joins=True, patience=CLOSE_PATIENCE) as member:
+        with _Call(self, needs_member=False, patience=CLOSE_PATIENCE):
             if not self.member_id:  # another thread was faster
                 return
+            member = self._entered()
             self._settle(confirms=False)
             try:
-                self._commit_confirmed()
-                if self._on_revoked is not None and self._assignment.positions:
+                member.commit_confirmed()
+                if self._on_revoked is not None and member.positions:
                     self._on_revoked(self, self.assignment)
             finally:
-                self._member = None
-                self._forget()
-                self._leave(member, is_final=self.settings["group_instance_id"] is None)
-
-    def _forget(self) -> None:
-        self._assignment = Assignment(self._engine, self._subscription, self.settings)
-        self._in_flight = None
+                self._member = self._in_flight = None
+                member.leave(is_final=self.settings["group_instance_id"] is None)
 
     def stop(self) -> None:
         """End the loop as if there were no more records. Any thread or signal handler may call it."""
         self._stops = True
         member = self._member
         self._cut()
-        if member is not None and self._engine.is_open:
-            self._engine.wakeup.poke([member.place])
+        if member is not None and self._backend.is_open:
+            member.wake()
 
     def _cut(self) -> None:
         run = self._in_flight
@@ -232,6 +196,7 @@ class ConsumerGroup(Generic[K, V]):
         next record, in this loop or another, is the one behind it. Also raises `OffsetOutOfRangeError`, `ClosedError`,
         `ForkedError`, `ConcurrentUseError`.
         """
+        _check_reading(until, max_records, timeout)
         asker = object()
         found = chain.from_iterable(Runs(partial(self._next_run, asker, self._ends(until), timeout)))
         if max_records is None:
@@ -241,7 +206,7 @@ class ConsumerGroup(Generic[K, V]):
 
     def _confirm(self, asker: object) -> None:
         """Confirm the last record when a caller asks for more than `max_records`."""
-        with self._use():
+        with _Call(self):
             if self._asker in (asker, ANYBODY):
                 self._settle(confirms=True)
 
@@ -249,6 +214,7 @@ class ConsumerGroup(Generic[K, V]):
         self, *, until: Literal["end"] | None = None, timeout: float | None = None
     ) -> Iterator[RecordBatch[K, V]]:
         """As `records`, a batch at a time: asking for the next one confirms all of it."""
+        _check_reading(until, None, timeout)
         asker, ends = object(), self._ends(until)
         return iter(lambda: self._next_batch(asker, ends, None, Deadline(timeout)), None)  # goes on after an error
 
@@ -260,120 +226,97 @@ class ConsumerGroup(Generic[K, V]):
         most = self.settings["max_poll_records"] if max_records is None else max_records
         if type(most) is not int or most < 1:
             raise ConfigError(f"max_records={max_records!r} is not valid: give 1 or more")
+        check_timeout(timeout)
         batch = self._next_batch(POLL, None, most, Deadline(timeout))
         return [] if batch is None else list(batch)
 
-    def _next_batch(
-        self, asker: object, ends: dict[int, int] | None, most: int | None, deadline: Deadline
-    ) -> RecordBatch[K, V] | None:
-        with self._use():
+    def _next_batch(self, asker: object, ends: Ends, most: int | None, deadline: Deadline) -> RecordBatch[K, V] | None:
+        with _Call(self):
             self._ask(asker)
-            while (log_id := self._next_partition(ends, deadline)) is not None:
-                batch = self._take(log_id, most)
-                if batch is not None:
-                    self._in_flight = InFlightBatch(log_id, batch.offsets)
-                    return batch
+            while (partition := self._next_partition(ends, deadline)) is not None:
+                if (taken := self._take(partition, most, ends)) is not None:
+                    self._in_flight = InFlightBatch(partition, taken[0])
+                    return taken[1]
             return None
 
-    def _next_run(self, asker: object, ends: dict[int, int] | None, timeout: float | None) -> Iterator[Record[K, V]]:
+    def _next_run(self, asker: object, ends: Ends, timeout: float | None) -> Iterator[Record[K, V]]:
         """The next run of records; raises StopIteration at the end."""
-        with self._use():
+        with _Call(self):
             self._ask(asker)
             deadline = Deadline(timeout)
-            while (log_id := self._next_partition(ends, deadline)) is not None:
-                batch = self._take(log_id, None)
-                if batch is not None:
-                    self._in_flight = run = InFlight(log_id, batch, self._writer(log_id))
+            while (partition := self._next_partition(ends, deadline)) is not None:
+                if (taken := self._take(partition, None, ends)) is not None:
+                    self._in_flight = run = InFlight(partition, *taken, self._entered().tracker(partition))
                     if self._stops:
                         run.cut()
                     return run.records
             raise StopIteration
-
-    def _writer(self, _log_id: int) -> Write:
-        """Keeps the offset of the record in hand, where it outlives this process."""
-        file = self._entered().file
-        return partial(setitem, file.words, file.at)
 
     def _ask(self, asker: object) -> None:
         """Confirm what this asker was given before, and note it as the present asker."""
         self._settle(confirms=self._asker in (asker, ANYBODY))
         self._asker = asker
 
-    def _ends(self, until: object) -> dict[int, int] | None:
-        """The present end of each subscribed partition, by log id; None to read without an end."""
-        if until is None:
-            return None
-        if until != "end":
-            raise ConfigError(f"until={until!r} is not valid: give 'end', or None to go on for ever")
-        self._engine.use()
-        member = self._member
-        if member is not None and self._engine.positions().catalogue != member.catalogue:
-            self._is_synced = False  # topics came or went: apply that before the next read
-        ends: dict[int, int] = {}
-        for name in resolved(self._engine, tuple(self._subscription.serdes), self._subscription.patterns):
-            topic = self._engine.topic(name)
-            found = log_reader.bounds(self._engine, topic, range(topic.partition_count))
-            ends.update((topic.log_ids[number], end) for number, (_, end) in found.items())
-        return ends
+    def _ends(self, until: Literal["end"] | None) -> Ends:
+        """Return the current end of each subscribed partition, or None to read without an end."""
+        self._refuse_forked()
+        self._backend.use()
+        return None if until is None else self._entered().end_offsets()
 
-    # Runs
+    def _next_partition(self, ends: Ends, deadline: Deadline) -> Hashable:
+        """Wait for a partition that has records. Returns None at the end, or when the deadline passes."""
+        asker = self._asker
+        while True:
+            member = self._entered()
+            member.sync()
+            if self._in_flight is not None:  # a callback asked for records, and now the loop asks for more
+                self._settle(confirms=self._asker in (POLL, ANYBODY))
+            self._asker = asker
+            if self._stops:
+                self._stops = False
+                return None
+            partition: Hashable = member.ready(ends)
+            if partition is not None or not member.wait(ends, deadline):
+                return partition
 
-    def _hold(self, log_id: int, most: int | None) -> Columns | None:
-        """Take a partition's next records; None if there are none, or the group has just changed."""
+    def _take(self, partition: Hashable, most: int | None, ends: Ends) -> tuple[Fetched, RecordBatch[K, V]] | None:
+        """Take a partition's next records, up to the first that cannot be decoded. None if there are none."""
         member = self._entered()
-        columns = self._assignment.next_columns(log_id, most)
-        if columns is None:
-            member.file.move(log_id, self._assignment.positions[log_id])  # behind control batches
-            return None
-        member.file.begin(log_id, columns.offsets[0])
-        fence()
-        if member.has_changed() or self._stops:
-            member.file.end()
-            self._assignment.go_to(log_id, self._assignment.positions[log_id])
-            return None
-        return columns
-
-    def _take(self, log_id: int, most: int | None) -> RecordBatch[K, V] | None:
-        """A partition's next records, held and decoded; None if there are none to hand out."""
-        self._taking = log_id
+        self._taking = partition
         try:
-            columns = self._hold(log_id, most)
-        except CorruptRecordError:  # the reader has moved behind the damage
+            fetched = member.take(partition, most, ends)
+        except CorruptRecordError:  # the reader has moved past the damage
             self._taking = None
             raise
-        if columns is None:
+        if fetched is None:
             self._taking = None
             return None
-        return self._decoded(log_id, columns)
-
-    def _decoded(self, log_id: int, columns: Columns) -> RecordBatch[K, V] | None:
-        """These records up to the first that cannot be decoded. None if that is the first, which was dealt with."""
-        reader = self._assignment.readers[log_id]
-        assert reader.fetched is not None
         try:
-            return decoded(reader, reader.fetched, columns)
+            return fetched, decode_batch(fetched)
         except DeserializationError as error:
             if error.record is None:  # one by one they can be decoded: the user's serde is not consistent
                 raise
-            good = bisect_left(columns.offsets, error.record.offset)
+            good = bisect_left(fetched.columns.offsets, error.record.offset)
             if not good:
-                self._refuse(log_id, self._assignment.shortened(log_id, columns, 1), error)
+                self._handle_undecodable(partition, member.shorten(partition, fetched, 1), error)
                 return None
-        return decoded(reader, reader.fetched, self._assignment.shortened(log_id, columns, good))
+        fetched = member.shorten(partition, fetched, good)
+        return fetched, decode_batch(fetched)
 
-    def _refuse(self, log_id: int, columns: Columns, error: DeserializationError) -> None:
-        """Do what `on_error` says with the partition's next record, which cannot be decoded."""
+    def _handle_undecodable(self, partition: Hashable, fetched: Fetched, error: DeserializationError) -> None:
+        """Apply `on_error` to the partition's next record, which cannot be decoded."""
         policy, text = self.settings["on_error"], str(error)
+        self._in_flight = InFlightBatch(partition, fetched)
         if policy == "dead_letter":
             try:
-                self._send_letter(log_id, columns.offsets[0], f"cannot be decoded: {text}", 0)
-            except FencedMemberError:  # the partition is another member's by now
-                self._assignment.go_to(log_id, columns.offsets[0])
-                self._is_synced = False
-                return
+                self._send_letter(fetched.columns.offsets[0], f"cannot be decoded: {text}", 0)
             except RecordTooLargeError as too_large:
                 policy, text = "raise", f"{text}; it does not fit the dead letter topic: {too_large}"
-        self._in_flight = InFlightBatch(log_id, columns.offsets)
+            except BaseException as failure:
+                self._settle(confirms=False)
+                if isinstance(failure, FencedMemberError):  # the partition is another member's by now
+                    return
+                raise
         if policy == "raise":
             self._asker = ANYBODY
             raise DeserializationError(
@@ -382,160 +325,42 @@ class ConsumerGroup(Generic[K, V]):
         log().warning("group %r: %s; %s", self.group_id, text, _DEALT_WITH[policy])
         self._settle(confirms=True)
 
-    def _send_letter(self, log_id: int, offset: int, why: str, tries: int) -> None:
-        """Send one of the records that were taken last to the dead letter topic, and commit its offset."""
-        assert self._letters is not None
-        self._letters.send(self._entered(), self._assignment.readers[log_id], offset, why, tries)
+    def _send_letter(self, offset: int, why: str, tries: int) -> None:
+        """Append an in-flight record to the dead letter topic, and commit its offset in the same transaction."""
+        member, run, topics = self._entered(), self._in_flight, self._backend.topics
+        assert run is not None
+        source, number, columns = run.fetched[:3]
+        target = TopicEncoder(
+            topics.get(self.settings["dead_letter"]), resolve_key(None), resolve(None), topics.current
+        )
+        index = bisect_left(columns.offsets, offset)
+        commit = Commit(
+            [dead_letter_append(target, (source.topic.name, number), columns, index, self.group_id, tries, why)]
+        )
+        commit.member_offsets = MemberOffsets(member, {run.partition: offset + 1})
+        self._store._handle.writer.commit_transaction(commit, DEFAULT_TIMEOUT)
+        member.record_commit(commit.member_offsets.offsets)
 
     def _settle(self, *, confirms: bool) -> None:
-        """Write the position of the records in hand: behind the last one, or with `confirms=False` before it."""
-        run, taking = self._in_flight, self._taking
-        if run is None and taking in self._assignment.readers:
-            self._assignment.go_to(taking, self._assignment.positions[taking])
-        if run is not None and run.log_id in self._assignment.readers:
+        """Store the position of the in-flight records: after the last one, or with `confirms=False` before it."""
+        member, run, taking = self._member, self._in_flight, self._taking
+        if member is not None and run is None and taking in member.positions:
+            member.settle(taking, member.positions[taking], is_consumed=False)
+        if member is not None and run is not None and run.partition in member.positions:
             position = run.position(confirms=confirms)
-            if position > run.columns[-1]:
-                self._assignment.positions[run.log_id] = position
-            else:
-                self._assignment.go_to(run.log_id, position)
-            if self._member is not None:
-                self._member.file.move(run.log_id, position)
-                self._member.file.end()
-        self._in_flight = self._taking = None  # last: if Ctrl-C interrupts this, the next call does it again
+            member.settle(run.partition, position, is_consumed=position > run.columns[-1])
+        self._in_flight = self._taking = None  # last: if Ctrl-C interrupts this, the next call repeats it
 
-    # Turns
+    def _refuse_forked(self) -> None:
+        if self._incarnation != self._backend.incarnation:
+            raise ForkedError(f"this membership of {self.group_id!r} is the parent process's: join in the child")
 
-    def _next_partition(self, ends: dict[int, int] | None, deadline: Deadline) -> int | None:
-        """The partition whose turn it is; waits for one. None at the end, or when the deadline passes."""
-        asker = self._asker
-        self._entered().works()  # the next record may have the last one's offset, and so show no progress
-        while True:
-            self._reconcile()
-            if self._in_flight is not None:  # a callback asked for records, and now the loop asks for more
-                self._settle(confirms=self._asker in (POLL, ANYBODY))
-            self._asker = asker
-            if self._stops:
-                self._stops = False
-                return None
-            try:
-                log_id = self._assignment.ready(ends)
-            except OffsetOutOfRangeError:
-                for lost in self._assignment.lost():
-                    with contextlib.suppress(FencedMemberError):
-                        self._assignment.reset(self._entered(), lost)
-                continue
-            if log_id is not None:
-                return log_id
-            if ends is not None and self._assignment.extend(ends):
-                continue
-            if (ends is not None and self._is_at(ends)) or deadline.passed():
-                if self._commit_confirmed() or not self._entered().has_changed():  # the latter: a callback is asking
-                    return None
-            else:
-                self._wait_for_more(self._entered(), ends, deadline)
-
-    def _is_at(self, ends: Mapping[int, int]) -> bool:
-        """Whether this member has read all its partitions, and does not wait for its first ones."""
-        member = self._entered()
-        return (bool(member.owned) or member.is_settled) and self._assignment.is_at(ends)
-
-    def _wait_for_more(self, member: Membership, ends: Mapping[int, int] | None, deadline: Deadline) -> None:
-        member.waits()
-        logs = self._assignment.readable(ends)
-
-        def ready() -> bool:
-            try:
-                return self._stops or member.has_changed() or any(map(self._assignment.has_next, logs))
-            except OffsetOutOfRangeError:  # the next look for records handles it
-                return True
-
-        wait = self._wait or self._engine.wakeup.wait
-        try:
-            wait([*logs, member.place], ready, deadline)
-        finally:
-            member.works()
-
-    # The group's changes
-
-    def _entered(self) -> Membership:
+    def _entered(self) -> Member[Any]:
         if (member := self._member) is None:
             raise ClosedError(f"group {self.group_id!r} is used outside of its block: enter it with `with`")
         return member
 
-    def _reconcile(self) -> None:
-        """Apply the group's decisions: give up partitions, begin new ones. A removed member joins again."""
-        member = self._entered()
-        if self._is_synced and not member.has_changed():
-            return
-        try:
-            self._apply(member)
-        except BaseException:  # a part may not be applied: the next call begins anew
-            self._is_synced = False
-            raise
-
-    def _apply(self, member: Membership) -> None:
-        epochs = dict.fromkeys(member.owned, member.applied_epoch)  # at which each position was up to date
-        while True:
-            try:
-                assigned, revoked = member.sync()
-            except FencedMemberError:
-                self._lose()
-                return
-            if revoked:
-                self._give_up(member, revoked)
-                continue
-            gained = assigned - member.owned.keys()
-            if not gained:
-                break
-            epochs |= dict.fromkeys(gained, member.epoch)
-            self._gain(member, gained)
-        if self.settings["enable_auto_commit"]:  # only then can a partition go to another member and back unnoticed
-            if kept := [log_id for log_id, epoch in epochs.items() if epoch != member.epoch]:
-                self._assignment.catch_up(member, kept)
-            member.file.keep(self._assignment.positions)
-        member.applied()
-        self._is_synced = True
-
-    def _give_up(self, member: Membership, revoked: frozenset[int]) -> None:
-        names = self._names(revoked)
-        if self._on_revoked is not None and names:
-            if self.settings["enable_auto_commit"]:
-                offsets = self._assignment.uncommitted(member)
-                with contextlib.suppress(FencedMemberError):
-                    member.commit({log_id: offset for log_id, offset in offsets.items() if log_id in revoked})
-            self._on_revoked(self, names)
-        self._given_up |= revoked & self._assignment.uncommitted(member).keys()
-        self._assignment.drop(revoked)
-        member.release(revoked)
-
-    def _gain(self, member: Membership, gained: frozenset[int]) -> None:
-        with contextlib.suppress(FencedMemberError):  # a step has taken some away already: the next look notices
-            self._assignment.begin(member, member.take(gained))
-        if self._on_assigned is not None:
-            self._on_assigned(self, self._names(gained))
-
-    def _lose(self) -> None:
-        """The group has removed this member, and its partitions belong to others: join again."""
-        member, lost = self._entered(), self.assignment
-        log().warning(
-            "group %r has removed this member, which joins again; its unconfirmed records are repeated. If one record "
-            "takes longer than max_poll_interval_ms=%d, raise that setting",
-            self.group_id, self.settings["max_poll_interval_ms"],
-        )  # fmt: skip
-        members_of_store(self._engine).remove(member)
-        self._cut()
-        self._forget()
-        member.end()
-        callback = self._on_lost or self._on_revoked
-        if callback is not None and lost:
-            callback(self, lost)
-        self._join()
-
     # Offsets
-
-    def _commit_confirmed(self) -> bool:
-        """Commit the confirmed positions; return False if the group has just changed, and must be looked at first."""
-        return not self.settings["enable_auto_commit"] or self._entered().commit_confirmed()
 
     def commit(
         self,
@@ -549,43 +374,43 @@ class ConsumerGroup(Generic[K, V]):
         owns all these partitions, and has owned them since it got its last record. Raises `TransactionStateError` while
         a transaction holds them, and `OffsetOutOfRangeError` for an offset from before a repartition.
         """
-        with self._use() as member:
+        with _Call(self):
+            member = self._entered()
             self._refuse_transaction("commit()")
             if offsets is not None:
-                said = {self._log_of(one): text for one, text in (metadata or {}).items()}
-                wanted = {self._log_of(one): offset for one, offset in offsets.items()}
-                member.commit(wanted, said, is_given=True)
+                wanted, texts = check_offsets(offsets, metadata)
+                by_key = {self._key_of(one): offset for one, offset in wanted.items()}
+                member.commit(by_key, {self._key_of(one): text for one, text in texts.items()}, is_explicit=True)
                 return
-            member.commit(self._handed_out(), is_handed_out=True)
-            self._given_up.clear()
+            member.commit(self._delivered(member), {}, is_explicit=False)
+            member.has_forfeited = False
             if self._in_flight is not None:
                 self._in_flight.commit()
 
     def _refuse_transaction(self, call: str) -> None:
-        if self._in_transaction:
+        if self._held is not None:
             raise TransactionStateError(f"{call} of {self!r} while a transaction holds its offsets: end that first")
 
-    def _handed_out(self) -> dict[int, int]:
-        """The offsets behind the uncommitted records that were handed out, by log id."""
-        wanted = self._assignment.uncommitted(self._entered())
+    def _delivered(self, member: Member[Any]) -> dict[Any, int]:
+        """Return the offsets after the uncommitted records that were delivered, including the in-flight one."""
+        offsets = member.uncommitted(member.positions)
         if self._in_flight is not None:
-            wanted[self._in_flight.log_id] = self._in_flight.position(confirms=True)
-        return wanted
+            offsets[self._in_flight.partition] = self._in_flight.position(confirms=True)
+        return offsets
 
     def committed(self) -> dict[TopicPartition, int | None]:
         """The group's committed offsets of this member's partitions; None where there is none."""
-        with self._use() as member:
-            owned = [member.owned[log_id] for log_id in self._assignment.positions]
-            return {TopicPartition(topic.name, number): member.committed(topic, number) for topic, number in owned}
+        with _Call(self):
+            member = self._entered()
+            return {name: member.committed(key) for key, name in self._partitions().items()}
 
     def position(self) -> dict[TopicPartition, int]:
         """The next offset of each of this member's partitions. If a record is in hand, its offset."""
-        with self._use() as member:
-            found = dict(self._assignment.positions)
+        with _Call(self):
+            found = dict(self._entered().positions)
             if self._in_flight is not None:
-                found[self._in_flight.log_id] = self._in_flight.position(confirms=False)
-            owned = [(log_id, member.owned[log_id]) for log_id in self._assignment.positions]
-            return {TopicPartition(topic.name, number): found[log_id] for log_id, (topic, number) in owned}
+                found[self._in_flight.partition] = self._in_flight.position(confirms=False)
+            return {name: found[key] for key, name in self._partitions().items()}
 
     @property
     def member_id(self) -> str:
@@ -595,72 +420,119 @@ class ConsumerGroup(Generic[K, V]):
     @property
     def assignment(self) -> list[TopicPartition]:
         """This member's partitions, sorted."""
-        return self._names(self._assignment.positions)
+        return sorted(self._partitions().values())
 
     def seek(self, partition: TopicPartition, offset: int | Literal["earliest", "latest"]) -> None:
         """Continue at another offset of a partition, despite a record in hand; raises `OffsetOutOfRangeError`."""
-        with self._use() as member:
+        with _Call(self):
+            member = self._entered()
             self._refuse_transaction("seek()")
-            log_id = self._log_of(partition)
-            first, end = self._assignment.bounds(log_id)
+            key = self._key_of(partition)
+            first, end = member.bounds(key)
             wanted: Any = {"earliest": first, "latest": end}.get(offset, offset) if isinstance(offset, str) else offset
             if type(wanted) is not int or not first <= wanted <= end:
                 raise OffsetOutOfRangeError(
                     f"offset {offset!r} is outside of {partition[0]!r}, partition {partition[1]}, which has offsets "
                     f"{first} to {end}"
                 )
-            if self._in_flight is not None and self._in_flight.log_id == log_id:
+            if self._in_flight is not None and self._in_flight.partition == key:
                 self._in_flight.cut()
-                self._in_flight = None
-                member.file.end()
-            self._assignment.go_to(log_id, wanted)
-            member.moved(log_id, wanted)
-            if self.settings["enable_auto_commit"]:  # at once: `catch_up` takes the group's offset if that is ahead
-                with contextlib.suppress(FencedMemberError):  # it is another member's by now: the next look notices
-                    member.commit({log_id: wanted})
+                self._settle(confirms=False)
+            member.seek(key, wanted)
 
     def pause(self, partitions: Iterable[TopicPartition]) -> None:
         """Hand out no records of these partitions until `resume`."""
-        with self._use():
-            self._assignment.paused.update(map(self._log_of, partitions))
-            if self._in_flight is not None and self._in_flight.log_id in self._assignment.paused:
+        with _Call(self):
+            paused = self._entered().paused
+            paused.update([self._key_of(one) for one in partitions])
+            if self._in_flight is not None and self._in_flight.partition in paused:
                 self._in_flight.cut()
 
     def resume(self, partitions: Iterable[TopicPartition]) -> None:
         """Hand out records of these partitions again."""
-        with self._use():
-            self._assignment.paused.difference_update(map(self._log_of, partitions))
+        with _Call(self):
+            self._entered().paused.difference_update([self._key_of(one) for one in partitions])
 
     def lag(self) -> dict[TopicPartition, int]:
         """How many offsets this member has still to read in each of its partitions."""
-        positions = self.position()
-        with self._use():
-            return {one: self._assignment.lag(self._log_of(one), position) for one, position in positions.items()}
+        with _Call(self):
+            positions = self.position()
+            return {name: self._entered().lag(key, positions[name]) for key, name in self._partitions().items()}
 
     def members(self) -> dict[str, list[TopicPartition]]:
         """All members of the group, with their partitions."""
-        with self._use() as member:
-            return member.everybody()
+        with _Call(self):
+            return self._entered().members()
 
-    def _log_of(self, partition: TopicPartition) -> int:
-        if not isinstance(partition, tuple) or len(partition) != 2:
-            raise ConfigError(
-                f"{partition!r} is not a partition: give its topic too, as in TopicPartition('orders', 0)"
-            )
-        for log_id, (topic, number) in self._entered().owned.items():
-            if (topic.name, number) == tuple(partition):
-                return log_id
+    def _partitions(self) -> dict[Hashable, TopicPartition]:
+        """Return this member's partitions by their keys. Any thread may call this."""
+        if (member := self._member) is None:
+            return {}
+        owned = dict(member.owned)
+        return {
+            key: TopicPartition(owned[key][0].name, owned[key][1]) for key in list(member.positions) if key in owned
+        }
+
+    def _key_of(self, partition: TopicPartition) -> Hashable:
+        name, number = check_partition(partition)
+        owned: Mapping[Hashable, tuple[TopicState, int]] = self._entered().owned
+        for key, (topic, other) in owned.items():
+            if (topic.name, other) == (name, number):
+                return key
         raise FencedMemberError(
-            f"{partition[0]!r}, partition {partition[1]}, is not this member's: its partitions are {self.assignment}"
+            f"{name!r}, partition {number}, is not this member's: its partitions are {self.assignment}"
         )
 
-    def _names(self, logs: Iterable[int]) -> list[TopicPartition]:
-        owned = self._member.owned if self._member is not None else {}
-        found = [owned[log_id] for log_id in logs if log_id in owned]
-        return sorted(TopicPartition(topic.name, number) for topic, number in found)
+    # Transactions
 
-    def _use(self, *, joins: bool = False, patience: float = 0) -> Use:
-        return Use(self, joins=joins, patience=patience)
+    def _begin_transaction(self) -> None:
+        """Let a transaction commit this member's offsets. Until it ends, the member keeps its partitions."""
+        if self.settings["enable_auto_commit"]:
+            raise ConfigError(
+                f"group {self.group_id!r} commits its offsets itself: pass enable_auto_commit=False to "
+                "consumer_group(), so that the transaction can commit them"
+            )
+        with _Call(self):
+            member = self._entered()
+            if self._held is not None:
+                raise TransactionStateError(f"group {self.group_id!r} is already in a transaction: end that one first")
+            if not member.uncommitted(self._delivered(member)):  # otherwise this could release an in-flight record
+                member.sync()
+            self._held = member
+            member.hold(True)
+
+    def _transaction_offsets(self) -> MemberOffsets | None:
+        """Return the offsets for the transaction to commit. Raises `FencedMemberError`, `ClosedError`."""
+        with _Call(self):
+            member = self._entered()
+            if member is not self._held or member.has_forfeited:
+                raise FencedMemberError(
+                    f"this member was removed from group {self.group_id!r}, or lost partitions after their records "
+                    "were delivered, and other members get those records: iterate again, and begin the transaction "
+                    "before you take records"
+                )
+            offsets = member.uncommitted(self._delivered(member))
+            return MemberOffsets(member, offsets) if offsets else None
+
+    def _end_transaction(self, committed: Mapping[Any, int] | None) -> None:
+        """Record the offsets that the transaction committed. With None it failed: deliver its records again."""
+        member, self._held = self._held, None
+        if member is None:
+            return
+        member.hold(False)
+        member.has_forfeited = False
+        if member is not self._member or not self._backend.is_open:
+            return
+        if committed is not None:
+            with contextlib.suppress(ClosedError, ConcurrentUseError), _Call(self):  # the commit stands anyway
+                member.record_commit(committed)
+                if self._in_flight is not None:
+                    self._in_flight.commit()
+            return
+        with _Call(self):
+            self._cut()
+            self._in_flight = None
+            member.rewind()
 
     # Workers
 
@@ -705,11 +577,80 @@ class ConsumerGroup(Generic[K, V]):
             until=until,
         )
 
-    def _opener(self) -> Callable[[], object]:
-        """A function with which a worker opens the first argument of this class."""
-        return self._engine.opener()
 
-    def _log_id_in_hand(self) -> int:
-        """The number by which all workers know the partition of the record in hand."""
-        assert self._in_flight is not None
-        return self._in_flight.log_id
+def _check_reading(until: object, max_records: int | None, timeout: float | None) -> None:
+    if until not in ("end", None):
+        raise ConfigError(f"until={until!r} is not valid: give 'end', or None to go on for ever")
+    if max_records is not None and (type(max_records) is not int or max_records < 0):
+        raise ConfigError(f"max_records={max_records!r} is not valid: pass an int, 0 or more, or None")
+    check_timeout(timeout)
+
+
+class _Listener:
+    """Passes a member's events to the group. It does not keep the group alive."""
+
+    def __init__(self, group: ConsumerGroup[Any, Any]) -> None:
+        self._group = weakref.ref(group)
+        self.has_callbacks = any((group._on_assigned, group._on_revoked, group._on_lost))
+        self.has_on_revoked = group._on_revoked is not None
+
+    def on_assigned(self, partitions: list[TopicPartition]) -> None:
+        if (group := self._group()) is not None and group._on_assigned is not None:
+            group._on_assigned(group, partitions)
+
+    def on_revoked(self, partitions: list[TopicPartition]) -> None:
+        if (group := self._group()) is not None and group._on_revoked is not None:
+            group._on_revoked(group, partitions)
+
+    def on_lost(self, partitions: list[TopicPartition]) -> None:
+        if (group := self._group()) is not None:
+            group._cut()
+            group._in_flight = None
+            if partitions and (callback := group._on_lost or group._on_revoked) is not None:
+                callback(group, partitions)
+
+    def interrupt(self) -> None:
+        if (group := self._group()) is not None:
+            group._cut()
+
+    def is_stopping(self) -> bool:
+        return (group := self._group()) is None or group._stops
+
+
+class _Call:
+    """One call on a group. It refuses a second thread, a forked child, a closed store, and a group not entered."""
+
+    __slots__ = ("_group", "_needs_member", "_patience")
+
+    def __init__(self, group: ConsumerGroup[Any, Any], needs_member: bool = True, patience: float = 0) -> None:
+        self._group = group
+        self._needs_member = needs_member
+        self._patience = patience
+
+    def __enter__(self) -> None:
+        group = self._group
+        group._refuse_forked()
+        if not group._backend.is_open:
+            group._backend.use()
+        if self._needs_member:
+            group._entered()
+        if not group._thread.acquire(blocking=False) and not self._stop_other_thread():
+            raise ConcurrentUseError(
+                f"another thread uses this member of group {group.group_id!r}: make one for each thread"
+            )
+
+    def _stop_other_thread(self) -> bool:
+        """For `close`: stop the thread that uses the group, and return whether it finished its call in time."""
+        if not self._patience:
+            return False
+        self._group.stop()
+        return self._group._thread.acquire(timeout=self._patience)
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        group = self._group
+        group._thread.release()
+        if kind in (AttributeError, KeyError, ValueError):  # a signal handler may have closed the group under the call
+            if not group._backend.is_open:
+                raise ClosedError("the store was closed meanwhile: open it again") from error
+            if group._member is None and self._needs_member:
+                raise ClosedError(f"group {group.group_id!r} was closed meanwhile: enter it again") from error

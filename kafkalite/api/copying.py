@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from kafkalite import config
-from kafkalite.api.store import Store, connect
+from kafkalite.api.connect import connect
+from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import StoreNotFoundError
 
 if TYPE_CHECKING:
@@ -49,13 +50,19 @@ def copy_topics(
     with contextlib.ExitStack() as stack:
         if not isinstance(source, Store):
             source = stack.enter_context(connect(source, create=False, read_only=True))
-        source._use()
-        names = matching(source._engine, patterns, left_out)
+        source._handle.use()
+        from_engine = engine_of(source, "copy_topics()")
+        names = matching(from_engine, patterns, left_out)
         if not isinstance(target, Store):
             target = stack.enter_context(_opened_or_created(target, source))
-        target._use_to_write()
+        target._handle.use_to_write()
         return copy(
-            source._engine, target._engine, names, append=append, progress=progress, abort_abandoned=abort_abandoned
+            from_engine,
+            engine_of(target, "copy_topics()"),
+            names,
+            append=append,
+            progress=progress,
+            abort_abandoned=abort_abandoned,
         )
 
 

@@ -10,15 +10,16 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast, final
 
+from kafkalite.backend import Commit
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.formats.records.native import NO_HEADERS
 from kafkalite.log import log
 from kafkalite.model import Record, RecordMetadata
 from kafkalite.storage.catalogue import TopicState
-from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import RawColumns
 from kafkalite.system import disk
-from kafkalite.system.clock import Deadline
+from kafkalite.system.clock import Deadline, check_timeout
 
 T = TypeVar("T")
 NO_OFFSET: Final = -1
@@ -63,6 +64,8 @@ class Delivery(Generic[T]):
         `timeout` is in seconds, None waits without end. Raises `KafkaTimeoutError`, `ForkedError`.
         """
         pending = self._pending
+        if timeout is not None:
+            check_timeout(timeout)
         if not pending.is_done:
             pending.wait(Deadline(timeout))
             if not pending.is_done:
@@ -129,7 +132,7 @@ class PendingBatch:
 
     __slots__ = (
         "_calls", "_deliver", "_places", "_seen", "append", "columns", "count", "error", "expires",
-        "has_callbacks", "has_headers", "is_done", "is_sealed", "is_settled", "log_id", "offset", "operation",
+        "has_callbacks", "has_headers", "is_done", "is_sealed", "is_settled", "log_id", "offsets", "operation",
         "partition", "queue", "queued_size", "rows", "size", "topic",
     )  # fmt: skip
 
@@ -150,13 +153,14 @@ class PendingBatch:
         self.queued_size = NOT_QUEUED
         self.has_headers = False
         self.append: Append | None = None
-        self.operation: Operation | None = None
+        self.operation: Commit | None = None
         self.is_sealed = False
         self.is_done = False
         self.is_settled = False
         """Whether the outcome is known. Differs from `is_done` with `acks=0`, where a delivery does not wait for it."""
         self.has_callbacks = False
-        self.offset = NO_OFFSET
+        self.offsets: Sequence[int] = ()
+        """The offset of each record, once they are committed and their offsets are known."""
         self.error: BaseException | None = None
         self._seen: set[int] = set()
         self._places: dict[int, int] | None = None
@@ -198,15 +202,15 @@ class PendingBatch:
 
     def outcome_of(self, token: object) -> RecordMetadata:
         place = self.place_of(token)
-        offset = self.offset + place if self.offset != NO_OFFSET else NO_OFFSET
+        offset = self.offsets[place] if self.offsets else NO_OFFSET
         timestamp = self.rows[place * ROW + 2]
         if self.append is not None and self.topic.settings["message_timestamp_type"] == "LogAppendTime":
             timestamp = self.append.batch.max_timestamp
         return RecordMetadata(self.topic.name, self.partition, offset, timestamp)
 
-    def settle(self, offset: int = NO_OFFSET, error: BaseException | None = None) -> None:
+    def settle(self, offsets: Sequence[int] = (), error: BaseException | None = None) -> None:
         """Set the outcome, and run the functions that wait for it."""
-        self.offset = offset
+        self.offsets = offsets
         self.error = error
         with _settling:
             self.is_settled = self.is_done = True
@@ -214,11 +218,11 @@ class PendingBatch:
         for call in calls or ():
             call()
 
-    def settle_moved(self, operation: Operation) -> None:
+    def settle_moved(self, operation: Commit) -> None:
         """It is committed, after its topic was repartitioned. If it was split, its records have no known place."""
         is_whole = len(operation.appends) == 1
         self.partition = self.topic.log_ids.index(operation.appends[0].log_id) if is_whole else UNKNOWN_PARTITION
-        self.settle(operation.offsets[0] if is_whole else NO_OFFSET)
+        self.settle(operation.offsets_of(0) if is_whole else ())
 
     def when_done(self, call: Callable[[], None]) -> None:
         with _settling:
@@ -293,10 +297,10 @@ class PendingGroup:
         """Offsets by partition, from the first record to the last."""
         ranges: dict[int, range] = {}
         for batch in self._batches:
-            if batch.offset == NO_OFFSET:  # acks=0: the offset is not known
+            if not batch.offsets:  # acks=0: the offset is not known
                 continue
-            start = ranges[batch.partition].start if batch.partition in ranges else batch.offset
-            ranges[batch.partition] = range(start, batch.offset + batch.count)
+            start = ranges[batch.partition].start if batch.partition in ranges else batch.offsets[0]
+            ranges[batch.partition] = range(start, batch.offsets[-1] + 1)
         return ranges
 
     def when_done(self, call: Callable[[], None]) -> None:

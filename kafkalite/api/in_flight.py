@@ -5,12 +5,13 @@ passes through `filterfalse(write, offsets)`: `write` stores each offset in the 
 so `filterfalse` yields the offset. Thus the offset is stored before the user gets the record, and no Python code runs.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from itertools import filterfalse, repeat
 from operator import length_hint
 from typing import Any, Final
 
-from kafkalite.local.read.iterators import RecordBatch
+from kafkalite.api.batches import RecordBatch
+from kafkalite.backend import Fetched
 from kafkalite.model import Record
 
 _new: Final[Callable[..., Any]] = tuple.__new__
@@ -20,10 +21,11 @@ Write = Callable[[int], None]
 class InFlight:
     """Records of one batch that are being handed out. The background thread may cut `offsets` short at any time."""
 
-    __slots__ = ("_stamps", "columns", "log_id", "offsets", "records", "start")
+    __slots__ = ("_stamps", "columns", "fetched", "offsets", "partition", "records", "start")
 
-    def __init__(self, log_id: int, batch: RecordBatch[Any, Any], write: Write) -> None:
-        self.log_id = log_id
+    def __init__(self, partition: Hashable, fetched: Fetched, batch: RecordBatch[Any, Any], write: Write) -> None:
+        self.partition = partition
+        self.fetched = fetched
         self.columns: Sequence[int] = batch.offsets
         self.start = self.columns[0]
         self.offsets = list(batch.offsets)
@@ -58,12 +60,13 @@ class InFlight:
 class InFlightBatch:
     """Records that are handed out together, and confirmed together by the next request."""
 
-    __slots__ = ("_start", "columns", "log_id")
+    __slots__ = ("_start", "columns", "fetched", "partition")
 
-    def __init__(self, log_id: int, offsets: Sequence[int]) -> None:
-        self.log_id = log_id
-        self.columns = offsets
-        self._start = offsets[0]
+    def __init__(self, partition: Hashable, fetched: Fetched) -> None:
+        self.partition = partition
+        self.fetched = fetched
+        self.columns = fetched.columns.offsets
+        self._start = self.columns[0]
 
     def position(self, *, confirms: bool) -> int:
         """The offset behind them, or without `confirms` the offset of the first."""

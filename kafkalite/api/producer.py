@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overloa
 
 from kafkalite.api.commit_queue import RETRY_SECONDS, CommitQueue
 from kafkalite.api.delivery import NOT_QUEUED, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
-from kafkalite.api.topic import Topic
+from kafkalite.api.handle import Handle
+from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.errors import (
     ClosedError,
     ConfigError,
@@ -39,14 +40,12 @@ from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.model import Headers, Raw, RecordMetadata
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.encoder import TopicEncoder, check_timestamp, header_size, header_tuple
-from kafkalite.storage.engine import Engine
 from kafkalite.system import background, clock
-from kafkalite.system.clock import Deadline
+from kafkalite.system.clock import Deadline, check_timeout
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.transaction import Transaction
-    from kafkalite.local.transactions.transactional_id import Identity
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -122,14 +121,15 @@ class Producer:
 
     def __init__(
         self,
-        engine: Engine,
+        handle: Handle,
         topics: "Callable[[str], Topic[bytes, Raw]]",
         settings: Mapping[str, Any],
-        identity: "Identity | None" = None,
         pace: Pace | None = None,
     ) -> None:
         self._pace = pace or Pace(self._linger_from_now, self._make_room, self._wait_for_memory)
-        self._engine = engine
+        self._handle = handle
+        self._backend = handle.backend
+        self._writer = handle.backend.writer(settings)
         self._topics = topics
         self.settings = dict(settings)
         self._linger: float = settings["linger_ms"] / 1000
@@ -139,9 +139,9 @@ class Producer:
         self._full_at = max(1, min(self._batch_size, MAX_BATCH_RECORDS * RECORD_OVERHEAD))
         self._handles: dict[str, Topic[bytes, Raw]] = {}
         self._closed = False
-        self._identity = identity
         self._begin()
-        engine.after_fork(self._begin)
+        self._backend.after_fork(self._begin)
+        handle.children.add(self)
 
     def _begin(self) -> None:
         """Start without batches and transactions: at first, and in a forked child."""
@@ -150,11 +150,13 @@ class Producer:
         self._buffers: dict[TopicState, _Buffer] = {}
         self._open_batches: dict[PendingBatch, _Buffer] = {}
         """All of them, in order: a producer may have sent to far more topics than it has open batches."""
-        self._queue = CommitQueue(self._engine, self.settings, lambda topic: self._buffers[topic].encoder)
+        self._queue = CommitQueue(
+            self._writer, self.settings, lambda topic: self._buffers[topic].encoder, is_remote=self._backend.is_remote
+        )
         self._is_due = False
 
     def __repr__(self) -> str:
-        return f"<Producer of {str(self._engine.place.path)!r}{', closed' if self._closed else ''}>"
+        return f"<Producer of {self._backend.location!r}{', closed' if self._closed else ''}>"
 
     def __enter__(self) -> Self:
         self._use()
@@ -164,8 +166,16 @@ class Producer:
         with noted_on(error, "closing the producer"):
             self.close()
 
+    def _claim(self) -> None:
+        """Claim the transactional id, if there is one."""
+        try:
+            self._writer.claim(self.settings["max_block_ms"] / 1000)
+        except BaseException:
+            self._closed = True
+            raise
+
     def _use(self) -> None:
-        if self._closed or not self._engine.is_open:
+        if self._closed or not self._backend.is_open:
             raise ClosedError("the producer is closed: make another with store.producer()")
 
     # Sending
@@ -222,8 +232,8 @@ class Producer:
             target.encoder.refuse_missing_key()
         now = _wall_ns() // 1_000_000 if timestamp_ms is None else check_timestamp(timestamp_ms)
         pairs = header_tuple(headers) if headers else None
-        if pairs or size > target.most:
-            self._check_size(target, size, pairs)
+        if pairs or size > target.most or not now:
+            self._check_record(target, size, now, pairs)
         if partition is not None:
             try:
                 target.buffer.topic.log_id(partition)
@@ -261,7 +271,7 @@ class Producer:
 
     def _log_ids(self, target: _SendTarget) -> Sequence[int] | None:
         """The logs of a topic's partitions. None when there are more of them, so that the partition is chosen again."""
-        log_ids = self._engine.current(target.buffer.topic).log_ids
+        log_ids = self._backend.topics.recent(target.buffer.topic).log_ids
         if not target.has_grown():
             return log_ids
         self._targets.clear()  # other handles of this topic share its open batches
@@ -271,13 +281,11 @@ class Producer:
         """The target for a topic handle or name; created on first use."""
         self._use()
         self._refuse_transactional()
-        handle = topic
+        handle: Any = topic
         if isinstance(topic, str):
             handle = self._handles.get(topic) or self._handles.setdefault(topic, self._topics(topic))
-        if not isinstance(handle, Topic):
-            raise ConfigError(f"topic={topic!r} is not valid: give a Topic or the name of one")
+        encoder = encoder_of(handle, self._backend)
         with self._queue.lock:
-            encoder = handle._encoder
             buffer = self._buffers.get(encoder.state) or self._buffers.setdefault(encoder.state, _Buffer(encoder))
             if len(self._targets) >= MAX_TARGETS:  # the program may create a handle for each record
                 self._targets.clear()
@@ -295,7 +303,8 @@ class Producer:
             self._handles.pop(topic, None)
         return self._target(topic)
 
-    def _check_size(self, target: _SendTarget, size: int, pairs: HeaderTuple | None) -> None:
+    def _check_record(self, target: _SendTarget, size: int, timestamp_ms: int, pairs: HeaderTuple | None) -> None:
+        self._writer.validate((timestamp_ms,), (pairs or (),), False)
         size += header_size(pairs or ()) - RECORD_OVERHEAD
         target.encoder.check_size(size)
         target.most = target.buffer.topic.settings["max_message_bytes"]
@@ -390,7 +399,7 @@ class Producer:
         """
         target = self._targets.get(topic) or self._target(topic)
         try:
-            self._engine.current(target.buffer.topic)
+            self._backend.topics.recent(target.buffer.topic)
         except UnknownTopicError:
             if isinstance(topic, str):  # the name may now belong to another topic
                 target = self._target_anew(topic)
@@ -403,7 +412,7 @@ class Producer:
         while True:
             taken = [None if stream is None else list(islice(stream, STREAM_RECORDS)) for stream in streams]
             if not taken[0]:
-                refuse_longer(taken[1:])
+                _refuse_longer(taken[1:])
                 break
             batches += self._send_columns(handle._encoder, buffer, taken, partition)
             self._pace.on_full()
@@ -415,6 +424,7 @@ class Producer:
         values, keys, headers, stamps = taken
         assert values is not None
         columns = encoder.columns(values, keys, headers, stamps)
+        self._writer.validate(columns.stamps or (), columns.headers or (), False)
         log_ids = buffer.topic.log_ids
         expires = clock.monotonic() + self._delivery_timeout
         batches: list[PendingBatch] = []
@@ -449,7 +459,7 @@ class Producer:
 
         self._use()
         return Transaction(
-            self._engine, self._topics, self.settings, group, self._identity,
+            self._handle, self._writer, self._topics, self.settings, group,
             on_begin=self._begin_transaction, on_end=self._end_transaction,
         )  # fmt: skip
 
@@ -472,9 +482,9 @@ class Producer:
     def _refuse_transactional(self) -> None:
         if self._transaction is not None:
             raise TransactionStateError("a transaction of this producer is open: send through it, or end it first")
-        if self._identity is not None:
+        if (name := self.settings["transactional_id"]) is not None:
             raise TransactionStateError(
-                f"a producer with transactional_id={self._identity.name!r} sends in transactions only: "
+                f"a producer with transactional_id={name!r} sends in transactions only: "
                 "with producer.transaction() as tx: tx.send(…)"
             )
 
@@ -490,7 +500,8 @@ class Producer:
     def _make_room(self) -> None:
         """Commit the sealed batches; wait while `buffer_memory` is full."""
         with suppress(InterruptedCallError):  # a signal handler is sending: the interrupted call commits this batch too
-            self._commit(Deadline(None))
+            if not self._queue.start():
+                self._commit(Deadline(None))
         self._wait_for_memory()
 
     def _has_room(self) -> bool:
@@ -538,11 +549,12 @@ class Producer:
     def _when_due(self) -> None:
         """The background thread's task. It keeps the producer alive while there are batches to commit."""
         self._is_due = False
-        if not self._engine.is_open:
+        if not self._backend.is_open:
             return
         try:
             self._seal_all()
-            self._commit(Deadline(None))
+            if not self._queue.start():
+                self._commit(Deadline(None))
         except Exception:
             self._linger_from_now(UNEXPECTED_RETRY_SECONDS)
             raise
@@ -552,6 +564,7 @@ class Producer:
     def flush(self, timeout: float | None = None) -> None:
         """Commit everything sent so far; raises `KafkaTimeoutError`. Deliveries, and `close`, report failures."""
         self._use()
+        check_timeout(timeout)
         self._flush(Deadline(timeout))
 
     def _flush(self, deadline: Deadline) -> None:
@@ -563,7 +576,7 @@ class Producer:
         return self._queue.is_interrupted()
 
     def __del__(self) -> None:
-        if not getattr(self, "_closed", True) and self._engine.is_open:
+        if not getattr(self, "_closed", True) and self._backend.is_open:
             warnings.warn(f"{self!r} was not closed: use `with`, or call close()", ResourceWarning, stacklevel=2)
 
     def _refuse_more(self) -> None:
@@ -584,7 +597,7 @@ class Producer:
     def _close(self, timeout: float) -> None:
         if self._closed:
             return
-        if not self._engine.is_open:
+        if not self._backend.is_open:
             self._closed = True
             return
         if self._transaction is not None:
@@ -595,6 +608,7 @@ class Producer:
         finally:
             self._refuse_more()
         self._flush(deadline)  # what callbacks and other threads sent meanwhile; from now on `send` raises
+        self._writer.close()
         failures = tuple(failure for batch in self._queue.failed for failure in batch.failures())
         if failures:
             shown = "; ".join(dict.fromkeys(str(error) for _, error in failures[:SHOWN_FAILURES]))
@@ -605,7 +619,7 @@ class Producer:
             raise DeliveryError(f"{summary}: {shown}", failures)
 
 
-def refuse_longer(columns: Sequence[list[Any] | None]) -> None:
+def _refuse_longer(columns: Sequence[list[Any] | None]) -> None:
     """Raise `ConfigError` if other columns have more entries than there are values."""
     if any(columns):
         raise ConfigError("keys=, headers= or timestamps_ms= has more entries than there are values: give one for each")

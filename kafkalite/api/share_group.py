@@ -71,6 +71,10 @@ class ShareGroup(Generic[K, V]):
         self._is_entered = False
         self._closed = False
 
+    @property
+    def _backend(self) -> Any:
+        return self._store._backend  # type: ignore[attr-defined]
+
     def __repr__(self) -> str:
         path = str(self._member.engine.place.path)
         return f"<ShareGroup {self.group_id!r} of {path!r}{', closed' if self._closed else ''}>"

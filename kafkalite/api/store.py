@@ -1,25 +1,29 @@
-"""Store: one open store, and `connect`, which opens it.
+"""Store: an open store or a connection to a cluster.
 
-It is thin: it checks arguments, creates topics and producers that share the engine, and closes them at the end.
+It validates arguments, creates the objects that share its backend, and closes them with itself. Groups and maintenance
+take as long to import as everything else, so methods import them on first use.
 """
 
+# ruff: noqa: PLC0415
+
 import atexit
-import base64
 import contextlib
-import copy
 import os
 import re
 import threading
 import warnings
 import weakref
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, overload
 
-from kafkalite import config
+from kafkalite import config as config_table
+from kafkalite.api.batches import Batches
+from kafkalite.api.handle import Closable, Handle
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
-from kafkalite.api.topic import Topic
+from kafkalite.api.topic import Topic, encoder_of
+from kafkalite.backend import Backend, Reader
 from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
 from kafkalite.errors import (
     ConfigError,
@@ -29,83 +33,32 @@ from kafkalite.errors import (
     missing_extra,
     noted_on,
 )
-from kafkalite.formats.serde import BatchSerde, Serde, resolve, resolve_key
-from kafkalite.local.cleaning import keep_clean
-from kafkalite.local.read.iterators import Batches, BatchIterator, Source, records
+from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.model import Acl, Durability, Position, Raw, Record, TopicPartition, Until
 from kafkalite.storage.catalogue import TopicState, check_name, check_partitions
-from kafkalite.storage.engine import Engine, open_engine
-from kafkalite.storage.handle import StoreHandle
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.offsets import check_offset, check_partition
 from kafkalite.storage.schedule import cleaner_of
-from kafkalite.system import background, disk, permissions
+from kafkalite.system import background
+from kafkalite.system.clock import check_timeout
 from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:  # imported when first used, with the groups: half of what this package's import would cost
     from kafkalite.api.consumer_group import Callback, ConsumerGroup
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
-    from kafkalite.local.transactions.transactional_id import Identity
     from kafkalite.model import GroupInfo
     from kafkalite.storage.maintenance.backup import BackupReport
     from kafkalite.storage.maintenance.check import Report
     from kafkalite.storage.maintenance.cleaner import CompactReport
     from kafkalite.storage.maintenance.salvage import Progress
-    from kafkalite.storage.maintenance.stats import PartitionStats, PartitionWatch, Stats
+    from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 EXIT_TIMEOUT: Final = 10.0
-CLUSTER: Final = "kafka://"
-"""What the address of a Kafka cluster begins with."""
 _open_stores: "weakref.WeakSet[Store]" = weakref.WeakSet()
-
-
-def connect(
-    target: str | os.PathLike[str],
-    *,
-    durability: Durability | None = None,
-    create: bool = True,
-    read_only: bool = False,
-    config: ConfigMapping | None = None,
-    **settings: Unpack[StoreSettings],
-) -> "Store":
-    """Open a store; create it if it is missing, unless `create=False`.
-
-    A store is a file, a directory, `":memory:"`, or a Kafka cluster.
-
-    `target`: an existing directory, or a path that ends in a separator or has no suffix, is a directory store; a path
-    with a suffix ("shop.klite") is a single file. `":memory:"` is a private store that is deleted when it is closed.
-    `"kafka://host:9092"`, or several hosts with commas, is a cluster, for which `config` takes TLS and SASL.
-
-    `durability` belongs to the store, not to this handle. "commit" is a new store's default: acknowledged records are
-    on the disk, and no reader sees a record that a power cut could remove. With "interval", the crash of a process
-    loses nothing, and a power cut at most the last `flush_interval_ms`. With "none", the store is flushed when it is
-    closed. The other settings also belong to the store, in Kafka's units.
-
-    Raises `StoreNotFoundError`, `NotAStoreError`, `StoreSettingsError`, `StorePermissionError`, `StoreVersionError`,
-    `StoreLocationError`, `CorruptRecordError`, `ConfigError`; for a cluster `KafkaTimeoutError`, `AuthenticationError`.
-    """
-    if isinstance(target, str) and target.startswith(CLUSTER):
-        from kafkalite.remote.store import connect_to_cluster  # noqa: PLC0415  (needs an extra)
-
-        return connect_to_cluster(target, durability, settings, config, read_only=read_only)
-    found = given_store_settings(durability, settings, config)
-    if target == ":memory:":
-        return Store(_opened(_private_directory(), found), is_private=True)
-    return Store(_opened(os.fspath(target), found, create=create, read_only=read_only), read_only=read_only)
-
-
-def _opened(path: str | Path, settings: dict[str, Any], *, create: bool = True, read_only: bool = False) -> Engine:
-    durability = settings.pop("durability", None)
-    engine = open_engine(path, create=create, read_only=read_only, durability=durability, settings=settings)
-    try:
-        if not read_only:
-            keep_clean(engine)
-    except BaseException:
-        engine.close()
-        raise
-    return engine
 
 
 def given_store_settings(
@@ -113,39 +66,37 @@ def given_store_settings(
 ) -> dict[str, Any]:
     """Check a caller's settings of a store."""
     wanted = dict(settings) | ({} if durability is None else {"durability": durability})
-    return config.given("store", wanted, dotted)
+    return config_table.given("store", wanted, dotted)
 
 
-def _private_directory() -> Path:
-    import tempfile  # noqa: PLC0415  (rarely used, and not cheap to import)
-
-    shared_memory = Path("/dev/shm")  # noqa: S108  (a private directory is made in it)
-    base = shared_memory if shared_memory.is_dir() and disk.may_write(shared_memory) else None
-    return Path(tempfile.mkdtemp(prefix="kafkalite-", dir=base))
-
-
-class Store(StoreHandle):
+class Store:
     """An open store, from `kafkalite.connect`; a context manager. Threads may share it.
 
     All stores that a process opens at one path share an engine. Closing a store closes what it created. It works in a
     forked child, and can be pickled (path and serdes) for a spawned one.
     """
 
-    def __init__(self, engine: Engine, *, read_only: bool = False, is_private: bool = False) -> None:
+    def __init__(self, backend: Backend, *, read_only: bool = False) -> None:
         self._is_owned = True
-        self._private_pid = disk.process_id() if is_private else None
-        self._made: weakref.WeakSet[Any] = weakref.WeakSet()
-        """What is closed with the store: producers, transactions, groups, servers."""
-        self._identities: dict[str, Identity] = {}
-        self._watch: PartitionWatch | None = None
-        super().__init__(engine, read_only=read_only)
+        self._backend = backend
+        self._handle = Handle(backend, read_only=read_only)
         _open_stores.add(self)
 
     def __repr__(self) -> str:
-        return f"<Store {self._name!r}{', closed' if self._closed else ''}>"
+        return f"<Store {self.location!r}{', closed' if self._handle.is_closed else ''}>"
+
+    @property
+    def location(self) -> str:
+        """The store's path or URL."""
+        return self._backend.location
+
+    @property
+    def path(self) -> Path:
+        """The store's file or directory. Raises `UnsupportedError` for a `kafka://` connection."""
+        return self._backend.engine("path").place.path
 
     def __enter__(self) -> Self:
-        self._use()
+        self._handle.use()
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -153,7 +104,7 @@ class Store(StoreHandle):
             self.close()
 
     def __del__(self) -> None:
-        if not getattr(self, "_closed", True):
+        if hasattr(self, "_handle") and not self._handle.is_closed:
             background.after(0, self.close)  # not here: the garbage collector may have interrupted a commit
             if self._is_owned:
                 warnings.warn(
@@ -161,7 +112,7 @@ class Store(StoreHandle):
                 )
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _unpickled, (str(self.path), self._read_only)
+        return _unpickled, (self._backend.opener(), self._handle.read_only)
 
     # Topics
 
@@ -227,56 +178,60 @@ class Store(StoreHandle):
         existing topic's. `key` and `value` are types or serdes of this handle. Raises `InvalidTopicError`,
         `InvalidPartitionsError`, `TopicSettingsError`, `UnknownTopicError`, `ConfigError`.
         """
-        self._use()
+        self._handle.use()
         check_name(name)
-        wanted = given_topic_settings(settings, config)
+        wanted = config_table.given("topic", settings, config)
         key_serde, value_serde = resolve_key(key), resolve(value)
         if partitions is not None:
             check_partitions(partitions)
+        topics = self._backend.topics
+        topics.validate(wanted)
         try:
-            state = self._engine.topic(name)
+            state = topics.get(name)
         except UnknownTopicError:
-            if not create or self._read_only:
+            if not create or self._handle.read_only:
                 raise
-            state = self._engine.create_topic(name, partitions, wanted)
+            config_table.check_topic(wanted)
+            state = topics.create(name, partitions, wanted)
         _compare_settings(state, wanted)
         if partitions is not None:
-            if not self._read_only:
-                self._engine.choose_partitions(state, partitions)
+            if not self._handle.read_only:
+                topics.choose_partitions(state, partitions)
             _compare_partitions(state, partitions)
-        return self._topic_of(state, key_serde, value_serde)
-
-    def _topic_of(self, state: TopicState, key: BatchSerde[Any], value: BatchSerde[Any]) -> Topic[Any, Any]:
-        """A handle for a topic."""
-        return Topic(self, state, key, value)
+        return Topic(self, state, key_serde, value_serde)
 
     def topics(self) -> list[str]:
         """The names of all topics, sorted, without internal ones."""
-        self._use()
-        return self._engine.topic_names()
+        self._handle.use()
+        return self._backend.topics.names()
 
     def delete_topic(self, name: str) -> None:
         """Delete a topic and all its records, for everybody; raises `UnknownTopicError`."""
-        self._use_to_write()
+        self._handle.use_to_write()
         check_name(name)
-        from kafkalite.local.groups.admin import forget_topic  # noqa: PLC0415  (as above)
-
-        topic_id = self._engine.topic(name).topic_id
-        self._engine.delete_topic(name, lambda transaction: forget_topic(transaction, name, topic_id))
-        cleaner_of(self._engine).free_space()
+        self._backend.topics.delete(name)
 
     def read(
         self, topics: Sequence[str | Topic[Any, Any]], *, start: Position = "earliest", until: Until = "end"
     ) -> Iterator[Record[Any, Any]]:
         """Records of several topics, without a group; like `Topic.read`. Topics given by name have bytes as values."""
-        self._use()
+        return Batches[Any, Any](self._reader(topics, start, until), self).records()
+
+    def _reader(
+        self, topics: Sequence[str | Topic[Any, Any]], start: Position, until: Until, wait: Wait | None = None
+    ) -> Reader:
+        self._handle.use()
         if isinstance(topics, str | bytes | Topic):
             raise ConfigError(f"topics={topics!r} is a single topic: give [{topics!r}]")
-        handles = [one if isinstance(one, Topic) else self.topic(one, create=False) for one in topics]
-        return records(self._batches([topic._source(None, None, start, until) for topic in handles], until))
+        sources = [self._own_topic(one)._source(None, None, start, until) for one in topics]
+        return self._backend.reader(sources, follow=until is None, wait=wait)
 
-    def _batches(self, sources: Sequence[Source], until: Until) -> Batches[Any, Any]:
-        return BatchIterator(self._engine, sources, follow=until is None, store=self)
+    def _own_topic(self, topic: str | Topic[Any, Any]) -> Topic[Any, Any]:
+        """Return an existing topic of this store, given its name or a handle."""
+        if isinstance(topic, str):
+            return self.topic(topic, create=False)
+        encoder_of(topic, self._backend)  # raises ConfigError
+        return topic
 
     def sql(
         self,
@@ -300,9 +255,9 @@ class Store(StoreHandle):
         how to read their records; others are read as JSON. Raises `QueryError`, and `UnsupportedError` for a statement
         that writes, and without the extra `sql`.
         """
-        self._use()
+        self._handle.use()
         try:
-            from kafkalite.sql.query import run  # noqa: PLC0415  (it needs the extra)
+            from kafkalite.sql.query import run
         except ModuleNotFoundError as error:
             raise UnsupportedError(missing_extra("SQL", "sql", error)) from error
         return QueryResult(run(self, query, parameters, topics))
@@ -311,102 +266,83 @@ class Store(StoreHandle):
 
     def users(self) -> list[str]:
         """The names of the users who may log in at a server of this store (`kafkalite.serve`), sorted."""
-        from kafkalite.storage.users import user_names  # noqa: PLC0415  (as above)
-
-        self._use()
-        return user_names(self._engine)
+        self._handle.use()
+        return self._backend.admin.users()
 
     def add_user(self, name: str, password: str) -> None:
         """Add a user, or change the password of the one who has this name. The store does not keep the password itself,
         only what it takes to check it. Raises `ConfigError`.
         """
-        from kafkalite.storage.users import add_user  # noqa: PLC0415  (as above)
+        from kafkalite.storage.users import check_password, check_user_name
 
-        self._use_to_write()
-        add_user(self._engine, name, password)
+        self._handle.use_to_write()
+        check_user_name(name)
+        check_password(name, password)
+        self._backend.admin.add_user(name, password)
 
     def delete_user(self, name: str) -> None:
         """Delete a user. A client that has logged in with this name stays until it disconnects, or until its login ends
         (`connections_max_reauth_ms`). Raises `ConfigError`.
         """
-        from kafkalite.storage.users import delete_user  # noqa: PLC0415  (as above)
+        from kafkalite.storage.users import check_user_name
 
-        self._use_to_write()
-        delete_user(self._engine, name)
+        self._handle.use_to_write()
+        check_user_name(name)
+        self._backend.admin.delete_user(name)
 
     # ACLs
 
     def acls(self) -> list[Acl]:
         """What the users of a server of this store may do, sorted by resource."""
-        from kafkalite.storage.acls import acls_of  # noqa: PLC0415  (as above)
-
-        self._use()
-        return acls_of(self._engine)
+        self._handle.use()
+        return self._backend.admin.acls()
 
     def add_acls(self, *acls: Acl) -> None:
         """Add ACLs, all or none; those that exist stay. They count at once. From the first one on, a client may do only
         what an ACL allows, and not everything as before. Programs that open the store itself are not restricted. Raises
         `ConfigError`.
         """
-        from kafkalite.storage.acls import add_acls  # noqa: PLC0415  (as above)
-
-        self._use_to_write()
-        add_acls(self._engine, acls)
+        self._handle.use_to_write()
+        self._backend.admin.add_acls(_checked_acls(acls))
 
     def delete_acls(self, *acls: Acl) -> None:
         """Delete ACLs, all at once; those that do not exist are ignored. Without any ACL, clients may do nothing."""
-        from kafkalite.storage.acls import delete_acls  # noqa: PLC0415  (as above)
-
-        self._use_to_write()
-        delete_acls(self._engine, frozenset(acls).__contains__)
+        self._handle.use_to_write()
+        self._backend.admin.delete_acls(_checked_acls(acls))
 
     def clear_acls(self) -> None:
         """Delete all ACLs, and let every client do everything again."""
-        from kafkalite.storage.acls import clear_acls  # noqa: PLC0415  (as above)
-
-        self._use_to_write()
-        clear_acls(self._engine)
+        self._handle.use_to_write()
+        self._backend.admin.clear_acls()
 
     # Producers
 
     def producer(self, *, config: ConfigMapping | None = None, **settings: Unpack[ProducerSettings]) -> Producer:
         """A producer with Kafka's settings; use it as a context manager. Raises `ConfigError`."""
-        self._use_to_write()
-        found = resolve_producer(settings, config)
-        name = found["transactional_id"]
-        identity = None if name is None else self._identity(name)
-        if identity is not None:
-            identity.claim(found["max_block_ms"] / 1000)
-        producer = Producer(self._engine, self._known_topic, found, identity)
-        self._made.add(producer)
+        self._handle.use_to_write()
+        producer = Producer(self._handle, self._own_topic, producer_settings(settings, config))
+        producer._claim()
         return producer
-
-    def _identity(self, transactional_id: str) -> "Identity":
-        """This handle's claim of a transactional id. It is kept until another producer claims the id."""
-        from kafkalite.local.transactions.transactional_id import identity_of  # noqa: PLC0415  (as above)
-
-        return identity_of(self._engine, transactional_id, self._identities)
 
     def transaction(self, group: "ConsumerGroup[Any, Any] | None" = None) -> "Transaction":
         """Like `Producer.transaction`, without a producer. Any number of them may be open at once."""
-        from kafkalite.api.transaction import Transaction  # noqa: PLC0415  (as above)
+        from kafkalite.api.transaction import Transaction
 
-        self._use_to_write()
-        transaction = Transaction(self._engine, self._known_topic, config.defaults("producer"), group)
-        self._made.add(transaction)
+        self._handle.use_to_write()
+        transaction = Transaction(
+            self._handle, self._handle.writer, self._own_topic, config_table.defaults("producer"), group
+        )
+        self._handle.children.add(transaction)
         return transaction
-
-    def _known_topic(self, name: str) -> Topic[bytes, Raw]:
-        return self.topic(name, create=False)
 
     # Groups
 
     def groups(self, *names: str) -> "list[GroupInfo]":
         """These groups, or all by name: type, state, members, partitions and lag. Raises `GroupNotFoundError`."""
-        from kafkalite.local.groups.admin import describe_group, list_groups  # noqa: PLC0415  (as above)
-
-        self._use()
-        return [describe_group(self, name) for name in names] if names else list_groups(self)
+        self._handle.use()
+        for name in names:
+            _check_group_id(name)
+        return self._backend.admin.groups(names)
 
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Set the committed offsets of a group without members, in one commit: the *next* ones, where it continues.
@@ -415,17 +351,26 @@ class Store(StoreHandle):
         `GroupNotEmptyError`, `UnknownTopicError`, `UnknownPartitionError`, `OffsetOutOfRangeError`,
         `InvalidGroupIdError`.
         """
-        from kafkalite.local.groups.admin import alter_offsets  # noqa: PLC0415  (as above)
-
-        self._use_to_write()
-        alter_offsets(self, group_id, offsets)
+        self._handle.use_to_write()
+        _check_group_id(group_id)
+        if not isinstance(offsets, Mapping):
+            raise ConfigError(f"offsets={offsets!r} is not valid: pass a mapping of TopicPartition to offset")
+        wanted = {check_partition(partition): offset for partition, offset in offsets.items()}
+        for name in dict.fromkeys(partition.topic for partition in wanted):
+            topic = self._own_topic(name)._state
+            numbers = [number for other, number in wanted if other == name]
+            for number in numbers:
+                topic.log_id(number)  # raises UnknownPartitionError
+            for number, bounds in self._backend.topics.bounds(topic, numbers).items():
+                partition = TopicPartition(name, number)
+                check_offset(partition, wanted[partition], *bounds)
+        self._backend.admin.alter_offsets(group_id, wanted)
 
     def delete_group(self, group_id: str) -> None:
         """Delete a group without members, and its offsets; raises `GroupNotFoundError`, `GroupNotEmptyError`."""
-        from kafkalite.local.groups.admin import delete_group  # noqa: PLC0415  (as above)
-
-        self._use_to_write()
-        delete_group(self, group_id)
+        self._handle.use_to_write()
+        _check_group_id(group_id)
+        self._backend.admin.delete_group(group_id)
 
     @overload
     def consumer_group(
@@ -496,19 +441,13 @@ class Store(StoreHandle):
         types for these). The member's thread calls the callbacks with the group and partitions. Raises
         `InvalidGroupIdError`, `ConfigError`; entering raises `UnknownTopicError`.
         """
-        from kafkalite.local.groups.subscription import given_group_settings, subscription  # noqa: PLC0415
+        from kafkalite.api.consumer_group import ConsumerGroup
+        from kafkalite.api.subscription import given_group_settings, subscription
 
-        self._use_to_write()
+        self._handle.use_to_write()
         found = given_group_settings(settings, config)
         wanted = subscription(topics, resolve_key(key), resolve(value))
-        group = self._group_of(group_id, wanted, found, (on_assigned, on_revoked, on_lost))
-        self._made.add(group)
-        return group
-
-    def _group_of(self, *given: Any, wait: Wait | None = None) -> "ConsumerGroup[Any, Any]":
-        from kafkalite.api.consumer_group import ConsumerGroup  # noqa: PLC0415  (as above)
-
-        return ConsumerGroup(self._engine, *given, store=self, wait=wait)
+        return ConsumerGroup(self, group_id, wanted, found, (on_assigned, on_revoked, on_lost))
 
     @overload
     def share_group(
@@ -555,24 +494,25 @@ class Store(StoreHandle):
         after `max_delivery_count` deliveries; it then goes to the topic `dead_letter`, if there is one. A group begins
         with the first record. Topics given by name have bytes as values. Raises `ConfigError`, `UnknownTopicError`.
         """
-        from kafkalite.api.share_group import ShareGroup  # noqa: PLC0415  (as above)
-        from kafkalite.local.share_groups.member import ShareSource  # noqa: PLC0415
+        from kafkalite.api.share_group import ShareGroup
+        from kafkalite.api.workers.pool import run_share_group
+        from kafkalite.local.share_groups.member import ShareSource
 
-        self._use_to_write()
+        self._handle.use_to_write()
         wanted = [topics] if isinstance(topics, str | Topic) else topics
         handles = [one if isinstance(one, Topic) else self.topic(one, create=False) for one in wanted]
         letters = self.topic(dead_letter, create=False) if isinstance(dead_letter, str) else dead_letter
         group: ShareGroup[Any, Any] = ShareGroup(
-            self._engine,
+            self._backend.engine("share_group()"),
             group_id,
             [ShareSource(topic._state, topic.key_serde, topic.value_serde) for topic in handles],
             max_delivery_count=max_delivery_count,
             acquire_timeout_ms=acquire_timeout_ms,
             dead_letter=None if letters is None else letters._state,
             store=self,
-            run_workers=_run_share_group,
+            run_workers=run_share_group,
         )
-        self._made.add(group)
+        self._handle.children.add(group)
         return group
 
     # The store as a whole
@@ -588,29 +528,23 @@ class Store(StoreHandle):
 
         If `durability` changes to "commit", everything is flushed before the change takes effect.
         """
-        self._use_to_write()
+        self._handle.use_to_write()
         found = given_store_settings(durability, settings, config)
         if not found:
             raise ConfigError('alter() was given no setting: name at least one, such as durability="commit"')
-        self._engine.alter(found)
-        keep_clean(self._engine)
+        self._backend.admin.alter(found)
 
     @property
     def settings(self) -> Mapping[str, Any]:
         """The store's current settings, including `durability`."""
-        self._use()
-        return self._engine.settings()
+        self._handle.use()
+        return self._backend.admin.settings()
 
     @property
     def cluster_id(self) -> str:
         """Kafka's cluster id, which clients of a served store see. A backup of the store has the same one."""
-        self._use()
-        return base64.urlsafe_b64encode(self._engine.journal.store_id).decode().rstrip("=")
-
-    @property
-    def location(self) -> str:
-        """The store's path or URL."""
-        return self._name
+        self._handle.use()
+        return self._backend.admin.cluster_id()
 
     def ping(self) -> None:
         """Check that the store is still at its location.
@@ -618,39 +552,34 @@ class Store(StoreHandle):
         Raises:
             StoreGoneError: The store was deleted, moved, or replaced by a backup. Connect again.
         """
-        self._use()
-        self._engine.refuse_replaced()
+        self._handle.use()
+        self._backend.admin.ping()
 
     def flush(self, timeout: float | None = 60.0) -> None:
         """Return when everything committed so far is on the disk; raises `StoreFailedError`."""
-        self._use()
-        self._engine.flush(timeout)
+        self._handle.use()
+        check_timeout(timeout)
+        self._backend.admin.flush(timeout)
 
     def stats(self) -> "Stats":
         """Current figures of the store: its contents, and what all processes together did with it."""
-        self._use()
-        from kafkalite.storage.maintenance.stats import gather  # noqa: PLC0415  (rarely used, and not cheap to import)
-
-        return gather(self._engine)
+        self._handle.use()
+        return self._backend.admin.stats()
 
     def partition_stats(self) -> "list[PartitionStats]":
         """Return the offsets and sizes of all partitions. After the first call, only new batches are counted."""
-        from kafkalite.storage.maintenance.stats import PartitionWatch  # noqa: PLC0415  (as above)
-
-        watch = copy.copy(self._watch) or PartitionWatch(weakref.proxy(self))  # a copy, so threads need no lock
-        partitions = watch.look()
-        self._watch = watch
-        return partitions
+        self._handle.use()
+        return self._backend.admin.partition_stats()
 
     def check(self, *, progress: "Progress | None" = None) -> "Report":
         """Read the whole journal and compare the index with it; see `report.ok`, `print(report)`.
 
         Others may continue to write. This thread calls `progress` with the bytes done and the bytes in all.
         """
-        self._use()
-        from kafkalite.storage.maintenance.check import check_open_store  # noqa: PLC0415  (as above)
+        self._handle.use()
+        from kafkalite.storage.maintenance.check import check_open_store
 
-        return check_open_store(self._engine, progress)
+        return check_open_store(self._backend.engine("check()"), progress)
 
     def backup(self, path: str | os.PathLike[str], *, progress: "Progress | None" = None) -> "BackupReport":
         """Copy the whole store to `path`, which must not exist, while any number of processes write.
@@ -668,10 +597,10 @@ class Store(StoreHandle):
         is missing or cut, `StoreFailedError`, `ConfigError`, `ClosedError`. It does not verify the records: call
         `check()` on the backup.
         """
-        self._use()
-        from kafkalite.storage.maintenance.backup import backup  # noqa: PLC0415  (as above)
+        self._handle.use()
+        from kafkalite.storage.maintenance.backup import backup
 
-        return backup(self._engine, path, progress)
+        return backup(self._backend.engine("backup()"), path, progress)
 
     def compact(self, *, progress: "Progress | None" = None) -> "CompactReport":
         """Clean the store now: remove old records as topics say, keep the latest record of each key in compacted ones,
@@ -682,8 +611,8 @@ class Store(StoreHandle):
         (`.superseded`), `.freed_bytes`, `.problems`. Raises `StoreBusyError` while another process cleans, checks or
         backs up the store, `StoreFullError`, `StoreFailedError`, `StorePermissionError`, `ClosedError`.
         """
-        self._use_to_write()
-        return cleaner_of(self._engine).clean(is_asked=True, progress=progress)
+        self._handle.use_to_write()
+        return cleaner_of(self._backend.engine("compact()")).clean(is_asked=True, progress=progress)
 
     def close(self) -> None:
         """Flush the store's producers and close it. Idempotent. Raises what could not be delivered or flushed.
@@ -691,47 +620,29 @@ class Store(StoreHandle):
         In a signal handler that interrupts a call of this store, this returns at once: a thread closes the store when
         the interrupted call has ended, and Python waits for that thread before it exits.
         """
-        if self._closed:
+        handle = self._handle
+        if handle.is_closed:
             return
-        with_locks = [made for made in self._made if hasattr(made, "_is_interrupted")]
-        if self._engine.is_interrupted() or any(made._is_interrupted() for made in with_locks):
+        checks = [getattr(child, "_is_interrupted", bool) for child in handle.children]
+        if self._backend.is_interrupted() or any(is_interrupted() for is_interrupted in checks):
             threading.Thread(target=self.close, name="kafkalite-close").start()
             return
-        self._closed = True
+        handle.is_closed = True
         _open_stores.discard(self)
         with contextlib.ExitStack() as stack:
-            if self._private_pid is not None:
-                stack.callback(self._remove_private)
-            stack.callback(self._engine.close)
+            stack.callback(self._backend.close)
+            stack.callback(handle.writer.close)
             # Groups are closed first: their callbacks may use producers, and no transaction has to rewind them then.
-            for made in sorted(self._made, key=lambda made: hasattr(made, "group_id")):
-                stack.callback(made.close)
+            for child in sorted(handle.children, key=lambda child: hasattr(child, "group_id")):
+                stack.callback(child.close)
 
     def copy_permissions(self, source: "Store") -> None:
         """Set the mode, group and owner of this store's files to those of `source`, before copying its records here.
 
         Does nothing unless both stores are files or directories.
         """
-        self._use_to_write()
-        if all(isinstance(one._engine, Engine) and one._private_pid is None for one in (self, source)):
-            permissions.correct(self.path, source._engine.here().access())
-            self._engine.place.correct_access(self._engine.place.access())
-
-    def _remove_private(self) -> None:
-        import shutil  # noqa: PLC0415  (rarely used)
-
-        if self._private_pid == disk.process_id():
-            shutil.rmtree(self.path, ignore_errors=True)
-
-
-def given_topic_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
-    """Check a caller's settings of a topic."""
-    return config.given("topic", settings, dotted)
-
-
-def resolve_producer(settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
-    """All settings of a producer: the defaults, replaced by the caller's."""
-    return config.resolved("producer", settings, dotted)
+        self._handle.use_to_write()
+        self._backend.copy_permissions(source._backend)
 
 
 def _compare_partitions(state: TopicState, partitions: int) -> None:
@@ -752,15 +663,34 @@ def _compare_settings(state: TopicState, wanted: Mapping[str, Any]) -> None:
             )
 
 
-def _run_share_group(*given: Any, **settings: Any) -> None:
-    """What `ShareGroup.run` calls."""
-    from kafkalite.api.workers.pool import run_share_group  # noqa: PLC0415  (as above)
+def producer_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
+    """Validate a producer's settings, and add the defaults."""
+    found = config_table.resolved("producer", settings, dotted)
+    if found["transactional_id"] is not None:
+        from kafkalite.formats.schemas.internal_records import check_transactional_id
 
-    run_share_group(*given, **settings)
+        check_transactional_id(found["transactional_id"])
+    return found
 
 
-def _unpickled(path: str, read_only: bool) -> Store:
-    store = connect(path if Path(path).suffix else path + os.sep, create=False, read_only=read_only)
+def _check_group_id(group_id: str) -> None:
+    from kafkalite.formats.schemas.internal_records import check_group_id
+
+    check_group_id(group_id)
+
+
+def _checked_acls(acls: Sequence[Acl]) -> Sequence[Acl]:
+    from kafkalite.storage.acls import check_acl
+
+    for acl in acls:
+        if not isinstance(acl, Acl) or not all(isinstance(field, str) for field in acl):
+            raise ConfigError(f"{acl!r} is not an ACL: pass Acl(principal, operation, resource_type, resource_name)")
+        check_acl(acl)
+    return acls
+
+
+def _unpickled(opener: Callable[[], Backend], read_only: bool) -> Store:
+    store = Store(opener(), read_only=read_only)
     store._is_owned = False  # unpickled with another object, which closes it
     return store
 
@@ -774,16 +704,16 @@ def _close_all() -> None:
     background.finish(EXIT_TIMEOUT)  # the thread may be closing a store that was dropped just before
 
 
-def engine_of(store: Store) -> Engine:
-    """Return the engine of a local store, for the packages that serve or replicate it."""
-    return store._engine
+def engine_of(store: Store, operation: str = "this operation") -> Engine:
+    """Return the engine of a local store, for an operation on its files. Raises `UnsupportedError` for `kafka://`."""
+    return store._backend.engine(operation)
 
 
 def check_writable(store: Store) -> None:
     """Raise `ClosedError` if the store is closed, or `StorePermissionError` if it is read-only."""
-    store._use_to_write()
+    store._handle.use_to_write()
 
 
-def close_with(store: Store, resource: object) -> None:
+def close_with(store: Store, resource: Closable) -> None:
     """Call `resource.close()` when the store is closed. The store keeps only a weak reference."""
-    store._made.add(resource)
+    store._handle.children.add(resource)

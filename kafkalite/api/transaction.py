@@ -1,8 +1,7 @@
 """Transactions: records for any number of topics, and a group's offsets, that are committed atomically.
 
-This process buffers what is sent. At the end of the block, one commit writes all batches, the offsets of what the group
-handed out (`__consumer_offsets`), and the state of the transactional id (`__transaction_state`). So there are no
-markers to write or to wait for: the transactional bit of the batches is clear, and no reader ever sees a part.
+This process buffers what is sent, on every backend. At the end of the block, the writer commits the batches and the
+offsets together.
 
     OPEN  --commit-->  COMMITTED                      the block's end, `commit()`
           --abort--->  ABORTED                        an exception, `abort()`, or the producer or store was closed
@@ -11,25 +10,16 @@ markers to write or to wait for: the transactional bit of the batches is clear, 
           --commit-->  OPEN                           `commit()` timed out before the store was free
 
 Every other end than COMMITTED rewinds the group to the offsets that the store has committed.
-
-The batches have no sequences. Sequences detect what is sent twice, and nothing here is: an operation knows whether it
-was appended (`Operation.is_done`). If the wait ended while another thread was committing the operation, the transaction
-withdraws it: from then on the operation refuses to run. An empty commit behind it then tells which came first
-(`_withdraw`).
-
-With a *transactional id* (`transactional_id`) each commit checks under WRITE who claimed the id last. An older claimant
-is fenced.
 """
 
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
-from itertools import repeat
+from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
 
 from kafkalite.api.delivery import (
-    NO_OFFSET,
     ROW,
     UNKNOWN_PARTITION,
     Delivery,
@@ -38,7 +28,9 @@ from kafkalite.api.delivery import (
     delivery_of,
     tokens,
 )
-from kafkalite.api.topic import Topic
+from kafkalite.api.handle import Handle
+from kafkalite.api.topic import Topic, encoder_of
+from kafkalite.backend import Commit, GroupOffsets, Writer
 from kafkalite.errors import (
     ConfigError,
     ForkedError,
@@ -49,16 +41,12 @@ from kafkalite.errors import (
     TransactionStateError,
     noted_on,
 )
-from kafkalite.formats.records import compression
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
-from kafkalite.local.groups.group_log import Committed
-from kafkalite.local.transactions import offsets as group_transaction
-from kafkalite.local.transactions.transactional_id import Identity
+from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.model import GroupMetadata, Headers, Raw, RecordMetadata, TopicPartition
-from kafkalite.storage import internal
 from kafkalite.storage.catalogue import TopicState
-from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import (
     RawColumns,
     TopicEncoder,
@@ -66,19 +54,15 @@ from kafkalite.storage.encoder import (
     header_size,
     header_tuple,
     missing_key,
-    too_large,
 )
-from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import MOST_OVERHEAD
-from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.key_index import Expectation
-from kafkalite.storage.snapshot import Snapshot
+from kafkalite.storage.offsets import check_offsets
 from kafkalite.system import clock
-from kafkalite.system.clock import Deadline
+from kafkalite.system.clock import Deadline, check_timeout
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
-    from kafkalite.local.groups.member import Membership
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -182,22 +166,24 @@ class _Batches:
                 batch.append = Append(batch.log_id, sealed, batch.topic, expected)
         return [batch.append for batch, _, _ in self.all if batch.append is not None]
 
-    def lose_places(self) -> None:
-        """A topic was repartitioned before the commit, and nobody knows where the records went."""
-        for batch, _, _ in self.all:
-            batch.partition = UNKNOWN_PARTITION
-
     def call_back(self, call: Callable[[], object]) -> None:
         """Run a user's callback in the thread that ends the transaction."""
         call()
 
-    def settle(self, offsets: Iterable[int], error: BaseException | None) -> None:
-        """Give all deliveries their outcome."""
-        places = iter(offsets)
+    def settle(self, commit: Commit | None, error: BaseException | None) -> None:
+        """Give all deliveries their outcome: their offsets in the commit, or an error."""
+        indexes = count()
         for batch, _, _ in self.all:
             if not batch.is_sealed:
                 batch.seal(batch.columns)
-            batch.settle(next(places) if batch.count and error is None else -1, error)
+            if commit is not None and commit.is_moved:  # a topic was repartitioned, and the batches were split
+                batch.partition = UNKNOWN_PARTITION
+            if commit is None or commit.is_moved or not batch.count:
+                batch.settle((), error)
+            else:
+                index = next(indexes)
+                batch.append = commit.appends[index]  # with the broker's timestamp
+                batch.settle(commit.offsets_of(index))
 
 
 class Transaction:
@@ -208,26 +194,27 @@ class Transaction:
 
     def __init__(
         self,
-        engine: Engine,
+        handle: Handle,
+        writer: Writer,
         topics: Callable[[str], Topic[bytes, Raw]],
         settings: Mapping[str, Any],
         group: "ConsumerGroup[Any, Any] | None" = None,
-        identity: Identity | None = None,
         on_begin: "Callable[[Transaction], object]" = lambda _: None,
         on_end: Callable[[], object] = lambda: None,
     ) -> None:
         """`on_begin` and `on_end` tell the producer that the transaction has begun or ended."""
-        self._engine = engine
+        if group is not None and not hasattr(group, "_begin_transaction"):
+            raise ConfigError(f"group={group!r} is not valid: pass a group of this store, from store.consumer_group()")
+        self._backend = handle.backend
+        self._writer = writer
         self._topics = topics
         self._group = group
-        self._identity = identity
+        self._has_id = settings["transactional_id"] is not None
         self._on_begin = on_begin
         self._on_end = on_end
-        self._member: Membership | None = None
-        self._sent_offsets = group_transaction.SentOffsets(engine)
-        self._codec = compression.CODECS[settings["compression_type"]]
+        self._group_offsets: list[GroupOffsets] = []
         self._max_block: float = settings["max_block_ms"] / 1000
-        self._incarnation = engine.incarnation
+        self._incarnation = handle.backend.incarnation
         self._phase = Phase.NEW
         self._why = ""
         self._lock = threading.RLock()
@@ -235,7 +222,6 @@ class Transaction:
         self._batches = _Batches(max(1, settings["batch_size"]), self._deliver)
         self._expectations: list[Expectation] = []
         self._most = 0
-        self._is_withdrawn = False
 
     def __repr__(self) -> str:
         return f"<Transaction that {self._phase.value}>"
@@ -245,31 +231,24 @@ class Transaction:
         with self._lock:
             if self._phase is not Phase.NEW:
                 raise TransactionStateError(f"this transaction {self._phase.value}: make another for each block")
-            if self._group is not None and self._group._engine is not self._engine:
+            if self._group is not None and self._group._backend.identity is not self._backend.identity:
                 raise ConfigError(
                     f"group {self._group.group_id!r} belongs to another store: a transaction is for one store"
                 )
-            if self._identity is not None:
-                self._identity.claim(self._max_block)
+            self._writer.claim(self._max_block)
+            self._most = self._writer.max_commit_bytes()
             self._on_begin(self)
             try:
                 if self._group is not None:
-                    self._member = group_transaction.begin(self._group)
-                self._begin()
+                    self._group._begin_transaction()
             except BaseException:
-                if self._group is not None and self._member is not None:
-                    group_transaction.rewind(self._group, self._member)
                 self._on_end()
                 raise
             self._phase = Phase.OPEN
         return self
 
-    def _begin(self) -> None:
-        """Get ready for records."""
-        self._most = self._engine.settings()["max_commit_bytes"]
-
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        if self._incarnation != self._engine.incarnation:
+        if self._incarnation != self._backend.incarnation:
             return  # the parent process ends its own transaction
         with self._lock:
             if error is not None:
@@ -340,15 +319,16 @@ class Transaction:
             state = encoder.state
             log_ids = state.log_ids
             if expected_end_offset is not None:
-                encoder._check_expected(expected_end_offset, partition)
+                encoder.check_expected(expected_end_offset, partition)
             raw, raw_key = encoder.serialize_value(value), None if key is None else encoder.serialize_key(key)
             if raw_key is None and state.is_compacted:
                 raise missing_key(state)
             pairs = header_tuple(headers) if headers else None
             stamp = clock.now_ms() if timestamp_ms is None else check_timestamp(timestamp_ms)
+            is_conditional = expected_end_offset is not None or expected_key_offset is not None
+            self._writer.validate((stamp,), (pairs or (),), is_conditional)
             size = len(raw or b"") + len(raw_key or b"") + header_size(pairs or ())
-            if size > state.settings["max_message_bytes"]:
-                raise too_large(state, size)
+            encoder.check_size(size)
             size += RECORD_OVERHEAD + HEADER_OVERHEAD * len(pairs or ())
             self._check_room(size + MOST_OVERHEAD)
             if partition is None:
@@ -415,12 +395,14 @@ class Transaction:
         with self._lock:
             encoder = self._encoder(topic)
             if expected_end_offset is not None:
-                encoder._check_expected(expected_end_offset, partition)
+                encoder.check_expected(expected_end_offset, partition)
             if partition is not None:
                 encoder.check_partition(partition)
             keys = keys if expected_key_offset is None or keys is None else list(keys)
             columns = encoder.columns(values, keys, headers, timestamps_ms, validate=validate)
             self._refuse_over()  # the iterable may have ended the transaction
+            is_conditional = expected_end_offset is not None or expected_key_offset is not None
+            self._writer.validate(columns.stamps or (), columns.headers or (), is_conditional)
             size = columns.size + RECORD_OVERHEAD * len(columns.values) + _headers_size(columns.headers)
             log_ids = encoder.state.log_ids
             parts = encoder.by_partition(columns, partition) if columns.values else []
@@ -447,19 +429,26 @@ class Transaction:
         """
         with self._lock:
             self._refuse_over()
-            said = metadata or {}
-            wanted = {place: Committed(offset, said.get(place, "")) for place, offset in offsets.items()}
-            self._sent_offsets.add(group, wanted)
+            if not isinstance(group, GroupMetadata):
+                raise ConfigError(f"group={group!r} is not valid: pass GroupMetadata(group_id, member_id, epoch)")
+            check_group_id(group.group_id)
+            wanted, texts = check_offsets(offsets, metadata)
+            topics = {name: self._backend.topics.get(name) for name in {name for name, _ in wanted}}
+            for (name, number), offset in wanted.items():
+                topics[name].log_id(number)  # raises UnknownPartitionError
+                topics[name].refuse_stale(number, offset)
+            sent = GroupOffsets(group, wanted, texts, topics)
+            self._writer.check_offsets(sent)
+            if wanted:
+                self._group_offsets.append(sent)
 
     def _encoder(self, topic: Any) -> TopicEncoder[Any, Any]:
         self._refuse_over()
-        found = self._encoders.get(topic)
+        found = self._encoders.get(topic) if isinstance(topic, str | Topic) else None
         if found is None:
-            handle = self._topics(topic) if isinstance(topic, str) else topic
-            if not isinstance(handle, Topic) or handle._engine is not self._engine:
-                raise ConfigError(f"topic={topic!r} is not valid: give a Topic of this store, or the name of one")
-            self._engine.current(handle._state)
-            found = self._encoders[topic] = handle._encoder
+            found = encoder_of(self._topics(topic) if isinstance(topic, str) else topic, self._backend)
+            self._backend.topics.recent(found.state)
+            self._encoders[topic] = found
         return found
 
     def _check_room(self, more: int) -> None:
@@ -475,7 +464,7 @@ class Transaction:
         raise TransactionStateError("the transaction is open: ask for outcomes after its block has ended")
 
     def _refuse_forked(self) -> None:
-        if self._incarnation != self._engine.incarnation:
+        if self._incarnation != self._backend.incarnation:
             raise ForkedError("this transaction belongs to the parent process: begin one in the child")
 
     def _refuse_over(self) -> None:
@@ -484,7 +473,7 @@ class Transaction:
             raise TransactionStateError(
                 f"this transaction {self._phase.value}{': ' if self._why else ''}{self._why}; begin another with `with`"
             )
-        self._engine.use()
+        self._backend.use()
 
     # Ending
 
@@ -497,6 +486,7 @@ class Transaction:
         self._refuse_forked()
         with self._lock:
             self._refuse_over()
+            check_timeout(timeout)
             self._commit(self._max_block if timeout is None else timeout, may_try_again=True)
 
     def abort(self) -> None:
@@ -509,7 +499,7 @@ class Transaction:
 
     def close(self) -> None:
         """Abort the transaction if it is open. Closing its producer or store calls this."""
-        if self._incarnation != self._engine.incarnation:
+        if self._incarnation != self._backend.incarnation:
             return
         with self._lock:
             if self._phase is Phase.OPEN:
@@ -519,105 +509,53 @@ class Transaction:
         if self._phase not in (Phase.OPEN, Phase.COMMITTING):
             return
         self._why = why
-        self._finish(Phase.ABORTED, (), cause or TransactionStateError(f"nothing was committed: {why}"))
+        self._finish(Phase.ABORTED, None, cause or TransactionStateError(f"nothing was committed: {why}"))
 
-    def _finish(self, phase: Phase, offsets: Iterable[int], error: BaseException | None) -> None:
+    def _finish(self, phase: Phase, commit: Commit | None, error: BaseException | None) -> None:
+        """End the transaction with its successful commit, or with an error."""
         self._phase = phase
         try:
-            if self._group is not None and self._member is not None and error is not None:
-                group_transaction.rewind(self._group, self._member)
+            if self._group is not None:
+                offsets = commit.member_offsets.offsets if commit is not None and commit.member_offsets else {}
+                self._group._end_transaction(None if commit is None else offsets)
         finally:
             self._on_end()
-            self._batches.settle(offsets, error)
+            self._batches.settle(commit, error)
 
     def _commit(self, seconds: float, *, may_try_again: bool) -> None:
-        handed_out: dict[int, int] = {}
         self._phase = Phase.COMMITTING
-        operation = Operation()
+        commit = Commit()
         try:
-            if self._group is not None and self._member is not None:
-                handed_out = group_transaction.handed_out(self._group, self._member)
-            appends = self._batches.appends(self._codec)
-            operation.decide = self._decision(appends, handed_out)
-            if appends or handed_out or self._sent_offsets or self._identity is not None:
-                self._engine.commit(operation, seconds)
+            if self._group is not None:
+                commit.member_offsets = self._group._transaction_offsets()
+            commit.appends = self._batches.appends(self._writer.codec)
+            commit.expectations, commit.group_offsets = self._expectations, self._group_offsets
+            if commit.appends or commit.member_offsets or commit.group_offsets or self._has_id:
+                self._writer.commit_transaction(commit, seconds)
         except BaseException as failure:
-            if may_try_again and _is_untouched(operation, failure):
+            if may_try_again and isinstance(failure, StoreBusyError) and not commit.is_done:
                 self._phase = Phase.OPEN
-                raise
-            self._settle_failed(operation, failure, handed_out)
-            return
-        self._committed(operation, handed_out)
+            else:
+                self._settle_failed(commit, failure)
+            raise
+        self._finish(Phase.COMMITTED, commit, None)
 
-    def _decision(self, appends: Sequence[Append], offsets: Mapping[int, int]) -> Callable[[Any], list[Append]]:
-        def decide(transaction: Snapshot) -> list[Append]:
-            if self._is_withdrawn:
-                raise TransactionStateError("the transaction was withdrawn because its commit took too long")
-            for expectation in self._expectations:
-                expectation.check(transaction)
-            found = list(appends)
-            records = self._sent_offsets.records(transaction)
-            if offsets and self._member is not None:
-                records += self._member.offset_records(transaction, offsets)
-            if records:
-                found.append(Append(OFFSETS_LOG, internal.batch_of(records)))
-            if self._identity is not None:
-                found += self._identity.committed(transaction)
-            return found
-
-        return decide
-
-    def _committed(self, operation: Operation, handed_out: Mapping[int, int]) -> None:
-        if self._group is not None and self._member is not None:
-            group_transaction.committed(self._group, self._member, handed_out)
-        if operation.is_moved:
-            self._batches.lose_places()
-        self._finish(Phase.COMMITTED, repeat(NO_OFFSET) if operation.is_moved else operation.offsets, None)
-
-    def _settle_failed(self, operation: Operation, failure: BaseException, handed_out: Mapping[int, int]) -> None:
-        """Settle a commit that raised: find out whether it happened, and raise unless it did and is durable."""
-        is_known = operation.is_done or self._withdraw(failure)
-        is_appended = operation.is_done and operation.error is None
-        if not is_appended and is_known:
+    def _settle_failed(self, commit: Commit, failure: BaseException) -> None:
+        """End a transaction whose commit raised, by the rules of `Writer.commit_transaction`."""
+        is_refused = commit.is_done and commit.error is not None and not isinstance(commit.error, OutcomeUnknownError)
+        if commit.is_done and commit.error is None and not isinstance(failure, KafkaliteError):  # interrupted
+            self._finish(Phase.COMMITTED, commit, None)
+        elif is_refused or not any(isinstance(one, OutcomeUnknownError) for one in (failure, failure.__cause__)):
             self._abort(f"its commit failed: {failure}", failure)
-            raise failure
-        if is_appended and not isinstance(failure, KafkaliteError):  # interrupted
-            self._committed(operation, handed_out)
-            raise failure
-        if is_appended and self._is_flushed():
-            self._committed(operation, handed_out)
-            return
-        unknown = OutcomeUnknownError(
-            f"it is unknown whether the transaction was committed ({failure}): do not just send it again. With a "
-            "group, keep iterating: it resumes at the right record. Without one, read the topics first"
-        )
-        self._why = str(unknown)
-        self._finish(Phase.UNKNOWN, (), unknown)
-        raise unknown from failure
-
-    def _withdraw(self, failure: BaseException) -> bool:
-        """Withdraw a commit that another thread may be working on. Return whether its outcome is known now."""
-        if not isinstance(failure, OutcomeUnknownError) and not isinstance(failure.__cause__, OutcomeUnknownError):
-            return True
-        self._is_withdrawn = True
-        try:
-            self._engine.decide(lambda _: [], self._max_block, waits=False)  # queued behind it
-        except KafkaliteError:
-            return False
-        return True
-
-    def _is_flushed(self) -> bool:
-        """Flush once more, after the flush of the appended transaction failed. Return whether it is on the disk."""
-        try:
-            self._engine.flush(self._max_block)
-        except KafkaliteError:
-            return False
-        return True
-
-
-def _is_untouched(operation: Operation, failure: BaseException) -> bool:
-    """Whether a failed commit never started, and no other thread works on it."""
-    return isinstance(failure, StoreBusyError) and failure.__cause__ is None and not operation.is_done
+        else:
+            unknown = OutcomeUnknownError(
+                f"it is unknown whether the transaction was committed ({failure}): do not just send it again. With a "
+                "group, keep iterating: it resumes at the right record. Without one, read the topics first"
+            )
+            self._why = str(unknown)
+            self._finish(Phase.UNKNOWN, None, unknown)
+            if isinstance(failure, KafkaliteError):
+                raise unknown from failure
 
 
 def _headers_size(headers: Sequence[HeaderTuple] | None) -> int:

@@ -70,7 +70,7 @@ class MirroredTopic:
         except UnknownTopicError:
             copy = target.topic(name, partitions=origin.partition_count)
         mirrored = cls(source, origin, Destination(target, copy))
-        if any(copy.end_offsets("read_uncommitted").values()):  # otherwise it is new, or was re-created
+        if any(copy.end_offsets(isolation_level="read_uncommitted").values()):  # otherwise it is new, or was re-created
             mirrored._resume(
                 {
                     topic_partition.partition: progress
@@ -85,7 +85,10 @@ class MirroredTopic:
         """Load the progress of an earlier run. Raise unless the copy can be resumed from it."""
         while (one := known.get(len(self.partitions))) and one.topic_ids[1:] in ([], self._topic_ids[1:]):
             self.partitions.append(one)
-        if not self.partitions and self.target.end_offsets("read_uncommitted") != self.target.beginning_offsets():
+        if (
+            not self.partitions
+            and self.target.end_offsets(isolation_level="read_uncommitted") != self.target.beginning_offsets()
+        ):
             raise TopicSettingsError(
                 f"topic {self.name!r} of the target has records that no mirror copied there: exclude the topic, "
                 "mirror into another target, or delete the topic there"
@@ -99,7 +102,7 @@ class MirroredTopic:
             if progress.topic_ids[:1] not in ([], self._topic_ids[:1]):
                 raise self._conflict(number, "it was deleted and created again")
             progress.topic_ids = self._topic_ids
-        self._check_bounds(self.source.end_offsets("read_uncommitted"))
+        self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
         lasts = {number: one.last[0] for number, one in enumerate(self.partitions) if one.last is not None}
         self._check_last_records(lasts)
 
@@ -137,7 +140,7 @@ class MirroredTopic:
                 for _ in self._read(starts, {number: offset + 1 for number, offset in starts.items()}):
                     pass
             except OffsetOutOfRangeError:  # removed just now, unless this raises
-                self._check_bounds(self.source.end_offsets("read_uncommitted"))
+                self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
             else:
                 return
 
@@ -163,7 +166,7 @@ class MirroredTopic:
 
     def sync_settings(self) -> None:
         """Apply the source's settings and partition count to the copy. Raises `OffsetConflictError`."""
-        high_watermarks = self.source.end_offsets("read_uncommitted")
+        high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
         count, log_starts = len(high_watermarks), self._check_bounds(high_watermarks)
         starts = self.target.beginning_offsets()
         for number in range(min(len(self.partitions), len(starts))):
@@ -179,7 +182,7 @@ class MirroredTopic:
         if changed:
             self.destination.alter(**changed)
         new = range(len(self.partitions), count)
-        ends = self.target.end_offsets("read_uncommitted") if new else {}
+        ends = self.target.end_offsets(isolation_level="read_uncommitted") if new else {}
         for number in new:
             self.partitions.append(Progress.initial(self._source_id, log_starts[number], ends[number]))
             self.partitions[-1].topic_ids = self._topic_ids
@@ -199,7 +202,7 @@ class MirroredTopic:
 
         The caller advances the progress. Raises `OffsetConflictError`, and `UnknownTopicError` for a deleted topic.
         """
-        high_watermarks = self.source.end_offsets("read_uncommitted")
+        high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
         if len(high_watermarks) > len(self.partitions):
             self.sync_settings()
         self._high_watermarks = high_watermarks
@@ -207,13 +210,15 @@ class MirroredTopic:
             return
         ends = self.source.end_offsets()
         while True:
-            starts = self._starts(self._check_bounds(self.source.end_offsets("read_uncommitted")), ends)
+            starts = self._starts(self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted")), ends)
             try:
                 yield from self._read(starts, {number: ends[number] for number in starts})
             except OffsetOutOfRangeError:
                 continue  # removed while they were read, unless the next check raises
             except UnknownTopicError:
-                self._check_bounds(self.source.end_offsets("read_uncommitted"))  # raises if it was repartitioned
+                self._check_bounds(
+                    self.source.end_offsets(isolation_level="read_uncommitted")
+                )  # raises if it was repartitioned
                 raise
             self._seen = {number: ends[number] for number in range(len(self.partitions))}
             return

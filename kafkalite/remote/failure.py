@@ -26,6 +26,12 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 
+
+def client_code(name: str) -> int:
+    """Return the code of one of librdkafka's own errors. confluent-kafka spells their names with an underscore."""
+    return int(getattr(KafkaError, f"_{name}"))
+
+
 MOVING: Final = (
     KafkaError.LEADER_NOT_AVAILABLE,
     KafkaError.NOT_LEADER_FOR_PARTITION,
@@ -50,27 +56,32 @@ KINDS: Final[dict[int, type[KafkaliteError]]] = _FIRST | {
     KafkaError.GROUP_AUTHORIZATION_FAILED: StorePermissionError,
     KafkaError.CLUSTER_AUTHORIZATION_FAILED: StorePermissionError,
     KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: StorePermissionError,
-    KafkaError._TIMED_OUT: KafkaTimeoutError,
-    KafkaError._TIMED_OUT_QUEUE: KafkaTimeoutError,
-    KafkaError._DESTROY_BROKER: KafkaTimeoutError,
-    KafkaError._NOENT: KafkaTimeoutError,  # the library knows no leader of a partition yet
-    KafkaError._TRANSPORT: KafkaTimeoutError,
-    KafkaError._ALL_BROKERS_DOWN: KafkaTimeoutError,
-    KafkaError._RESOLVE: KafkaTimeoutError,
-    KafkaError._MSG_TIMED_OUT: OutcomeUnknownError,
-    KafkaError._AUTHENTICATION: AuthenticationError,
-    KafkaError._SSL: AuthenticationError,
-    KafkaError._INVALID_ARG: ConfigError,
-    KafkaError._UNSUPPORTED_FEATURE: UnsupportedError,
-    KafkaError._UNKNOWN_TOPIC: UnknownTopicError,
-    KafkaError._UNKNOWN_PARTITION: UnknownPartitionError,
-    KafkaError._AUTO_OFFSET_RESET: OffsetOutOfRangeError,
-    KafkaError._FENCED: ProducerFencedError,
-    KafkaError._FATAL: SequenceError,
-    KafkaError._STATE: TransactionStateError,
-    KafkaError._PURGE_QUEUE: TransactionStateError,
-    KafkaError._PURGE_INFLIGHT: TransactionStateError,
+    client_code("TIMED_OUT"): KafkaTimeoutError,
+    client_code("TIMED_OUT_QUEUE"): KafkaTimeoutError,
+    client_code("DESTROY_BROKER"): KafkaTimeoutError,
+    client_code("NOENT"): KafkaTimeoutError,  # the library knows no leader of a partition yet
+    client_code("TRANSPORT"): KafkaTimeoutError,
+    client_code("ALL_BROKERS_DOWN"): KafkaTimeoutError,
+    client_code("RESOLVE"): KafkaTimeoutError,
+    client_code("MSG_TIMED_OUT"): OutcomeUnknownError,
+    client_code("AUTHENTICATION"): AuthenticationError,
+    client_code("SSL"): AuthenticationError,
+    client_code("INVALID_ARG"): ConfigError,
+    client_code("UNSUPPORTED_FEATURE"): UnsupportedError,
+    client_code("UNKNOWN_TOPIC"): UnknownTopicError,
+    client_code("UNKNOWN_PARTITION"): UnknownPartitionError,
+    client_code("AUTO_OFFSET_RESET"): OffsetOutOfRangeError,
+    client_code("FENCED"): ProducerFencedError,
+    client_code("FATAL"): SequenceError,
+    client_code("STATE"): TransactionStateError,
+    client_code("PURGE_QUEUE"): TransactionStateError,
+    client_code("PURGE_INFLIGHT"): TransactionStateError,
 }
+
+
+def unsupported(what: str, instead: str) -> UnsupportedError:
+    """Return the error for a feature that only kafkalite has."""
+    return UnsupportedError(f"a Kafka cluster has no {what}: {instead}")
 
 
 def failure(error: KafkaError | KafkaException, what: str) -> KafkaliteError:

@@ -13,7 +13,7 @@ import tarfile
 from pathlib import Path
 from typing import IO, Any, Final
 
-from kafkalite.api.store import connect
+from kafkalite.api.connect import connect
 from kafkalite.log import log
 from kafkalite.storage import opening, segment, superblock
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kafkalite import config as settings_table
+from kafkalite.api.connect import connect as open_store
 from kafkalite.api.store import Store, engine_of
-from kafkalite.api.store import connect as open_store
 from kafkalite.config import ConfigMapping
 from kafkalite.errors import (
     ConfigError,

@@ -16,7 +16,8 @@ from typing import Any, Final, Self, Unpack
 
 from kafkalite import config as settings_table
 from kafkalite.aio.threads import tell_loop
-from kafkalite.api.store import Store, check_writable, close_with, connect, engine_of
+from kafkalite.api.connect import connect
+from kafkalite.api.store import Store, check_writable, close_with, engine_of
 from kafkalite.config import ConfigMapping, ServerSettings
 from kafkalite.errors import ConfigError, StoreBusyError, noted_on
 from kafkalite.formats.records.checksum import crc32c

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from kafkalite.errors import InvalidProducerEpochError, KafkaliteError, ProducerFencedError, TransactionStateError
-from kafkalite.formats.schemas.internal_records import TransactionLog
+from kafkalite.formats.schemas.internal_records import TransactionLog, check_transactional_id
 from kafkalite.local.groups.group_log import Committed, Topics
 from kafkalite.local.transactions.state_machine import (
     Add,
@@ -26,7 +26,6 @@ from kafkalite.local.transactions.state_machine import (
     refuse_fenced,
 )
 from kafkalite.local.transactions.transaction_log import decoded, read, step, transactional_ids
-from kafkalite.local.transactions.transactional_id import check_transactional_id
 from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
 from kafkalite.storage.commit import Append, new_producer_id

@@ -150,7 +150,7 @@ class StreamingQuery:
 
     def _resume(self, state: str) -> None:
         """Prepare the query with the state that an earlier run committed."""
-        saved, _ = json.JSONDecoder().raw_decode(state)  # confluent-kafka can add bytes after offset metadata
+        saved = json.loads(state)
         self._guard(lambda: self._database.execute("SET VARIABLE now = ?::TIMESTAMPTZ", [saved["now"]]))
         for table, names in zip(self._guard.tables, saved["fractions"], strict=True):
             table.widen(names)

@@ -186,14 +186,14 @@ class Insertion:
             previous.fence()
         self._producer = self._store.producer(transactional_id=self._name)
         committed = self._committed()
-        if any(one.metadata.startswith(REPEATS) for one in committed):
+        if any(one.metadata == REPEATS for one in committed):
             raise OffsetOutOfRangeError(
                 f"topic {self._source.name!r} was repartitioned while this statement was behind, so it would process "
                 f"some records twice. To start over, delete the group {self._name!r} and the topic "
                 f"{self._target.name!r}. To accept the duplicates, commit the group's offsets again with "
                 "store.alter_offsets()"
             )
-        self.metadata = next((one.metadata for one in committed if one.metadata.startswith("{")), "")
+        self.metadata = next((one.metadata for one in committed if one.metadata), "")
         offsets = {one.partition: one.committed for one in committed if one.committed is not None}
         if not has_groups:
             return offsets, {}

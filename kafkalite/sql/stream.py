@@ -86,7 +86,9 @@ class TopicStream:
                 f"offset {offset} of topic {self.topic.name!r}, partition {partition} is from before the topic was "
                 f"repartitioned, and its offsets now start at {available.start}: run the statement again"
             )
-        if offset > available.stop and offset > (end := self._raw.end_offsets("read_uncommitted")[partition]):
+        if offset > available.stop and offset > (
+            end := self._raw.end_offsets(isolation_level="read_uncommitted")[partition]
+        ):
             raise OffsetOutOfRangeError(
                 f"the statement's offset {offset} is beyond topic {self.topic.name!r}, partition {partition}, which "
                 f"ends at {end}: set it with `kafkalite group reset`"

@@ -79,8 +79,12 @@ def clear_acls(engine: Engine) -> None:
 
 def acls_of(engine: Engine) -> list[Acl]:
     """All entries, sorted by resource."""
-    found = engine.read(read_acls)
-    return sorted(found, key=lambda acl: (acl.resource_type, acl.resource_name, acl))
+    return sorted_acls(engine.read(read_acls))
+
+
+def sorted_acls(acls: Iterable[Acl]) -> list[Acl]:
+    """Sort entries by resource."""
+    return sorted(acls, key=lambda acl: (acl.resource_type, acl.resource_name, acl))
 
 
 def read_acls(snapshot: Snapshot) -> list[Acl]:

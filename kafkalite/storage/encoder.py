@@ -189,7 +189,7 @@ class TopicEncoder(Generic[K, V]):
         if settings is not state.settings:
             settings, most, attributes, codec = self._planned()
         if expected is not None:
-            self._check_expected(expected, partition)
+            self.check_expected(expected, partition)
         is_plain = value.__class__ is bytes and self.takes_bytes
         raw: Any = value if is_plain else self.serialize_value(value)
         size = len(raw) if raw else 0
@@ -223,7 +223,7 @@ class TopicEncoder(Generic[K, V]):
                 timestamp_ms = clock.now_ms()
         return partition, native.encode_one(raw, raw_key, timestamp_ms, pairs, attributes, codec or compression.NONE)
 
-    def _check_expected(self, expected: Any, partition: int | None) -> None:
+    def check_expected(self, expected: Any, partition: int | None) -> None:
         if type(expected) is not int or expected < 0:
             raise ConfigError(f"expected_end_offset={expected!r} is not valid: give an offset, 0 or more")
         if partition is None and self.state.partition_count > 1:
@@ -292,7 +292,7 @@ class TopicEncoder(Generic[K, V]):
     ) -> list[tuple[int, SealedBatch]]:
         """Batches of at most about 1 MiB, with their partitions, in the order of the records."""
         if expected is not None:
-            self._check_expected(expected, partition)
+            self.check_expected(expected, partition)
         if self._is_unused:
             self._learn_partitions()
         if partition is not None:

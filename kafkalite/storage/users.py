@@ -66,12 +66,17 @@ def of_salted(salted: bytes, mechanism: str, salt: bytes, iterations: int) -> Cr
 def add_user(engine: Engine, name: str, password: str) -> None:
     """Add a user, or change the password of an existing one. Raises `ConfigError` for invalid values."""
     check_user_name(name)
-    if not isinstance(password, str) or not password or not password.isprintable():
-        raise ConfigError(f"the password of user {name!r} is not valid: give a str of printable characters")
+    check_password(name, password)
     raw = password.encode()
     change_user(
         engine, name, {mechanism: derived(raw, mechanism, disk.random_bytes(SALT_SIZE)) for mechanism in MECHANISMS}
     )
+
+
+def check_password(name: str, password: str) -> None:
+    """Raise `ConfigError` for a password that is not valid."""
+    if not isinstance(password, str) or not password or not password.isprintable():
+        raise ConfigError(f"the password of user {name!r} is not valid: give a str of printable characters")
 
 
 def check_user_name(name: str) -> None:

@@ -8,6 +8,8 @@ inside a process. Tests replace them here.
 import time
 from typing import Final
 
+from kafkalite.errors import ConfigError
+
 monotonic = time.monotonic
 sleep = time.sleep
 thread_cpu_seconds = time.thread_time
@@ -31,6 +33,12 @@ def boot_ns() -> int:
 def boot_ms() -> int:
     """Milliseconds since boot: the clock of members, groups and locks."""
     return boot_ns() // 1_000_000
+
+
+def check_timeout(timeout: object, name: str = "timeout") -> None:
+    """Raise `ConfigError` unless a timeout is None or a number of seconds that is not negative."""
+    if timeout is not None and (isinstance(timeout, bool) or not isinstance(timeout, int | float) or not timeout >= 0):
+        raise ConfigError(f"{name}={timeout!r} is not valid: pass seconds, 0 or more, or None for no limit")
 
 
 class Deadline:

@@ -21,6 +21,7 @@ from typing import Any, Final
 from unittest import mock
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.config import GIB, KIB, MIB
 from kafkalite.storage.maintenance import segment_space
 from kafkalite.storage.schedule import cleaner_of
@@ -54,7 +55,7 @@ def used(store: kafkalite.Store) -> int:
 
 def bound(store: kafkalite.Store) -> float:
     """What the store may take: live bytes by the ratio, three segments, three times the index."""
-    settings, engine = store.settings, store._engine
+    settings, engine = store.settings, engine_of(store)
     usage = segment_space._usage(engine)
     live = sum(usage.live.values()) + sum(len(segments) for segments in usage.internal.values()) * KIB
     index = disk.used_bytes(engine.here().index)
@@ -64,7 +65,7 @@ def bound(store: kafkalite.Store) -> float:
 @contextmanager
 def waits_measured(store: kafkalite.Store, month: Month) -> Iterator[None]:
     """Note the longest time from asking for WRITE to having it, in any thread."""
-    lock, holding = store._engine.locks.write, store._engine.locks.write.holding
+    lock, holding = engine_of(store).locks.write, engine_of(store).locks.write.holding
 
     def measured(timeout: float | None, call: Callable[..., Any], *arguments: Any) -> Any:
         asked = time.perf_counter()
@@ -119,7 +120,7 @@ def watch(store: kafkalite.Store, month: Month, done: threading.Event) -> None:
     try:
         while not done.wait(0.1):
             month.most_used = max(month.most_used, used(store))
-            with CleanerLock(store._engine.here().file, shared=True, timeout=60):
+            with CleanerLock(engine_of(store).here().file, shared=True, timeout=60):
                 month.most_beyond = max(month.most_beyond, int(used(store) - bound(store)))
     except BaseException as error:
         month.errors.append(error)
@@ -135,7 +136,7 @@ def compact_million(directory: Path, records: int) -> tuple[float, int, float]:
                 topic, [b"%0100d" % one for one in numbers], keys=[b"%d" % (one % KEYS) for one in numbers]
             )
         started = time.perf_counter()
-        cleaner_of(store._engine).clean()
+        cleaner_of(engine_of(store)).clean()
         compacted = time.perf_counter()
         left = sum(1 for _ in topic.read())
         read = time.perf_counter()

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.storage.place import resolve
 from kafkalite.system import background, disk
 from tests.default.storage.kit import abandon
@@ -42,7 +43,7 @@ def fill(path: Path, size: int, batch: int) -> None:
     """A store of so many bytes, whose processes are killed by the cut."""
     store = kafkalite.connect(path, durability="interval")
     topic = store.topic("t")
-    engine = store._engine
+    engine = engine_of(store)
     values = [os.urandom(RECORD)] * max(1, batch // RECORD)
     for _ in range(size // COMMIT):
         with store.transaction() as transaction:

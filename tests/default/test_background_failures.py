@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError
 from kafkalite.log import Guard
 from kafkalite.server.server import serve
@@ -45,9 +46,9 @@ def test_a_task_of_the_library(
         queue.accept(*queue.poll())
         producer.send(topic, b"b")
         owner, name = {
-            "flush": (store._engine, "flush"),
+            "flush": (engine_of(store), "flush"),
             "linger": (producer, "_seal_all"),
-            "heartbeat": (store._engine.member_files, "beat"),
+            "heartbeat": (engine_of(store).member_files, "beat"),
             "acknowledge": (queue._member, "_visit"),
         }[task]
         with failing_once(owner, name, error) as results:

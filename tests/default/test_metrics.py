@@ -9,7 +9,6 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import kafkalite
-from kafkalite.local.groups.admin import alter_offsets
 from kafkalite.metrics import FAMILIES, StoreCollector
 
 ROOT = Path(__file__).parents[2]
@@ -24,7 +23,7 @@ def registry(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> Coll
     orders = store.topic("orders", partitions=2)
     orders.append_many([b"a", b"b"], partition=0)
     orders.append(b"c", partition=1)
-    alter_offsets(store, "billing", {kafkalite.TopicPartition("orders", 0): 2})
+    store.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 2})
     found = CollectorRegistry()
     found.register(StoreCollector(store))
     return found

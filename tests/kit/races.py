@@ -6,6 +6,7 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
 from kafkalite import Delivery, Store
+from kafkalite.api.store import engine_of
 from kafkalite.system.clock import Deadline
 
 PATIENCE_S: Final = 60.0
@@ -46,7 +47,7 @@ def holding_write(store: Store) -> AbstractContextManager[None]:
         pause()
         return []
 
-    return pause.running(lambda: store._engine.decide(decide))
+    return pause.running(lambda: engine_of(store).decide(decide))
 
 
 def paused_after_settling(delivery: Delivery[Any]) -> AbstractContextManager[None]:

@@ -22,6 +22,7 @@ from struct import Struct
 from typing import Any, NamedTuple, Self
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import batch
 from kafkalite.storage import opening, recovery, segment, superblock
 from kafkalite.storage.journal import Journal
@@ -65,7 +66,7 @@ def make(path: Path, *, killed: bool = False, segment_size: int = SEGMENT_SIZE) 
     kept, segment.FIRST_SIZE = segment.FIRST_SIZE, segment_size  # type: ignore[misc]  # small on purpose
     try:
         store = kafkalite.connect(path)
-        store._engine._prepare_is_due = True
+        engine_of(store)._prepare_is_due = True
         truth = Truth(path, [], [])
         _fill(store, lambda: _note(store, truth), bytes(range(256)) * ((segment_size - 1400) // 256))
         if killed:
@@ -102,7 +103,7 @@ def _fill(store: kafkalite.Store, note: Callable[[], None], large: bytes) -> Non
 
 def _note(store: kafkalite.Store, truth: Truth) -> None:
     truth.answers.append(contents(store))
-    truth.tails.append(store._engine.index.positions().tail)
+    truth.tails.append(engine_of(store).index.positions().tail)
 
 
 def contents(store: kafkalite.Store) -> Answer:

@@ -157,10 +157,6 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
 
 EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("api.store", "sql"): "`Store.sql` runs a query, and imports this when it does",
-    ("local.groups.subscription", "api"): "to be removed",
-    ("local.transactions.offsets", "api"): "to be removed",
-    ("remote", "api"): "to be removed",
-    ("remote", "local"): "to be removed",
 }
 """Imports that break the rules: the module, what it imports, and why. Both names include everything inside them."""
 

@@ -19,6 +19,7 @@ import msgpack
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import control, kafka_v2, native
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.storage import opening
@@ -337,7 +338,7 @@ def test_compacted_and_moved_batches(path: Path) -> None:
             for number in range(40):
                 topic.append(bytes([number]) * 9000 if number % 5 else None, key=b"%d" % (number % 7))
                 busy.append_many([b"x"] * 10_000)
-            cleaner_of(store._engine).clean()
+            cleaner_of(engine_of(store)).clean()
         busy.delete_records(busy.end_offsets())
         expected = contents(store)
         report = store.check()
@@ -423,7 +424,7 @@ def test_kafka_batches_control_batches_and_gaps(path: Path) -> None:
     ]  # fmt: skip
     with kafkalite.connect(path) as store:
         topic = store.topic("wire")
-        store._engine.append([Append(topic._state.log_ids[0], batch, topic._state) for batch in batches])
+        engine_of(store).append([Append(topic._state.log_ids[0], batch, topic._state) for batch in batches])
         expected = contents(store)
         assert [record[0] for record in expected["wire", 0]] == [0, 1, 2, 5, 8, 14]
         assert store.check().ok

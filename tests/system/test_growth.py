@@ -14,6 +14,7 @@ from kafkalite import (
     Store,
     UnknownPartitionError,
 )
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.system import wakeup
 from tests.default.test_growth import AN_HOUR, store
@@ -82,7 +83,7 @@ def test_another_process_adds_partitions_and_the_next_batch_knows(store: Store) 
 def until_asleep(store: Store) -> None:
     """Wait until somebody sleeps, or is about to, until a log grows."""
     end = time.monotonic() + PATIENCE
-    while not any(store._engine.wakeup.page.armed):
+    while not any(engine_of(store).wakeup.page.armed):
         assert time.monotonic() < end
         time.sleep(0.002)
 

@@ -42,6 +42,7 @@ from multiprocessing.connection import Connection, wait
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Union
 
 from kafkalite.api.share_group import ShareGroup
+from kafkalite.api.subscription import CHOICES, check_topics, error_settings
 from kafkalite.api.topic import Topic
 from kafkalite.api.workers.worker import (
     ATTEMPT,
@@ -69,16 +70,12 @@ from kafkalite.api.workers.worker import (
     named,
     wait_before,
 )
+from kafkalite.backend import Backend
 from kafkalite.config import SETTINGS
 from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, WorkerError
-from kafkalite.local.groups.admin import remove_dead
-from kafkalite.local.groups.dead_letter import check_dead_letter
-from kafkalite.local.groups.step import resolved
-from kafkalite.local.groups.subscription import CHOICES, error_settings
 from kafkalite.local.share_groups.member import ShareMember
 from kafkalite.log import log
 from kafkalite.system import clock, disk
-from kafkalite.system.member_file import HEARTBEAT
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
@@ -164,16 +161,16 @@ def run(
     _refuse_entered(group, is_entered=group._member is not None)
     if not group.settings["enable_auto_commit"]:
         raise ConfigError("enable_auto_commit=False does not go with run(): workers commit what their handler has done")
-    group._engine.use()
+    group._store._handle.use_to_write()
     settings = _error_settings(group, on_error, dead_letter)
     _check_handler(handler)
     _warn_of_idle_workers(group, workers)
     job = Job(
-        type(group), group._opener(), group.group_id, group._subscription, settings,
+        group._backend.opener(), group.group_id, group._subscription, settings,
         (group._on_assigned, group._on_revoked, group._on_lost), handler, retries, until, begin, job_timeout,
     )  # fmt: skip
     _pickled(job)
-    return _Pool(group, job, workers, watch, watch_seconds).run()
+    return _Pool(group, group._backend, job, workers, watch, watch_seconds).run()
 
 
 def run_share_group(
@@ -193,11 +190,13 @@ def run_share_group(
     _refuse_entered(group, is_entered=group._is_entered)
     group._engine.use()
     _check_handler(handler)
-    connect = group._engine.opener()
+    connect = group._backend.opener()
     settings = group._settings | {"acquire_timeout_ms": max(group._settings["acquire_timeout_ms"], MIN_LOCK_MS)}
-    job = Job(type(group), connect, group.group_id, group._sources, settings, (), handler, 0, until, begin, job_timeout)
+    job = Job(
+        connect, group.group_id, group._sources, settings, (None, None, None), handler, 0, until, begin, job_timeout
+    )
     _pickled(job)
-    return _Pool(group, job, workers, watch, watch_seconds).run()
+    return _Pool(group, group._backend, job, workers, watch, watch_seconds).run()
 
 
 # Arguments
@@ -212,9 +211,8 @@ def _refuse_entered(group: AnyGroup, *, is_entered: bool) -> None:
 
 def _warn_of_idle_workers(group: "ConsumerGroup[Any, Any]", workers: int) -> None:
     """Warn when there are more workers than partitions: a partition has one worker."""
-    engine, subscription = group._engine, group._subscription
-    names = resolved(engine, tuple(subscription.serdes), subscription.patterns)
-    partitions = sum(engine.topic(name).partition_count for name in names)
+    topics = group._backend.topics
+    partitions = sum(topics.get(name).partition_count for name in group._subscription.names(topics.names))
     if workers > partitions > 0:
         noun = "partition" if partitions == 1 else "partitions"
         warnings.warn(
@@ -244,8 +242,7 @@ def _error_settings(group: "ConsumerGroup[Any, Any]", on_error: str | None, dead
         if on_error is not None:
             SETTINGS["group"]["on_error"].check(on_error)
         settings = settings | error_settings(on_error, dead_letter)
-    if settings["dead_letter"] is not None:
-        check_dead_letter(group._engine, settings["dead_letter"], group._subscription)
+    check_topics(group._backend, group._subscription, settings["dead_letter"])
     return settings
 
 
@@ -332,12 +329,14 @@ class _Pool:
     def __init__(
         self,
         group: AnyGroup,
+        backend: Backend,
         job: Job,
         workers: int,
         watch: Callable[[Status], object] | None,
         watch_seconds: float,
     ) -> None:
         self._group = group
+        self._admin = backend.admin
         self._job = job
         self._watch = watch
         self._watch_seconds = watch_seconds
@@ -455,10 +454,8 @@ class _Pool:
         try:
             if self._renewer is not None:
                 self._renewer.renew_for(member_ids, min(seconds, TICK_SECONDS * RENEWALS))
-            for member_id in member_ids if self._renewer is None else ():
-                file = self._group._engine.member_files.find(member_id)
-                if file is not None and file.words[HEARTBEAT]:
-                    file.words[HEARTBEAT] = clock.boot_ms()
+            else:
+                self._admin.renew_members(member_ids)
         except KafkaliteError as error:  # the next round tries again
             _log.debug("the workers' locks were not renewed: %s", error)
         else:
@@ -538,8 +535,8 @@ class _Pool:
         assert post.connection is not None
         post.connection.close()
         timed_out, post.timed_out = post.timed_out, None
+        self._remove_dead([post])
         post.process, post.connection, post.member_id = None, None, None
-        self._remove_dead()
         what = _ending(status)
         if held is not None and held == timed_out:
             self._count_timeout(post, held)
@@ -617,15 +614,12 @@ class _Pool:
         for process in running:
             process.join()
         if running:
-            self._remove_dead()
+            self._remove_dead(self._posts)
 
-    def _remove_dead(self) -> None:
-        """Remove dead workers from the group at once. If the store is busy or full, other members do so later.
-
-        A cluster refuses this: it removes them when their sessions end.
-        """
+    def _remove_dead(self, posts: list[_Post]) -> None:
+        """Remove dead workers from the group now. If that fails, the group removes them later."""
         with suppress(KafkaliteError):
-            remove_dead(self._group._engine)
+            self._admin.remove_dead_members(self._job.group_id, [one.member_id for one in posts if one.member_id])
 
 
 WORKER_NAME: Final = "kafkalite-worker-"

@@ -34,20 +34,19 @@ from contextlib import closing, suppress
 from itertools import count
 from multiprocessing.connection import Connection
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
+from kafkalite.api.consumer_group import ConsumerGroup
+from kafkalite.api.handle import Handle
 from kafkalite.api.share_group import ShareGroup
+from kafkalite.backend import Backend, Subscription
 from kafkalite.errors import DeserializationError, FencedMemberError, InvalidRecordStateError, RecordTooLargeError
-from kafkalite.local.groups.member import Membership
-from kafkalite.local.groups.subscription import Subscription
+from kafkalite.formats.records.checksum import hash64
 from kafkalite.local.share_groups.member import ShareSource
 from kafkalite.local.share_groups.records import ShareRecord
 from kafkalite.local.share_groups.state_machine import Verb
 from kafkalite.model import Record
 from kafkalite.system import clock
-
-if TYPE_CHECKING:
-    from kafkalite.api.consumer_group import ConsumerGroup
 
 HOLDS, LOG, OFFSET, HANDLED, RETRIED, LETTERS, BEGAN, ATTEMPT = range(8)
 WORDS: Final = 8
@@ -66,16 +65,15 @@ Place = tuple[str, int, int]
 class Job(NamedTuple):
     """A worker's task; `begin` is called first of all.
 
-    `group_class` is a ConsumerGroup or ShareGroup. `connect` opens its first argument: a store's engine, or the
-    connection to a cluster. The next fields are its other arguments. A share group has no callbacks and no retries.
+    `connect` opens the backend. The next fields are the arguments of the group. A share group has no callbacks and no
+    retries.
     """
 
-    group_class: type[Any]
-    connect: Callable[[], Any]
+    connect: Callable[[], Backend]
     group_id: str
     subscription: Subscription | list[ShareSource]
     settings: dict[str, Any]
-    callbacks: tuple[Any, ...]
+    callbacks: tuple[Any, Any, Any]
     handler: Callable[[Record[Any, Any]], object]
     retries: int
     until: Literal["end"] | None
@@ -89,7 +87,7 @@ class Ready(NamedTuple):
 
 
 class Joined(NamedTuple):
-    """The worker's current member id in a local store. The supervisor keeps its membership or its locks alive."""
+    """The worker's current member id. The supervisor keeps its membership or its locks alive."""
 
     member_id: str
 
@@ -176,8 +174,8 @@ def main(connection: Connection, words: Any, job: bytes) -> None:
         return
     if given.begin is not None:
         given.begin()
-    with closing(given.connect()) as opened:
-        Worker(opened, given, connection, words, stop).run()
+    with closing(given.connect()) as backend:
+        Worker(Handle(backend, read_only=False), given, connection, words, stop).run()
 
 
 class Stop:
@@ -209,14 +207,14 @@ class Stop:
 class Worker:
     """The process: a member of the group that calls the handler, and talks to its supervisor."""
 
-    def __init__(self, opened: object, job: Job, connection: Connection, words: Any, stop: Stop) -> None:
-        self.opened = opened
+    def __init__(self, handle: Handle, job: Job, connection: Connection, words: Any, stop: Stop) -> None:
+        self._handle = handle
         self.job = job
         self.words = words
         self.stop = stop
         self._connection = connection
         self._answers: SimpleQueue[Kills | None] = SimpleQueue()
-        is_share_group = issubclass(job.group_class, ShareGroup)
+        is_share_group = not isinstance(job.subscription, Subscription)
         self._work: ConsumerWork | ShareWork = ShareWork(self) if is_share_group else ConsumerWork(self)
 
     def run(self) -> None:
@@ -293,11 +291,11 @@ class ConsumerWork:
         self._worker = worker
         self._job = job = worker.job
         settings = job.settings | {"on_error": "raise", "max_poll_interval_ms": NO_POLL_LIMIT_MS}  # the pool decides
-        self.group: ConsumerGroup[Any, Any] = job.group_class(
-            worker.opened, job.group_id, job.subscription, settings, job.callbacks
+        assert isinstance(job.subscription, Subscription)
+        self.group: ConsumerGroup[Any, Any] = ConsumerGroup(
+            worker, job.group_id, job.subscription, settings, job.callbacks, is_worker=True
         )
-        self.group._is_worker = True
-        self._member: Membership | None = None
+        self._member_id = ""
         self._epoch = -1
         self._known: dict[tuple[str, int], tuple[int, Kills]] = {}
         """Log id and kills of each topic and partition that was asked about since the last change."""
@@ -332,16 +330,17 @@ class ConsumerWork:
     def _begin(self, record: Record[Any, Any]) -> Kills | None:
         """Publish the in-flight record; return what it did to earlier workers, or None if the supervisor is gone."""
         group, words = self.group, self._worker.words
-        member = group._member
-        assert member is not None
-        if member is not self._member or member.epoch != self._epoch:
-            if member is not self._member and isinstance(member, Membership):
+        member = group._entered()
+        if (member.member_id, member.epoch) != (self._member_id, self._epoch):
+            if member.member_id != self._member_id:
                 self._worker.send(Joined(member.member_id))
-            self._member, self._epoch = member, member.epoch
+            self._member_id, self._epoch = member.member_id, member.epoch
             self._known.clear()
         known = self._known.get(record[:2])
         if known is None:
-            log_id = group._log_id_in_hand()
+            assert group._in_flight is not None
+            topic, number = member.owned[group._in_flight.partition]
+            log_id = hash64(repr((topic.topic_id, topic.log_ids[number])).encode()) >> 1  # the same in every worker
             answer = self._worker.ask(record[:3], log_id)
             if answer is None:
                 return None
@@ -370,10 +369,7 @@ class ConsumerWork:
             self._end(f"{named(place)} {why}; there is no dead letter topic", place, lines)
             return False
         try:
-            with self.group._use():
-                run = self.group._in_flight
-                assert run is not None
-                self.group._send_letter(run.log_id, record.offset, why, tries)
+            self.group._send_letter(record.offset, why, tries)
         except FencedMemberError:
             self._worker.log(logging.WARNING, f"{named(place)} {why}; it is another worker's by now")
         except RecordTooLargeError as error:
@@ -399,8 +395,9 @@ class ShareWork:
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
         job = worker.job
-        self.group: ShareGroup[Any, Any] = job.group_class(
-            worker.opened, job.group_id, job.subscription, **job.settings
+        assert isinstance(job.subscription, list)
+        self.group: ShareGroup[Any, Any] = ShareGroup(
+            worker._handle.backend.engine("share_group()"), job.group_id, job.subscription, **job.settings
         )
         self.group._member.is_worker = True
         self._most: int = job.settings["max_delivery_count"]

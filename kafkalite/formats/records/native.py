@@ -51,6 +51,11 @@ def pick(columns: Columns, places: Sequence[int]) -> Columns:
     return Columns(*chosen)
 
 
+def with_key(columns: Columns, key: bytes) -> Columns:
+    """Return the records that have this key."""
+    return pick(columns, [place for place, one in enumerate(columns.keys) if one == key] if key in columns.keys else [])
+
+
 def encode(
     values: Sequence[bytes | None],
     *,

@@ -25,7 +25,7 @@ from collections.abc import Mapping, Sequence
 from struct import Struct as Layout
 from typing import ClassVar, Final, NamedTuple
 
-from kafkalite.errors import CorruptRecordError, InvalidGroupIdError
+from kafkalite.errors import ConfigError, CorruptRecordError, InvalidGroupIdError
 from kafkalite.formats.schemas import group_records
 from kafkalite.formats.schemas.fields import (
     NO_UUID,
@@ -97,6 +97,18 @@ def decode(log_id: int, key: bytes, value: bytes) -> Record | Unknown:
 def group_prefix(kind: type[Record], group_id: str) -> bytes:
     """What the keys of all records of this kind and group begin with, and no others."""
     return NUMBER.pack(kind.KIND) + b"".join(encode(GroupKey(group_id=group_id), 0, is_flexible=False))
+
+
+MAX_TRANSACTIONAL_ID_SIZE: Final = MAX_KEY_SIZE - 4
+"""Bytes of UTF-8 of a transactional id: a version and a length come before it in the record's key."""
+
+
+def check_transactional_id(name: object) -> None:
+    """Raise `ConfigError` unless it is a name that a record's key can hold."""
+    if not isinstance(name, str) or not 1 <= len(name.encode(errors="surrogatepass")) <= MAX_TRANSACTIONAL_ID_SIZE:
+        raise ConfigError(
+            f"transactional_id={name!r} is not valid: give a str of 1 to {MAX_TRANSACTIONAL_ID_SIZE} bytes of UTF-8"
+        )
 
 
 def check_group_id(name: str) -> None:

@@ -13,8 +13,6 @@ from typing import Final
 
 from kafkalite.errors import (
     GroupNotEmptyError,
-    GroupNotFoundError,
-    OffsetOutOfRangeError,
     StoreBusyError,
 )
 from kafkalite.formats.schemas.group_records import (
@@ -53,8 +51,8 @@ from kafkalite.storage import internal
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.handle import StoreHandle, usable_engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.storage.offsets import check_offset, group_not_found
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 
 DESCRIBE_TIMEOUT: Final = 1.0
@@ -65,20 +63,18 @@ STATEMENT_GROUP: Final = re.compile(r"sql-.+-[0-9a-f]{12}")
 """The ids of the groups in which streaming SQL statements keep their progress."""
 
 
-def list_groups(store: StoreHandle) -> list[GroupInfo]:
+def list_groups(engine: Engine) -> list[GroupInfo]:
     """All groups that have members, had some, or have offsets, by name."""
-    engine = usable_engine(store)
     try_remove_dead(engine)
     return [_info(engine, name) for name in group_ids(engine)]
 
 
-def describe_group(store: StoreHandle, group_id: str) -> GroupInfo:
+def describe_group(engine: Engine, group_id: str) -> GroupInfo:
     """One group; raises `GroupNotFoundError`, `InvalidGroupIdError`."""
     check_group_id(group_id)
-    engine = usable_engine(store)
     try_remove_dead(engine)
     if not engine.read(lambda snapshot: _exists(snapshot, group_id)):
-        raise not_found(group_id)
+        raise group_not_found(group_id)
     return _info(engine, group_id)
 
 
@@ -106,7 +102,7 @@ def outline(engine: Engine, group_id: str) -> GroupInfo | None:
     return engine.read(describe)
 
 
-def alter_offsets(store: StoreHandle, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
     """Commit offsets, the *next* ones, for a group without members, in one atomic commit. The group need not exist yet.
 
     A share group begins again at its offsets: records behind them are delivered again even if they were done.
@@ -115,7 +111,6 @@ def alter_offsets(store: StoreHandle, group_id: str, offsets: Mapping[TopicParti
     outside of its partition.
     """
     check_group_id(group_id)
-    engine = usable_engine(store)
     remove_dead(engine)
     _check_offsets(engine, offsets)
 
@@ -146,18 +141,17 @@ def read_offsets(engine: Engine, group_id: str) -> dict[TopicPartition, Committe
     return engine.read(offsets)
 
 
-def delete_group(store: StoreHandle, group_id: str) -> None:
+def delete_group(engine: Engine, group_id: str) -> None:
     """Delete a group without members and its offsets, in one commit.
 
     Raises `GroupNotFoundError`, `GroupNotEmptyError`.
     """
     check_group_id(group_id)
-    engine = usable_engine(store)
     remove_dead(engine)
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         if not _exists(snapshot, group_id):
-            raise not_found(group_id)
+            raise group_not_found(group_id)
         _refuse_members(engine, snapshot, group_id)
         appends = _deletion(snapshot, group_id)
         if is_share_group(snapshot, group_id):
@@ -211,19 +205,18 @@ def _deletion(snapshot: WritableSnapshot, group_id: str) -> list[Append]:
     return [Append(OFFSETS_LOG, internal.batch_of(gone))] if gone else []
 
 
-def delete_offsets(store: StoreHandle, group_id: str, places: Iterable[TopicPartition]) -> None:
+def delete_offsets(engine: Engine, group_id: str, places: Iterable[TopicPartition]) -> None:
     """Delete the offsets that a group without members has committed for these partitions, in one commit. A share group
     forgets what it has delivered of them.
 
     Raises `GroupNotFoundError`, `GroupNotEmptyError`.
     """
     check_group_id(group_id)
-    engine = usable_engine(store)
     remove_dead(engine)
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         if not _exists(snapshot, group_id):
-            raise not_found(group_id)
+            raise group_not_found(group_id)
         _refuse_members(engine, snapshot, group_id)
         if is_share_group(snapshot, group_id):
             topics = Topics(snapshot)
@@ -364,11 +357,6 @@ def _exists(snapshot: Snapshot, group_id: str) -> bool:
     return any(next(snapshot.states(OFFSETS_LOG, prefix), None) is not None for prefix in prefixes)
 
 
-def not_found(group_id: str) -> GroupNotFoundError:
-    """The error for a group that does not exist."""
-    return GroupNotFoundError(f"there is no group {group_id!r}: it has neither members nor offsets")
-
-
 def consumer_members(engine: Engine, snapshot: Snapshot, group_id: str) -> list[str]:
     """The members of a consumer group or share group."""
     group, _ = living_group(engine, snapshot, group_id)
@@ -394,12 +382,3 @@ def _check_offsets(engine: Engine, offsets: Mapping[TopicPartition, int]) -> Non
         state.log_id(number)
         first, end = log_reader.bounds(engine, state, [number])[number]
         check_offset(TopicPartition(name, number), offset, first, end)
-
-
-def check_offset(place: TopicPartition, offset: int, first: int, end: int) -> None:
-    """Raise `OffsetOutOfRangeError` unless a group could continue at this offset of a partition."""
-    if type(offset) is not int or not first <= offset <= end:
-        raise OffsetOutOfRangeError(
-            f"offset {offset!r} is outside of {place.topic!r}, partition {place.partition}, which has offsets {first} "
-            f"to {end}"
-        )

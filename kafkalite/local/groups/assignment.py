@@ -9,13 +9,13 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from kafkalite.backend import Subscription
 from kafkalite.errors import FencedMemberError, KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.groups.group_log import Owner
 from kafkalite.local.groups.member import Membership
-from kafkalite.local.groups.subscription import Subscription
 from kafkalite.local.read import log_reader
-from kafkalite.local.read.iterators import PartitionReader, Source
+from kafkalite.local.read.reader import PartitionReader
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
 
@@ -38,8 +38,7 @@ class Assignment:
     def _add(self, log_id: int, owner: Owner) -> None:
         """Add a partition; the caller sets its position and its turn."""
         topic, number = owner
-        key, value = self._subscription.serdes.get(topic.name, (self._subscription.key, self._subscription.value))
-        reader = self.readers[log_id] = PartitionReader(self._engine, Source(topic, key, value, ()), number, 0)
+        reader = self.readers[log_id] = PartitionReader(self._engine, self._subscription.source(topic), number, 0)
         reader.log.reads_committed = self._settings["isolation_level"] == "read_committed"
 
     def begin(self, member: Membership, owners: Sequence[Owner]) -> None:
@@ -155,10 +154,6 @@ class Assignment:
         for log_id, offset in member.committed_offsets(owners).items():
             if offset > self.positions[log_id] or confirmed.get(log_id) == 0:
                 self.go_to(log_id, offset)
-
-    def uncommitted(self, member: Membership) -> dict[int, int]:
-        """Positions beyond the committed offsets."""
-        return {one: at for one, at in self.positions.items() if not member.has_committed(one, at)}
 
     def is_at(self, ends: Mapping[int, int]) -> bool:
         """Whether all records before these ends were read. Call it when `ready` finds nothing: it looks at paused

@@ -30,10 +30,10 @@ searched over the few pools, not over the many partitions.
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from difflib import get_close_matches
 from heapq import heapify, heapreplace
 from typing import Final
 
+from kafkalite.config import check_assignor
 from kafkalite.errors import ConfigError
 
 Partitions = frozenset[int]
@@ -109,11 +109,8 @@ def named(strategy: "str | Assignor") -> tuple[str, Assignor]:
         if not callable(strategy):
             raise ConfigError(f"partition_assignment_strategy={strategy!r} is not valid: give a name or a function")
         return f"{strategy.__module__}.{getattr(strategy, '__qualname__', type(strategy).__qualname__)}", strategy
-    if strategy in ASSIGNORS:
-        return strategy, ASSIGNORS[strategy]
-    near = get_close_matches(strategy.lower().replace("_", "-"), ASSIGNORS, n=1)
-    hint = f"did you mean {near[0]!r}?" if near else f"there are {', '.join(ASSIGNORS)}, or a function of your own"
-    raise ConfigError(f"unknown partition_assignment_strategy {strategy!r}: {hint}")
+    check_assignor(strategy)
+    return strategy, ASSIGNORS[strategy]
 
 
 def assign(strategy: "str | Assignor", wants: Mapping[str, Wants], topics: Topics) -> Assignments:

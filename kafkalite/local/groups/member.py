@@ -16,7 +16,7 @@ import weakref
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from kafkalite.errors import ClosedError, ConfigError, FencedMemberError, KafkaliteError
+from kafkalite.errors import ClosedError, FencedMemberError, KafkaliteError
 from kafkalite.formats.schemas.group_records import LOCAL_HOST, ConsumerGroupCurrentMemberAssignment, TopicMetadata
 from kafkalite.formats.schemas.internal_records import OffsetCommits, decode
 from kafkalite.local.groups.assignors import ASSIGNORS, assign, named
@@ -415,12 +415,11 @@ class Membership:
         is_given: bool = False,
     ) -> None:
         """Commit next offsets. Raises `FencedMemberError`, committing nothing, unless this member owns all the
-        partitions, and `ConfigError` for an invalid offset.
+        partitions.
 
         With `is_handed_out` they are the member's own positions, which may be out of date: see `_ahead`. With
         `is_given` the user gives them, and may have computed them before a partition was another member's.
         """
-        check_offsets(offsets.values())
 
         def wanted(snapshot: Snapshot) -> Offsets:
             given = self._ahead(snapshot, offsets) if is_handed_out else offsets
@@ -652,10 +651,3 @@ class Membership:
 def beginning(client_id: str) -> str:
     """What member ids have of a client's id: in bytes, since they are parts of keys."""
     return client_id.encode(errors="replace")[:MOST_CLIENT_ID].decode(errors="ignore")
-
-
-def check_offsets(offsets: Iterable[int]) -> None:
-    """Raise `ConfigError` unless these are valid offsets."""
-    for offset in offsets:
-        if type(offset) is not int or not 0 <= offset < 2**63:
-            raise ConfigError(f"the offset {offset!r} is not valid: commit that of the next record, 0 or more")

@@ -10,13 +10,13 @@ an unflushed record flushes it.
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
+from kafkalite.backend import Fetched, Range, Source
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.formats.records.native import Columns, pick
 from kafkalite.local.read import log_reader
-from kafkalite.local.read.iterators import OneByOne, PartitionReader, Range, Source
-from kafkalite.model import Record
+from kafkalite.local.read.reader import LocalReader, PartitionReader
 from kafkalite.storage import key_index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
@@ -30,8 +30,8 @@ Wanted = tuple[int, bytes]
 """The offset of a key's last record, and the key's token in the key index."""
 
 
-def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Record[Any, Any] | None:
-    """The last record of a key; None when there is none, or a tombstone. Raises `DeserializationError`."""
+def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
+    """The last record of a key; None when there is none, or a tombstone."""
     tried = NO_RECORD
     while (found := engine.read(_latest, source.topic, key, partition_of)) is not None and found[1] != tried:
         partition, tried, row, is_published = found
@@ -42,7 +42,7 @@ def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[byte
         reader.log.begin_with(row)
         columns = _read(reader)
         if columns is not None and columns.values:
-            return next(OneByOne(source, partition, columns))
+            return reader.wrap(columns)
     return None
 
 
@@ -68,25 +68,21 @@ def _show_all(engine: Engine) -> None:
 
 def _read(reader: PartitionReader) -> Columns | None:
     try:
-        fetched = reader.log.next_batch()
+        reader.fetched = fetched = reader.log.next_batch()
     except OffsetOutOfRangeError:
         return None
     return None if fetched is None else log_reader.between(fetched.columns, reader.start, reader.end)
 
 
-def of_key(engine: Engine, source: Source, key: bytes) -> Source:
-    """Only the records of one key. With a key index a reader that has an end ends with the last of them."""
-
-    def choose(_: PartitionReader, columns: Columns) -> Columns:
-        places = [place for place, one in enumerate(columns.keys) if one == key] if key in columns.keys else []
-        return pick(columns, places)
-
+def bounded(engine: Engine, source: Source) -> Source:
+    """Make a read of one key end at the key's last record, if the topic has a key index and the read has an end."""
+    key = source.only_key
     ranges = source.ranges
-    if source.topic.settings["key_index"]:
+    if key is not None and source.topic.settings["key_index"]:
         log_ids = [source.topic.log_id(one.partition) for one in ranges]
         ends = engine.read(lambda snapshot: [snapshot.key_end_offset(log_id, key) for log_id in log_ids])
         ranges = [_up_to(one, end) for one, end in zip(ranges, ends, strict=True)]
-    return source._replace(ranges=ranges, choose=choose)
+    return source._replace(ranges=ranges)
 
 
 def _up_to(wanted: Range, end: int | None) -> Range:
@@ -95,11 +91,11 @@ def _up_to(wanted: Range, end: int | None) -> Range:
     return wanted._replace(end=min(wanted.end, end))
 
 
-def latest_of_all(engine: Engine, source: Source) -> Source:
+def latest_of_all(engine: Engine, source: Source) -> LocalReader:
     """Only the last record of each key, as of now, without tombstones; in each partition the oldest first."""
     latest = _Latest(engine, source.topic)
     ranges = [Range(partition, keys[-1][0], keys[0][0] + 1) for partition, keys in latest.wanted.items() if keys]
-    return source._replace(ranges=ranges, choose=latest.choose)
+    return LocalReader(engine, [source._replace(ranges=ranges)], select=latest.choose)
 
 
 class _Latest:

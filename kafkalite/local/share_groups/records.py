@@ -7,7 +7,7 @@ retention removed. It is reported as a gap, because the member must acknowledge 
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import repeat
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from kafkalite.errors import (
     CorruptRecordError,
@@ -22,14 +22,12 @@ from kafkalite.local.read.log_reader import FetchedBatch, LogReader
 from kafkalite.local.share_groups.state import Letters, SharePartitionKey
 from kafkalite.model import Record
 from kafkalite.storage.commit import Append
+from kafkalite.storage.dead_letter import dead_letter
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.engine import Engine
 
 K_co = TypeVar("K_co", covariant=True)
 V_co = TypeVar("V_co", covariant=True)
-
-HEADER_PREFIX: Final = "_dlq.errors."
-"""The prefix of a dead letter's headers, after KIP-1191: topic, partition, offset, group, delivery.count, message."""
 
 _new = tuple.__new__
 
@@ -215,42 +213,6 @@ class SharePartitionReader:
             return [dead_letter(target, source, columns, number, group_id, delivery_count, message)]
         except RecordTooLargeError:
             return ()
-
-
-def letter_headers(
-    source: tuple[str, int], offset: int, group_id: str, delivery_count: int, message: str | None
-) -> list[tuple[str, bytes]]:
-    """The headers of a dead letter that say whence it comes, and why."""
-    told = {
-        "topic": source[0], "partition": str(source[1]), "offset": str(offset),
-        "group": group_id, "delivery.count": str(delivery_count),
-    }  # fmt: skip
-    if message is not None:
-        told["message"] = message
-    return [(HEADER_PREFIX + name, text.encode()) for name, text in told.items()]
-
-
-def dead_letter(
-    target: TopicEncoder[Any, Any],
-    source: tuple[str, int],
-    columns: Columns,
-    number: int,
-    group_id: str,
-    delivery_count: int,
-    message: str | None = None,
-) -> Append:
-    """The append that copies a record of the partition `source` into a dead letter topic; headers say whence and why.
-
-    Raises `RecordTooLargeError`.
-    """
-    headers = (
-        *columns.headers[number],
-        *letter_headers(source, columns.offsets[number], group_id, delivery_count, message),
-    )
-    partition, batch = target.one(
-        columns.values[number], columns.keys[number], None, headers, columns.timestamps_ms[number], None
-    )
-    return Append(target.state.log_ids[partition], batch, target.state)
 
 
 def _share_record(row: tuple[Any, ...], delivery_count: int) -> ShareRecord[Any, Any]:

@@ -5,10 +5,8 @@ rules). Each commit under that id appends such a record too. This happens under 
 """
 
 import threading
-from typing import Any, Final
+from typing import Final
 
-from kafkalite.errors import ConfigError
-from kafkalite.formats.schemas.internal_records import MAX_KEY_SIZE
 from kafkalite.local.transactions.state_machine import NO_PRODUCER, Claim, TransactionalId, Whole
 from kafkalite.local.transactions.transaction_log import read, step
 from kafkalite.storage.commit import Append, new_producer_id
@@ -16,8 +14,6 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
-MAX_ID_SIZE: Final = MAX_KEY_SIZE - 4
-"""Bytes of UTF-8 of a transactional id: a version and a length come before it in the record's key."""
 TIMEOUT_MS: Final = 60_000
 """Recorded with a claim, as Kafka's producers do. An embedded transaction is one commit and cannot time out."""
 
@@ -69,16 +65,9 @@ class Identity:
         return step(self._engine, snapshot, self.name, event)[1]
 
 
-def identity_of(engine: Engine, name: Any, known: dict[str, Identity]) -> Identity:
-    """The known identity of this name, or a new one if there is none or it was fenced. Raises `ConfigError`."""
-    check_transactional_id(name)
+def identity_of(engine: Engine, name: str, known: dict[str, Identity]) -> Identity:
+    """The known identity of this name, or a new one if there is none or it was fenced."""
     found = known.get(name)
     if found is None or found.is_fenced():
         found = known[name] = Identity(engine, name)
     return found
-
-
-def check_transactional_id(name: Any) -> None:
-    """Raise `ConfigError` unless it is a name that a record's key can hold."""
-    if not isinstance(name, str) or not 1 <= len(name.encode(errors="surrogatepass")) <= MAX_ID_SIZE:
-        raise ConfigError(f"transactional_id={name!r} is not valid: give a str of 1 to {MAX_ID_SIZE} bytes of UTF-8")

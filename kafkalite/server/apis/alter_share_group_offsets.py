@@ -41,7 +41,7 @@ def _alter(request: AlterShareGroupOffsetsRequest, call: Call) -> AlterShareGrou
             )
             for topic in request.topics
         ]
-        alter_offsets(call.broker.store, request.group_id, offsets)
+        alter_offsets(call.broker.engine, request.group_id, offsets)
     except KafkaliteError as error:
         return AlterShareGroupOffsetsResponse(error_code=coordinator_code_of(error), error_message=str(error))
     return AlterShareGroupOffsetsResponse(responses=topics)

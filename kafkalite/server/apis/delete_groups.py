@@ -24,7 +24,7 @@ async def delete_groups(request: DeleteGroupsRequest, call: Call) -> DeleteGroup
 def _delete(group_id: str, call: Call) -> DeletableGroupResult:
     try:
         call.check("GROUP", group_id)
-        delete_group(call.broker.store, group_id)
+        delete_group(call.broker.engine, group_id)
     except KafkaliteError as error:
         return DeletableGroupResult(group_id=group_id, error_code=coordinator_code_of(error))
     return DeletableGroupResult(group_id=group_id, error_code=0)

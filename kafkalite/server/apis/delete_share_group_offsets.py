@@ -40,7 +40,7 @@ def _delete(request: DeleteShareGroupOffsetsRequest, call: Call) -> DeleteShareG
             places += [TopicPartition(name, number) for number in range(topic.partition_count)]
     try:
         share_group(call, request.group_id)
-        delete_offsets(call.broker.store, request.group_id, places)
+        delete_offsets(call.broker.engine, request.group_id, places)
     except KafkaliteError as error:
         return DeleteShareGroupOffsetsResponse(error_code=coordinator_code_of(error), error_message=str(error))
     return DeleteShareGroupOffsetsResponse(responses=responses)

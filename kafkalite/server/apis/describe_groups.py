@@ -16,7 +16,7 @@ from kafkalite.formats.schemas.apis.describe_groups import (
 )
 from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.admin import not_found, outline, try_remove_dead
+from kafkalite.local.groups.admin import outline, try_remove_dead
 from kafkalite.model import GroupInfo
 from kafkalite.model import GroupMember as Embedded
 from kafkalite.server.call import Call
@@ -25,6 +25,7 @@ from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.storage.offsets import group_not_found
 
 
 async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:
@@ -49,7 +50,7 @@ def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGro
             return _classic(classic)
         info = outline(call.broker.engine, group_id)
         if info is None:
-            raise not_found(group_id)
+            raise group_not_found(group_id)
         if info.type == "Share":
             raise GroupNotFoundError(f"the group {group_id!r} is a share group")
     except KafkaliteError as error:

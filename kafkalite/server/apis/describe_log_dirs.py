@@ -27,7 +27,7 @@ async def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> Desc
 def _answer(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:
     if not call.allows("CLUSTER"):
         return DescribeLogDirsResponse(error_code=REFUSALS["CLUSTER"], results=())
-    found = PartitionWatch(call.broker.store).look()
+    found = PartitionWatch(call.broker.engine).look()
     if request.topics is not None:
         wanted = {(topic.topic, number) for topic in request.topics for number in topic.partitions}
         found = [one for one in found if (one.topic, one.partition) in wanted]

@@ -39,7 +39,7 @@ def _delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:
         except KafkaliteError as error:
             places[place] = code_of(error)
     try:
-        delete_offsets(call.broker.store, request.group_id, [place for place, code in places.items() if not code])
+        delete_offsets(call.broker.engine, request.group_id, [place for place, code in places.items() if not code])
     except KafkaliteError as error:
         return OffsetDeleteResponse(error_code=coordinator_code_of(error), topics=())
     topics = [

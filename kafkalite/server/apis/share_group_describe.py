@@ -38,7 +38,7 @@ def share_group(call: Call, group_id: str) -> GroupInfo:
     """
     call.check("GROUP", group_id)
     call.broker.check_coordinates()
-    info = describe_group(call.broker.store, group_id)
+    info = describe_group(call.broker.engine, group_id)
     if info.type != "Share":
         raise GroupNotFoundError(f"the group {group_id!r} is no share group")
     return info

@@ -20,7 +20,6 @@ import msgpack
 from kafkalite.storage import index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.handle import StoreHandle, usable_engine
 from kafkalite.storage.index import Positions
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
@@ -133,15 +132,15 @@ class _Counted(NamedTuple):
 class PartitionWatch:
     """The figures of all partitions of a store, for a caller that looks repeatedly."""
 
-    def __init__(self, store: StoreHandle) -> None:
-        self._store = store
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
         self._catalogue = -1
         self._topics: list[TopicState] = []
         self._logs: dict[int, _Counted] = {}
 
     def look(self) -> list[PartitionStats]:
         """The present figures, by topic and partition; raises `ClosedError`."""
-        engine = usable_engine(self._store)
+        engine = self._engine
         self._read_topics(engine)
         self._count(engine, [log_id for topic in self._topics for log_id in topic.log_ids])
         return [

@@ -61,7 +61,7 @@ def sockets(store: aio.Store) -> list[str]:
 
 
 def run_directory(store: aio.Store) -> Path:
-    return store._host.engine.place.run
+    return store._context.engine.place.run
 
 
 async def values(topic: aio.Topic[Any, Any], **how: Any) -> list[Any]:

@@ -179,8 +179,8 @@ async def test_a_wake_up_that_may_not_look_at_once_is_not_lost(path: Path) -> No
             follow = asyncio.create_task(anext(topic.read(until=None)))  # type: ignore[arg-type]
             await soon(lambda: sockets(store) != [])
             await topic.append(b"1")
-            with held_elsewhere(store._host.engine.index.reading):  # while the follower wakes
-                store._host.watch().wake_all()
+            with held_elsewhere(store._context.engine.index.reading):  # while the follower wakes
+                store._context.watch().wake_all()
                 await turns(5)
             assert (await follow).value == b"1"  # type: ignore[attr-defined]
 
@@ -191,7 +191,7 @@ async def test_a_lost_poke_costs_a_while_and_not_for_ever(path: Path) -> None:
         patch.setattr(wakeup, "LONGEST_SLEEP", 0.01)
         async with aio.connect(path) as store:
             topic = await store.topic("t")
-            patch.setattr(store._host.engine.wakeup, "poke", lambda _: None)
+            patch.setattr(store._context.engine.wakeup, "poke", lambda _: None)
             follow = asyncio.create_task(anext(topic.read(until=None)))  # type: ignore[arg-type]
             await turns(3)
             await topic.append(b"1")
@@ -202,7 +202,7 @@ async def test_a_lost_poke_costs_a_while_and_not_for_ever(path: Path) -> None:
 async def test_where_there_can_be_no_socket_it_polls(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         async with aio.connect(path) as store:
-            patch.setattr(store._host.engine.wakeup, "_bind", lambda: (None, None, ""))
+            patch.setattr(store._context.engine.wakeup, "_bind", lambda: (None, None, ""))
             topic = await store.topic("t")
             follow = asyncio.create_task(anext(topic.read(until=None)))  # type: ignore[arg-type]
             await turns(3)

@@ -176,7 +176,7 @@ async def test_a_look_up_waits_for_the_index_without_holding_up_the_loop(path: P
         topic, producer = await store.topic("t"), store.producer()
         await topic.append(b"1")
         following = topic.read(until=None)
-        with held_elsewhere(store._host.engine.index.reading):
+        with held_elsewhere(store._context.engine.index.reading):
             waiting = [
                 asyncio.create_task(values(topic)),
                 asyncio.create_task(anext(following)),  # type: ignore[arg-type]

@@ -65,7 +65,7 @@ async def test_a_commit_for_which_the_store_was_not_free_may_be_tried_again(path
         topic = await store.topic("t", value=int)
         async with store.transaction() as tx:
             await tx.send(topic, 1)
-            with busy(store._host.store), pytest.raises(StoreBusyError):
+            with busy(store._context.store), pytest.raises(StoreBusyError):
                 await tx.commit(timeout=0.05)
             await tx.send(topic, 2)
             await tx.commit()

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.system import disk
 from tests.kit.manual_clock import until
 
@@ -90,7 +91,7 @@ def test_callbacks_run_in_the_order_of_the_records(store: kafkalite.Store) -> No
 
 
 def test_a_lingering_batch_is_tried_again_when_no_segment_could_be_prepared(store: kafkalite.Store) -> None:
-    store._engine._prepare_is_due = True  # so that the commit itself prepares the next segment
+    engine_of(store)._prepare_is_due = True  # so that the commit itself prepares the next segment
     topic, called = store.topic("t"), threading.Event()
     topic.append(bytes(400_000))
     failed: list[str] = []

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kafkalite import Delivery, KafkaTimeoutError, RecordMetadata, Store, StoreFullError, UnknownTopicError
+from kafkalite.api.store import engine_of
 from kafkalite.storage.commit import Operation
 from tests.kit.manual_clock import ManualClock, until
 
@@ -79,7 +80,7 @@ def test_a_wait_that_is_too_short_says_so_and_may_be_repeated(store: Store, monk
             def refuse(operations: Sequence[Operation], timeout: float | None = None) -> None:
                 raise StoreFullError("no space")
 
-            patch.setattr(store._engine, "commit_all", refuse)
+            patch.setattr(engine_of(store), "commit_all", refuse)
             for wait in (delivery.result, delivery.exception):
                 with pytest.raises(KafkaTimeoutError, match=r"not committed within 0\.01 s") as caught:
                     wait(0.01)

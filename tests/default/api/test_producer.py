@@ -26,6 +26,7 @@ from kafkalite import (
     UnknownTopicError,
     config,
 )
+from kafkalite.api.store import engine_of
 from kafkalite.storage.commit import Operation
 from kafkalite.system import clock
 from tests.kit.manual_clock import ManualClock, until
@@ -48,12 +49,12 @@ class Refusals:
     """An engine's `commit_all` that raises an error instead, or after it, for as long as it is told to."""
 
     def __init__(self, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-        self._commit_all = store._engine.commit_all
+        self._commit_all = engine_of(store).commit_all
         self.before: Exception | None = None
         self.after_once: Exception | None = None
         self.mended_at = math.inf
         self.calls = 0
-        monkeypatch.setattr(store._engine, "commit_all", self)
+        monkeypatch.setattr(engine_of(store), "commit_all", self)
 
     def __call__(self, operations: Sequence[Operation], timeout: float | None = None, waits: bool = True) -> None:
         self.calls += 1
@@ -470,7 +471,7 @@ def test_what_was_appended_before_the_disk_was_full_is_not_reported_as_failed(
 
     producer = store.producer(linger_ms=AN_HOUR, batch_size=10_000, delivery_timeout_ms=200)
     with monkeypatch.context() as patch:
-        patch.setattr(store._engine, "_prepare", is_full)  # the first segment has no room for all
+        patch.setattr(engine_of(store), "_prepare", is_full)  # the first segment has no room for all
         producer.send_many(topic, sent)
         with pytest.raises(DeliveryError) as caught:
             producer.close()

@@ -16,6 +16,7 @@ from kafkalite import (
     Store,
     Topic,
 )
+from kafkalite.api.store import engine_of
 from kafkalite.errors import InvalidGroupIdError, InvalidRecordStateError, UnknownTopicError
 from kafkalite.formats.records import control, native
 from kafkalite.local.share_groups.member import Pace
@@ -411,7 +412,7 @@ def test_leaving_without_the_dead_letter_topic_raises_and_leaves_no_member(
         store.delete_topic("dead")
         with pytest.raises(UnknownTopicError, match="dead"):
             group.close()
-    assert store._engine.member_files.names() == set()
+    assert engine_of(store).member_files.names() == set()
 
 
 def test_closed_from_another_thread_while_it_waits(store: Store) -> None:
@@ -489,7 +490,7 @@ def test_read_only_store_has_no_share_groups(open_store: OpenStore, tmp_path: Pa
 
 def test_an_open_transaction_of_a_kafka_client_is_waited_for(store: Store) -> None:
     topic = store.topic("t", partitions=2)
-    client = Wire(store._engine, native.encode, 5)
+    client = Wire(engine_of(store), native.encode, 5)
     client.send(b"open")
     topic.append(b"other", partition=1)
     with store.share_group("g", [topic]) as group:
@@ -504,7 +505,7 @@ def test_an_open_transaction_of_a_kafka_client_is_waited_for(store: Store) -> No
 def test_the_end_comes_behind_records_that_others_hold_before_an_open_transaction(store: Store) -> None:
     topic = store.topic("t")
     topic.append(b"held")
-    Wire(store._engine, native.encode, 5).send(b"open")
+    Wire(engine_of(store), native.encode, 5).send(b"open")
     with store.share_group("g", [topic]) as first, store.share_group("g", [topic]) as second:
         [held] = first.poll(1)
         records = second.records("end")

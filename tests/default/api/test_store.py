@@ -22,6 +22,7 @@ from kafkalite import (
     StoreSettingsError,
     UnknownTopicError,
 )
+from kafkalite.api.store import engine_of
 from tests.kit.manual_clock import until
 
 OpenStore = Callable[..., Store]
@@ -189,7 +190,7 @@ def test_two_connects_share_the_engine_and_each_closes_for_itself(open_store: Op
     first = open_store(layout)
     second = open_store(first.path)
     mine, other = first.topic("t"), second.topic("t")
-    assert first._engine is second._engine
+    assert engine_of(first) is engine_of(second)
     mine.append(b"1")
     first.close()
     if layout != ":memory:":
@@ -205,7 +206,7 @@ def test_two_names_of_a_path_share_the_engine(open_store: OpenStore, tmp_path: P
     (tmp_path / "link.klite").symlink_to("s.klite")
     other = open_store(tmp_path / "link.klite")
     relative = open_store(os.path.relpath(tmp_path / "s.klite"))
-    assert store._engine is other._engine is relative._engine
+    assert engine_of(store) is engine_of(other) is engine_of(relative)
 
 
 def test_two_memory_stores_are_two(open_store: OpenStore) -> None:
@@ -427,5 +428,5 @@ def test_flush_returns_with_everything_on_disk_whatever_the_durability(
     store = open_store(layout, durability="none")
     store.topic("t").append(b"v")
     store.flush()
-    positions = store._engine.index.positions()
+    positions = engine_of(store).index.positions()
     assert positions.durable == positions.tail

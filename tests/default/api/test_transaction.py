@@ -11,6 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Store
+from kafkalite.api.store import engine_of
 from kafkalite.errors import (
     ClosedError,
     ConfigError,
@@ -39,7 +40,7 @@ def store(open_store: OpenStore, tmp_path: Path) -> Store:
 
 
 def commits(store: Store) -> int:
-    return int(store._engine.index.positions().commits)
+    return int(engine_of(store).index.positions().commits)
 
 
 # All or nothing
@@ -334,7 +335,7 @@ def test_a_flush_that_fails_once_is_tried_again_and_the_commit_holds(
     topic = store.topic("t")
     with store.transaction() as tx:
         tx.send(topic, b"x")
-        monkeypatch.setattr(store._engine.flusher, "wait", failing_once(store._engine.flusher.wait))
+        monkeypatch.setattr(engine_of(store).flusher, "wait", failing_once(engine_of(store).flusher.wait))
     assert values(store) == [b"x"]
 
 
@@ -364,7 +365,7 @@ def test_an_unknown_outcome_raises_and_the_group_resumes_at_the_right_record(
         with monkeypatch.context() as patch, pytest.raises(OutcomeUnknownError, match="do not just send it again"):
             with store.transaction(group) as tx:
                 delivery = tx.send(out, next(records).value)
-                patch.setattr(store._engine.flusher, "wait", fails)
+                patch.setattr(engine_of(store).flusher, "wait", fails)
         assert isinstance(delivery.exception(), OutcomeUnknownError)
         with store.transaction(group) as tx:
             tx.send(out, next(records).value)  # the second: the first one was appended
@@ -382,7 +383,7 @@ def test_a_block_whose_commit_had_an_unknown_outcome_does_not_say_that_nothing_w
 
     with monkeypatch.context() as patch, pytest.raises(OutcomeUnknownError), store.transaction() as tx:
         tx.send(topic, b"x")
-        patch.setattr(store._engine.flusher, "wait", fails)
+        patch.setattr(engine_of(store).flusher, "wait", fails)
         with pytest.raises(OutcomeUnknownError):
             tx.commit()
     store.flush()
@@ -393,7 +394,7 @@ def test_a_commit_that_another_thread_has_in_hand_for_too_long_is_taken_back(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topic = store.topic("t")
-    real = store._engine.commit
+    real = engine_of(store).commit
     late: list[Operation] = []
 
     def slow(operation: Operation, *arguments: Any, **named: Any) -> Operation:
@@ -402,7 +403,7 @@ def test_a_commit_that_another_thread_has_in_hand_for_too_long_is_taken_back(
             raise OutcomeUnknownError("another thread is appending")
         return real(operation, *arguments, **named)
 
-    monkeypatch.setattr(store._engine, "commit", slow)
+    monkeypatch.setattr(engine_of(store), "commit", slow)
     with pytest.raises(OutcomeUnknownError), store.transaction() as tx:
         delivery = tx.send(topic, b"x")
     with pytest.raises(TransactionStateError, match="withdrawn"):

@@ -6,13 +6,14 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.storage import users
 from tests.default.cli.conftest import Run
 
 
 def password_is(path: Path, name: str, password: str) -> bool:
     with kafkalite.connect(path) as store:
-        found = users.credentials(store._engine, name)
+        found = users.credentials(engine_of(store), name)
     return found["SCRAM-SHA-256"].fits(password.encode(), "SCRAM-SHA-256")
 
 

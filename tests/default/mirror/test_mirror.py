@@ -11,6 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite import TopicPartition
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import control, native
 from kafkalite.mirror import Mirror, Status, mirror
 from tests.conftest import OpenStore
@@ -272,7 +273,7 @@ def test_an_open_transaction_of_a_kafka_client_is_copied_when_it_ends(
 ) -> None:
     shop = open_store(tmp_path / "shop.klite")
     orders = shop.topic("orders")
-    client = Wire(shop._engine, native.encode, 5)
+    client = Wire(engine_of(shop), native.encode, 5)
     orders.append(b"0")
     client.send(b"1")
     orders.append(b"2")

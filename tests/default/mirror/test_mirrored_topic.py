@@ -10,6 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import OffsetConflictError, Store, TopicPartition
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror, progress
 from kafkalite.server.partition_log import Appended, PartitionLogs, Produced
@@ -44,11 +45,11 @@ class OpenTransaction:
     """A Kafka client's transaction with one record in partition 0."""
 
     def __init__(self, store: Store, name: str, key: bytes = b"key") -> None:
-        self._logs = PartitionLogs(store._engine)
+        self._logs = PartitionLogs(engine_of(store))
         claimed = self._logs.transactions.claim(name, 900_000, None)
         self._producer = ProducerOf(name, claimed.producer_id, claimed.epoch)
         batch = one_record_batch(key, b"in a transaction", self._producer[1:], 0, is_transactional=True)
-        (outcome,) = self._logs.append([Produced(store._engine.topic(name), 0, batch, name, may_begin=True)])
+        (outcome,) = self._logs.append([Produced(engine_of(store).topic(name), 0, batch, name, may_begin=True)])
         assert isinstance(outcome, Appended)
 
     def end(self, *, is_commit: bool) -> None:
@@ -147,7 +148,7 @@ def add_unusual_records(store: Store) -> None:
     topic.append_many([b"y" * 300] * 30)
     for stamp in (-1, -(2**61), 2**61):
         batch = kafka_v2.encode([b"odd"], base_timestamp=stamp)
-        store._engine.append([Append(topic._state.log_ids[0], batch, topic._state)])
+        engine_of(store).append([Append(topic._state.log_ids[0], batch, topic._state)])
     topic.alter(max_message_bytes=1000, cleanup_policy="compact")
     store.topic("small", max_message_bytes=1000, key_index=True).append_many([b"z" * 1000, *[b"z" * 100] * 50])
 

@@ -25,21 +25,9 @@ from kafkalite.remote.cluster import Cluster
 
 QUICK = {"socket.connection.setup.timeout.ms": 1000}
 HANDLED = {
-    store.Store: {
-        "topic",
-        "topics",
-        "read",
-        "consumer_group",
-        "close",
-        "path",
-        "settings",
-        "sql",
-        "location",
-        "copy_permissions",
-    },
+    store.Store: {"topic", "topics", "read", "consumer_group", "close", "path", "settings"},
     topic.Topic: {
         *("read", "batches", "tail", "beginning_offsets", "end_offsets", "partition_count", "settings"),
-        *("topic_id", "to_arrow"),
     },
     producer.Producer: {"flush", "close"},
     transaction.Transaction: {"commit", "abort", "close"},

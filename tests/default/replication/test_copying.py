@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.replication import copying
 from kafkalite.storage import segment
 from tests.conftest import OpenStore
@@ -26,7 +27,7 @@ def test_a_copy_is_sent_from_the_journal_itself(tmp_path: Path, open_store: Open
     topic.append(b"last")
     leader, host = socket.socketpair()
     with host, leader:
-        sending = threading.Thread(target=copying.send, args=(store._engine, leader))
+        sending = threading.Thread(target=copying.send, args=(engine_of(store), leader))
         sending.start()
         host.recv(1, socket.MSG_PEEK)  # it has begun
         assert [one.name for one in (tmp_path / "a").iterdir()] == ["store"]

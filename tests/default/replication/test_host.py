@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, UnsupportedError
 from kafkalite.replication import host as host_module
 from kafkalite.replication.connection import COPY, HELLO, Message, connect, facts
@@ -49,7 +50,7 @@ def test_a_single_file_is_refused(tmp_path: Path) -> None:
 def test_peers_that_lack_a_host_of_the_cluster_are_refused(tmp_path: Path) -> None:
     host = Host(tmp_path / "store", "a", "a=h1,b=h2,c=h3")
     with kafkalite.connect(tmp_path / "store") as store:
-        record = ClusterRecord(1, "a:1", ["a:1", "d:1"], "", store._engine.journal.store_id.hex())
+        record = ClusterRecord(1, "a:1", ["a:1", "d:1"], "", engine_of(store).journal.store_id.hex())
         with pytest.raises(ConfigError, match="lacks d"):
             host._check(store, record, is_first=True)
 

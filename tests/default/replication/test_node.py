@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kafkalite.api.store import Store
+from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import StoreFullError
 from kafkalite.replication import leader as leader_module
 from kafkalite.replication import node as node_module
@@ -77,7 +77,7 @@ def _raise(error: OSError) -> None:
 def node(store: Store, etcd: Mock, listening: Mock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     monkeypatch.setattr(node_module, "ISOLATION_SECONDS", HOUR)  # its threads move the manual clock
     members = parse_peers("a=127.0.0.1:1,b=127.0.0.1:5,c=127.0.0.1:9")
-    node = Node(store._engine, "a", members, etcd, listening)
+    node = Node(engine_of(store), "a", members, etcd, listening)
     yield node
     node.close()
 
@@ -118,7 +118,7 @@ def test_a_copy_may_lead_although_the_cleaner_removed_what_was_noted_as_publishe
     until(lambda: node.is_leading)
     topic = store.topic("t")
     topic.append(random.randbytes(segment.FIRST_SIZE))  # begins a segment
-    noted = store._engine.index.positions()
+    noted = engine_of(store).index.positions()
     topic.append(b"removed")
     topic.append(random.randbytes(2 * segment.FIRST_SIZE))  # begins another one
     topic.delete_records({0: 3})
@@ -161,7 +161,7 @@ def test_a_leader_that_fails_to_step_down_keeps_its_commits(
     assert node.leader is not None
     node.leader.stop("test")
     until(lambda: node.leader is None)
-    assert node._follower.published.position == store._engine.index.positions().tail
+    assert node._follower.published.position == engine_of(store).index.positions().tail
 
 
 def test_a_leader_that_cannot_begin_leaves_the_lead_to_others(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
-from kafkalite.api.store import Store
+from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.replication import scrubber
 from kafkalite.replication.scrubber import Scrubber, verify
@@ -61,10 +61,10 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_damage_is_found_while_the_store_is_open(tmp_path: Path, damage: str) -> None:
     with filled(tmp_path) as store:
-        assert sum(verify(store._engine)) > 3 * segment.FIRST_SIZE
+        assert sum(verify(engine_of(store))) > 3 * segment.FIRST_SIZE
         DAMAGES[damage](tmp_path)
         with pytest.raises(CorruptRecordError):
-            sum(verify(store._engine))
+            sum(verify(engine_of(store)))
 
 
 def test_a_read_error_is_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -78,12 +78,12 @@ def test_a_read_error_is_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     with filled(tmp_path) as store, monkeypatch.context() as patch:
         patch.setattr(disk, "read", failing)
         with pytest.raises(CorruptRecordError):
-            sum(verify(store._engine))
+            sum(verify(engine_of(store)))
 
 
 def test_a_segment_that_is_freed_meanwhile_is_no_damage(tmp_path: Path) -> None:
     with filled(tmp_path) as store:
-        chunks = verify(store._engine)
+        chunks = verify(engine_of(store))
         next(chunks)
         store.topic("t").delete_records({0: 2})
         assert not any(MARKS[1] in one.read_bytes() for one in tmp_path.glob("*.segment"))
@@ -95,7 +95,7 @@ def test_a_fetch_of_a_damaged_batch_starts_a_pass(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(scrubber, "PAUSE_SECONDS", 3600.0)
     on_damage = Mock()
     with filled(tmp_path) as store:
-        running = Scrubber(store._engine, on_damage)
+        running = Scrubber(engine_of(store), on_damage)
         cluster = Cluster(True, lambda: BROKERS, on_damage=running.suspect)
         try:
             until(running.has_verified.is_set)

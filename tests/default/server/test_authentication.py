@@ -17,6 +17,7 @@ from hypothesis import strategies as some
 from scramp import ScramClient
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.formats.schemas.apis.fetch import FETCH
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
@@ -167,7 +168,7 @@ def test_a_stranger_cannot_stay_by_asking_for_versions(client: WireClient) -> No
 def test_scram_shows_an_unknown_name_as_it_shows_a_user(store: kafkalite.Store) -> None:
     """Java's tools make salts of base 36, and 4096 iterations. Each mechanism has its own salt."""
     salts = {"SCRAM-SHA-256": b"abc123" * 4 + b"z", "SCRAM-SHA-512": b"xyz789" * 4 + b"a"}
-    users.change_user(store._engine, "alice", {one: users.derived(b"x", one, salts[one], 4096) for one in salts})
+    users.change_user(engine_of(store), "alice", {one: users.derived(b"x", one, salts[one], 4096) for one in salts})
 
     def shown(name: str) -> list[tuple[bytes, bytes]]:
         found = []
@@ -193,7 +194,7 @@ def test_a_login_does_not_stop_the_server_while_the_index_is_copied(
     with WireClient(guarded.host, guarded.port) as client, WireClient(guarded.host, guarded.port) as other:
         for one in (client, other):
             one.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="PLAIN"))
-        with store._engine.index.reading, WireClient(guarded.host, guarded.port):  # as during a backup
+        with engine_of(store).index.reading, WireClient(guarded.host, guarded.port):  # as during a backup
             client.send(SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=f"\0alice\0{PASSWORD}".encode()))
             for _ in range(3):
                 other.call(API_VERSIONS, ask)

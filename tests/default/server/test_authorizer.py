@@ -6,6 +6,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Acl
+from kafkalite.api.store import engine_of
 from kafkalite.server import authorizer
 from kafkalite.server.authorizer import LONGEST_NAME, Authorizer, Client, Rules
 from kafkalite.storage.acls import CLUSTER
@@ -122,10 +123,10 @@ def test_only_a_change_of_acls_makes_the_server_read_them_again(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.add_acls(acl())
-    found = Authorizer(store._engine, "")
+    found = Authorizer(engine_of(store), "")
     monkeypatch.setattr(authorizer, "read_acls", lambda _: pytest.fail("the ACLs are read again"))
     store.topic("orders")
-    alter_quotas(store._engine, (("user", "bob"),), {"producer_byte_rate": 1.0})
+    alter_quotas(engine_of(store), (("user", "bob"),), {"producer_byte_rate": 1.0})
     assert found.rules().quotas
     assert found.rules().allows(BOB, "READ", "TOPIC", "orders")
     monkeypatch.undo()

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, GroupNotEmptyError, InvalidGroupIdError
 from kafkalite.local.groups import admin
 from kafkalite.local.groups.group_log import Committed
@@ -40,13 +41,13 @@ def store(open_store: Open, path: Path) -> kafkalite.Store:
 @pytest.fixture
 def served(store: kafkalite.Store) -> Iterator[ClassicGroups]:
     with serving(store):
-        yield ClassicGroups(store._engine)
+        yield ClassicGroups(engine_of(store))
 
 
 @contextlib.contextmanager
 def serving(store: kafkalite.Store) -> Iterator[None]:
     """This process holds SERVER."""
-    lock = store._engine.locks.server
+    lock = engine_of(store).locks.server
     lock.take(0)
     lock.is_held = True
     yield
@@ -77,12 +78,12 @@ def member(groups: ClassicGroups, group_id: str = "g") -> str:
 def test_a_classic_group_is_shown_with_its_lag(store: kafkalite.Store, served: ClassicGroups) -> None:
     member_id = member(served)
     assert served.commit("g", {T0: Committed(1, "said")}, member_id, 1) == {T0: Code.NONE}
-    (info,) = admin.list_groups(store)
+    (info,) = store.groups()
     assert (info.group_id, info.type, info.state, info.epoch, info.lag) == ("g", "Classic", "Stable", 1, 2)
     (shown,) = info.members
     assert (shown.member_id, shown.partitions) == (member_id, (T0, TopicPartition("t", 1)))
     assert [(one.committed, one.end, one.owner) for one in info.partitions] == [(1, 3, member_id), (None, 0, member_id)]
-    assert admin.read_offsets(store._engine, "g") == {T0: Committed(1, "said")}
+    assert admin.read_offsets(engine_of(store), "g") == {T0: Committed(1, "said")}
 
 
 def test_who_may_not_commit_is_told_why(served: ClassicGroups) -> None:
@@ -106,17 +107,17 @@ def test_an_embedded_member_is_refused_while_kafka_clients_are_members(
     with pytest.raises(ConfigError, match="'g' has members that are Kafka clients"), store.consumer_group("g", ["t"]):
         pass
     with pytest.raises(GroupNotEmptyError):
-        admin.delete_group(store, "g")
+        store.delete_group("g")
     served.commit("g", {T0: Committed(2)}, member_id, 1)
     ask(served, Leave(next(numbers), (Leaving(member_id),)))
-    assert admin.describe_group(store, "g").state == "Empty"
+    assert admin.describe_group(engine_of(store), "g").state == "Empty"
     with store.consumer_group("g", ["t"]) as group:
         assert [record.value for record in group.records(until="end")] == [b"2"], "it goes on behind the clients"
         assert join(served).code is Code.INCONSISTENT_GROUP_PROTOCOL
         assert served.commit("g", {T0: Committed(0)}) == {T0: Code.UNKNOWN_MEMBER_ID}
-        assert admin.describe_group(store, "g").type == "Consumer"
+        assert admin.describe_group(engine_of(store), "g").type == "Consumer"
     assert join(served).code is Code.NONE
-    admin.delete_group(store, "g")
+    store.delete_group("g")
 
 
 def test_an_embedded_member_that_was_first_ends_the_clients_group(
@@ -135,7 +136,7 @@ def test_a_group_without_members_may_become_a_share_group(store: kafkalite.Store
         pass
     ask(served, Leave(next(numbers), (Leaving(member_id),)))
     with store.share_group("g", ["t"]):
-        assert admin.describe_group(store, "g").type == "Share"
+        assert admin.describe_group(engine_of(store), "g").type == "Share"
     assert join(served).code is Code.INCONSISTENT_GROUP_PROTOCOL
 
 
@@ -144,31 +145,31 @@ def test_members_come_back_after_a_power_cut(path: Path, monkeypatch: pytest.Mon
     store = kafkalite.connect(path)
     store.topic("t", partitions=2)
     with serving(store):
-        groups = ClassicGroups(store._engine)
+        groups = ClassicGroups(engine_of(store))
         members = [member(groups, group_id) for group_id in ("g", "h")]
         store.flush()
     abandon(store)
     reboot(monkeypatch)
     with kafkalite.connect(path) as store, serving(store):
         monkeypatch.setattr(clock, "boot_ms", lambda: now[0])
-        groups = ClassicGroups(store._engine)
+        groups = ClassicGroups(engine_of(store))
         now[0] += 9_000
         assert groups.tick() == []
         assert ask(groups, Heartbeat(1, members[0], 1)).code is Code.NONE
         now[0] += 1_000
         assert groups.tick() == []
-        assert [len(one.members) for one in admin.list_groups(store)] == [1, 0]
+        assert [len(one.members) for one in store.groups()] == [1, 0]
         assert store.check().ok
 
 
 def test_without_a_server_the_members_do_not_count(store: kafkalite.Store) -> None:
     with serving(store):
-        member_id = member(ClassicGroups(store._engine))
-    assert admin.describe_group(store, "g").members == ()
+        member_id = member(ClassicGroups(engine_of(store)))
+    assert admin.describe_group(engine_of(store), "g").members == ()
     with store.consumer_group("g", ["t"]) as group:
         group.poll(timeout=0)
     with serving(store):
-        groups = ClassicGroups(store._engine)
+        groups = ClassicGroups(engine_of(store))
         assert groups.commit("g", {T0: Committed(0)}, member_id, 1) == {T0: Code.UNKNOWN_MEMBER_ID}
 
 

@@ -10,6 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import GroupNotEmptyError, StoreBusyError, TopicPartition
+from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
 from kafkalite.local.groups import admin
 from kafkalite.local.groups.assignors import range_assignor
@@ -39,7 +40,7 @@ def store(open_store: Open, path: Path) -> kafkalite.Store:
 
 @pytest.fixture
 def groups(store: kafkalite.Store) -> Iterator[ConsumerGroups]:
-    found = ConsumerGroups(store._engine, SESSION_MS)
+    found = ConsumerGroups(engine_of(store), SESSION_MS)
     yield found
     found.close()
 
@@ -81,7 +82,7 @@ class Client:
 
 
 def owners(store: kafkalite.Store) -> dict[int, str | None]:
-    return {one.partition: one.owner for one in admin.describe_group(store, "g").partitions}
+    return {one.partition: one.owner for one in admin.describe_group(engine_of(store), "g").partitions}
 
 
 def refused(call: Callable[[], object]) -> int:
@@ -172,7 +173,7 @@ def test_epochs_and_members_that_are_unknown_are_refused(store: kafkalite.Store,
     assert refused(lambda: Client(groups, "new", server_assignor="mine")) == Code.UNSUPPORTED_ASSIGNOR
     assert refused(lambda: Client(groups, "new", subscribed_topic_regex="(")) == 128
     assert client.beat().epoch == 1
-    assert [one.member_id for one in admin.describe_group(store, "g").members] == ["one"]
+    assert [one.member_id for one in admin.describe_group(engine_of(store), "g").members] == ["one"]
 
 
 def test_the_longest_ids_fit_a_key(groups: ConsumerGroups) -> None:
@@ -192,12 +193,12 @@ def test_a_client_that_joins_again_has_lost_its_partitions(store: kafkalite.Stor
 
 
 def test_a_silent_client_is_removed(store: kafkalite.Store) -> None:
-    groups = ConsumerGroups(store._engine, 50)
+    groups = ConsumerGroups(engine_of(store), 50)
     client = Client(groups)
 
     def is_removed() -> bool:
         groups.tick()
-        return not admin.describe_group(store, "g").members
+        return not admin.describe_group(engine_of(store), "g").members
 
     until(is_removed, "its session ends")
     assert refused(client.beat) == Code.UNKNOWN_MEMBER_ID
@@ -218,14 +219,14 @@ def test_a_static_client_finds_its_partitions_again(store: kafkalite.Store, grou
     assert other.partitions == {0, 1} - had
     assert Client(groups, "new", instance_id="desk-1").partitions == had
     other.beat(member_epoch=-1)
-    assert [one.member_id for one in admin.describe_group(store, "g").members] == ["new"]
+    assert [one.member_id for one in admin.describe_group(engine_of(store), "g").members] == ["new"]
 
 
 def test_the_next_server_goes_on_with_the_clients(store: kafkalite.Store, groups: ConsumerGroups) -> None:
     client = Client(groups, instance_id="desk-1")
     client.has(0, 1)
     groups.close()
-    client.groups = ConsumerGroups(store._engine, SESSION_MS)
+    client.groups = ConsumerGroups(engine_of(store), SESSION_MS)
     client.groups.resume()
     assert (client.beat().epoch, client.partitions) == (1, {0, 1})
     with store.consumer_group("g", ["t"]) as group:
@@ -240,7 +241,7 @@ def test_without_a_server_embedded_members_take_over(store: kafkalite.Store, gro
     groups.close()
     with store.consumer_group("g", ["t"]) as group:
         assert group.assignment == [FIRST, SECOND]
-    client.groups = ConsumerGroups(store._engine, SESSION_MS)
+    client.groups = ConsumerGroups(engine_of(store), SESSION_MS)
     client.groups.resume()
     assert refused(client.beat) == Code.UNKNOWN_MEMBER_ID
 
@@ -260,7 +261,7 @@ def test_members_continue_at_each_others_offsets(store: kafkalite.Store, groups:
         gone, missing = TopicPartition("t", 1 - kept), TopicPartition("t", 9)
         assert groups.commit("g", {gone: Committed(0)}, "one", client.epoch) == {gone: Code.STALE_MEMBER_EPOCH}
         assert groups.commit("g", {missing: Committed(0)}, "one", client.epoch) == {missing: 3}
-    assert admin.read_offsets(store._engine, "g")[gone].offset == 3
+    assert admin.read_offsets(engine_of(store), "g")[gone].offset == 3
 
 
 def test_a_member_whose_new_wishes_are_refused_is_still_one_and_can_leave(
@@ -282,13 +283,13 @@ def test_an_id_names_one_member_in_all_groups(store: kafkalite.Store, groups: Co
     assert refused(lambda: client.beat(group_id="h", member_epoch=0, rebalance_timeout_ms=1)) == 42
     with store.consumer_group("g", ["t"]):
         assert client.beat(member_epoch=client.epoch)
-    assert [one.member_id for one in admin.describe_group(store, "g").members] == ["one"]
+    assert [one.member_id for one in admin.describe_group(engine_of(store), "g").members] == ["one"]
 
 
 def test_a_silent_client_is_removed_when_the_store_is_free_again(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    groups = ConsumerGroups(store._engine, 50)
+    groups = ConsumerGroups(engine_of(store), 50)
     Client(groups)
 
     is_tried = list[bool]()
@@ -298,10 +299,10 @@ def test_a_silent_client_is_removed_when_the_store_is_free_again(
         raise StoreBusyError("another process writes")
 
     with monkeypatch.context() as patch:
-        patch.setattr(store._engine, "decide", refuse)
+        patch.setattr(engine_of(store), "decide", refuse)
         until(lambda: (groups.tick(), is_tried)[1], "its session ends")
     until(lambda: (groups.tick(), not groups.knows("g", "one"))[1], "the next try")
-    assert store._engine.read(groups_with_clients) == []
+    assert engine_of(store).read(groups_with_clients) == []
     groups.close()
 
 
@@ -362,7 +363,7 @@ class Reader:
 def test_two_clients_never_read_one_partition(open_store: Open, seed: int, round_: int) -> None:
     chance, store = random.Random(f"{seed} {round_}"), open_store(":memory:")
     store.topic("t", partitions=7)
-    groups = ConsumerGroups(store._engine, SESSION_MS)
+    groups = ConsumerGroups(engine_of(store), SESSION_MS)
     readers = [Reader(groups, chance, name) for name in "abcd"]
 
     def check() -> set[tuple[bytes, int]]:

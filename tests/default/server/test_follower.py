@@ -7,6 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite import config
+from kafkalite.api.store import engine_of
 from kafkalite.errors import KafkaliteError, NotEnoughReplicasError, NotLeaderError, OutcomeUnknownError
 from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.formats.schemas.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
@@ -39,7 +40,7 @@ def served(store: kafkalite.Store, cluster: Cluster) -> Server:
 def replica(open_store: OpenStore) -> kafkalite.Store:
     """A follower's store, to which nothing is replicated."""
     replica = open_store(":memory:")
-    replica._engine.follow()
+    engine_of(replica).follow()
     return replica
 
 
@@ -69,7 +70,7 @@ def test_settings_are_changed_through_a_follower(store: kafkalite.Store, followe
     resource = AlterConfigsResource(resource_type=2, resource_name="t", configs=[change])
     request = IncrementalAlterConfigsRequest(resources=[resource], validate_only=False)
     assert follower.call(INCREMENTAL_ALTER_CONFIGS, request).responses[0].error_code == 0
-    assert store._engine.topic("t").settings["retention_ms"] == 1000
+    assert engine_of(store).topic("t").settings["retention_ms"] == 1000
 
 
 def test_the_leader_checks_the_rights_of_the_client(store: kafkalite.Store, follower: WireClient) -> None:
@@ -117,12 +118,12 @@ def test_batches_after_one_that_could_not_be_replicated_get_the_same_error(
         return int(found.responses[0].partition_responses[0].error_code)
 
     assert not any(map(send, range(first)))
-    committer = store._engine.committer
+    committer = engine_of(store).committer
     committer.leadership = Mock()
     getattr(committer.leadership, "confirm" if isinstance(error, OutcomeUnknownError) else "check").side_effect = error
     assert [send(first), send(first + 1)] == [error.code] * 2
     committer.leadership = None  # the replicas are back
     assert send(first + 2) == error.code
     assert [send(first + number) for number in (0, 1, 1, 2)] == [0] * 4
-    with store._engine.reading, store._engine.snapshot() as transaction:
-        assert index.log_end(transaction, store._engine.topic("t").log_id(0))[0] == first + 3
+    with engine_of(store).reading, engine_of(store).snapshot() as transaction:
+        assert index.log_end(transaction, engine_of(store).topic("t").log_id(0))[0] == first + 3

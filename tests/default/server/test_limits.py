@@ -11,6 +11,7 @@ import zstandard
 
 import kafkalite
 from kafkalite.aio.threads import READS, SCANS
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import compression, envelope, kafka_v2
 from kafkalite.formats.schemas.apis import APIS
 from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS
@@ -121,7 +122,7 @@ def test_the_batches_of_a_request_share_a_budget(store: kafkalite.Store, client:
 
 def test_fetching_a_long_transaction_is_linear(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     count, reads, read_batch = 50, list[None](), log_reader.read_batch
-    logs, topic = PartitionLogs(store._engine), store.topic("t")._state
+    logs, topic = PartitionLogs(engine_of(store)), store.topic("t")._state
     found = logs.transactions.claim("x", 900_000, None)
     fields = {"producer_id": found.producer_id, "producer_epoch": found.epoch, "attributes": envelope.TRANSACTIONAL}
     logs.append([Produced(topic, 0, sent(b"v", base_sequence=n, **fields), "x", True) for n in range(count)])
@@ -140,9 +141,9 @@ def test_one_request_adds_its_partitions_to_a_transaction_once(store: kafkalite.
     batch = sent(
         b"v", producer_id=found.producer_id, producer_epoch=0, base_sequence=0, attributes=envelope.TRANSACTIONAL
     )
-    before = store._engine.index.positions().tail
+    before = engine_of(store).index.positions().tail
     assert codes(client.call(PRODUCE, produce_request("t", *[batch] * 200, transactional_id="x"), BY_NAME)) == {0}
-    assert store._engine.index.positions().tail - before < 200 * 3 * len(batch)
+    assert engine_of(store).index.positions().tail - before < 200 * 3 * len(batch)
     assert fetch(client, "t", 0, isolation_level=1).last_stable_offset == 0
 
 

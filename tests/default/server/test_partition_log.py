@@ -11,6 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite import errors
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import batch, compression, control, kafka_v2
 from kafkalite.formats.records.envelope import (
     CONTROL,
@@ -60,11 +61,11 @@ def store(open_store: Open, tmp_path: Path) -> kafkalite.Store:
 
 @pytest.fixture
 def logs(store: kafkalite.Store) -> PartitionLogs:
-    return PartitionLogs(store._engine)
+    return PartitionLogs(engine_of(store))
 
 
 def state(store: kafkalite.Store, name: str = "t") -> TopicState:
-    return store._engine.topic(name)
+    return engine_of(store).topic(name)
 
 
 def sent(*values: bytes | None, **fields: Any) -> memoryview:
@@ -201,12 +202,12 @@ def test_a_producer_may_repeat_itself_after_a_power_cut(tmp_path: Path, monkeypa
     path = tmp_path / "s.klite"
     store = kafkalite.connect(path)
     store.topic("t", partitions=2)
-    logs = PartitionLogs(store._engine)
+    logs = PartitionLogs(engine_of(store))
     assert append(logs, store, *map(numbered, range(6))) == [Appended(number) for number in range(6)]
     abandon(store)
     reboot(monkeypatch)
     with kafkalite.connect(path) as store:
-        logs = PartitionLogs(store._engine)
+        logs = PartitionLogs(engine_of(store))
         outcomes = append(logs, store, numbered(5), numbered(1), numbered(0), numbered(7), numbered(6))
         codes = [one if isinstance(one, Appended) else one.code for one in outcomes]
         assert codes == [Appended(5), Appended(1), 45, 45, Appended(6)]
@@ -315,7 +316,7 @@ def test_what_is_not_published_is_not_fetched(store: kafkalite.Store, logs: Part
     append(logs, store, sent(b"a"))
     topic = state(store)
     later = Append(topic.log_id(0), from_client(sent(b"b")), topic)
-    store._engine.commit(Operation([later]), waits=False)
+    engine_of(store).commit(Operation([later]), waits=False)
     found = fetch(logs, store, 0)
     assert (offsets(found), found.high_watermark) == ([(0, 0)], 1)
     store.flush()
@@ -323,7 +324,7 @@ def test_what_is_not_published_is_not_fetched(store: kafkalite.Store, logs: Part
 
 
 def test_a_committed_fetch_ends_before_an_open_transaction(store: kafkalite.Store, logs: PartitionLogs) -> None:
-    engine, topic = store._engine, state(store)
+    engine, topic = engine_of(store), state(store)
     first, second = (Wire(engine, kafka_v2.encode, producer) for producer in (7, 8))
 
     def fetched(offset: int = 0) -> tuple[list[tuple[int, int]], int, list[tuple[int, int]]]:
@@ -353,7 +354,7 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
     """The marker of the producer's next transaction would hide committed records."""
     store = open_store(tmp_path / "s.klite")
     topic = store.topic("t", cleanup_policy="compact")
-    logs, client = PartitionLogs(store._engine), Wire(store._engine, kafka_v2.encode, 7)
+    logs, client = PartitionLogs(engine_of(store)), Wire(engine_of(store), kafka_v2.encode, 7)
     wanted = [Wanted(state(store), 0, 0, MOST)]
     topic.append(b"plain", key=b"a")
     client.send(b"committed")
@@ -380,7 +381,7 @@ def test_damage_ends_a_fetch_and_is_an_error_at_its_place(tmp_path: Path) -> Non
     path = tmp_path / "s.klite"
     with kafkalite.connect(path) as store:
         store.topic("t")
-        logs = PartitionLogs(store._engine)
+        logs = PartitionLogs(engine_of(store))
         append(logs, store, sent(b"a"), sent(b"b"), sent(b"c"))
         flip(path, frames_of(path)[-2].position + 100)
         assert offsets(fetch(logs, store, 0)) == [(0, 0)]
@@ -403,7 +404,7 @@ def test_offsets_by_time(store: kafkalite.Store, logs: PartitionLogs) -> None:
 
 def test_what_was_appended_before_the_leader_ended_is_not_refused(store: kafkalite.Store, logs: PartitionLogs) -> None:
     """A client would send it to the next leader, which has it already."""
-    committer = store._engine.committer
+    committer = engine_of(store).committer
     committer.leadership = Mock(check=Mock(side_effect=[None, errors.NotLeaderError("another host leads")]))
     large = sent(bytes(300_000))  # a segment has no room for two
     first, second = append(logs, store, large, large)

@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite import errors
+from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.apis.produce import PRODUCE
 from kafkalite.server import producer_order
 from kafkalite.server.partition_log import Appended, PartitionLogs, Produced
@@ -32,7 +33,7 @@ def stored(store: kafkalite.Store, name: str = "t") -> list[int]:
 
 
 def codes(store: kafkalite.Store, logs: PartitionLogs, *batches: bytes, name: str = "t") -> list[int | None]:
-    outcomes = logs.append([Produced(store._engine.topic(name), 0, one) for one in batches])
+    outcomes = logs.append([Produced(engine_of(store).topic(name), 0, one) for one in batches])
     return [0 if isinstance(one, Appended) else one.code for one in outcomes]
 
 
@@ -42,7 +43,7 @@ def failing(store: kafkalite.Store, error: Exception) -> Iterator[None]:
         raise error
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(store._engine, "commit_all", fail)
+        patch.setattr(engine_of(store), "commit_all", fail)
         yield
 
 
@@ -85,7 +86,7 @@ def test_no_batch_overtakes_one_that_the_request_handler_refused(
 
 def test_no_batch_overtakes_an_invalid_one(store: kafkalite.Store) -> None:
     store.alter(max_commit_bytes=1 << 20)
-    logs = PartitionLogs(store._engine)
+    logs = PartitionLogs(engine_of(store))
     refused = {
         "damaged": numbered(0)[:-1] + b"?",
         "keyless": numbered(0),
@@ -111,7 +112,7 @@ def test_no_batch_overtakes_an_invalid_one(store: kafkalite.Store) -> None:
 
 def test_the_batches_after_a_retriable_error_get_the_same_error(store: kafkalite.Store) -> None:
     """At OUT_OF_ORDER_SEQUENCE_NUMBER librdkafka takes a new epoch, and duplicates what was not acknowledged."""
-    logs = PartitionLogs(store._engine)
+    logs = PartitionLogs(engine_of(store))
 
     def check(row: tuple[type[errors.KafkaliteError], int]) -> None:
         kind, known = row
@@ -132,12 +133,16 @@ def test_the_batches_after_a_retriable_error_get_the_same_error(store: kafkalite
 
 def test_an_earlier_sequence_that_was_never_appended_is_not_a_duplicate(store: kafkalite.Store) -> None:
     store.topic("t")
-    assert codes(store, PartitionLogs(store._engine), numbered(16, 4), numbered(0, 8), numbered(16, 2)) == [0, 45, 45]
+    assert codes(store, PartitionLogs(engine_of(store)), numbered(16, 4), numbered(0, 8), numbered(16, 2)) == [
+        0,
+        45,
+        45,
+    ]
 
 
 def test_a_new_epoch_closes_a_gap(store: kafkalite.Store) -> None:
     store.topic("t", max_message_bytes=100)
-    logs = PartitionLogs(store._engine)
+    logs = PartitionLogs(engine_of(store))
     assert codes(store, logs, numbered(0, size=200), numbered(0, producer_epoch=1)) == [10, 0]
 
 

@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Acl
+from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.apis import APIS
 from kafkalite.formats.schemas.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
@@ -109,7 +110,7 @@ def test_a_request_is_refused_without_its_rights_and_only_then(
 ) -> None:
     api, refusals = APIS[key], set(REFUSALS.values())
     version = LAST_FOR_CLIENTS.get(key, api.last)
-    request = request_of(api.request, version, store._engine.topic("t").topic_id)
+    request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
     store.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
     found = codes(client.call(api, request, version))
     assert found & refusals or key in LEAVES_OUT
@@ -129,7 +130,7 @@ def test_a_request_about_several_resources_needs_all_its_rights(
     store: kafkalite.Store, client: WireClient, api: Api
 ) -> None:
     version = LAST_FOR_CLIENTS.get(api.key, api.last)
-    request = request_of(api.request, version, store._engine.topic("t").topic_id)
+    request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
     rights = [granted(operation, kind) for kind, operation in ENDPOINTS[api.key].rights.items()]
     for missing in rights:
         store.add_acls(*(one for one in rights if one != missing))

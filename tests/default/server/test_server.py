@@ -10,6 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import UnsupportedError
+from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.apis.fetch import FETCH
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from kafkalite.formats.schemas.apis.produce import PRODUCE
@@ -109,7 +110,7 @@ def test_it_is_the_stores_server_until_its_groups_are_written(
         monkeypatch.setattr(thread, "join", join)  # the write lasts until the server waits for it
         writing.set()
         assert may_end.wait(60)
-        was_server.append(store._engine.locks.server.is_held)
+        was_server.append(engine_of(store).locks.server.is_held)
         return []
 
     monkeypatch.setattr(ClassicGroups, "tick", write)

@@ -7,6 +7,7 @@ import confluent_kafka
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.apis.alter_client_quotas import (
     ALTER_CLIENT_QUOTAS,
     AlterClientQuotasRequest,
@@ -116,7 +117,7 @@ def test_a_client_with_ever_new_names_takes_no_more_memory(
 
 def test_a_producer_waits_on_its_connection_alone(store: kafkalite.Store, client: WireClient) -> None:
     store.topic("t")
-    alter_quotas(store._engine, ((CLIENT, "test"),), {PRODUCER: RATE})
+    alter_quotas(engine_of(store), ((CLIENT, "test"),), {PRODUCER: RATE})
     batch = sent(b"x" * 105_000)
     started = clock.boot_ms()
     found = client.call(PRODUCE, produce_request("t", batch), BY_NAME)
@@ -133,7 +134,7 @@ def test_a_consumer_gets_no_more_at_once_than_its_quota_allows(
     monkeypatch.setattr(clock, "boot_ms", lambda: now)  # with each second it may have more
     for _ in range(30):
         store.topic("t").append(disk.random_bytes(10_000))
-    alter_quotas(store._engine, ((USER, "ANONYMOUS"),), {CONSUMER: RATE})
+    alter_quotas(engine_of(store), ((USER, "ANONYMOUS"),), {CONSUMER: RATE})
     request = fetch_request("t", 0)
     first, second = (client.call(FETCH, request, BY_NAME) for _ in range(2))
     assert 80_000 < sum(map(len, first.responses[0].partitions[0].records)) < 110_000
@@ -142,7 +143,7 @@ def test_a_consumer_gets_no_more_at_once_than_its_quota_allows(
 
 def test_confluent_kafka_is_told(store: kafkalite.Store, server: kafkalite.Server) -> None:
     store.topic("t")
-    alter_quotas(store._engine, ((CLIENT, None),), {PRODUCER: RATE})
+    alter_quotas(engine_of(store), ((CLIENT, None),), {PRODUCER: RATE})
     events: list[Any] = []
     producer = confluent_kafka.Producer({"bootstrap.servers": server.bootstrap, "throttle_cb": events.append})
     producer.produce("t", b"x" * 102_000)
@@ -179,12 +180,12 @@ def test_quotas_are_set_found_and_removed(store: kafkalite.Store, client: WireCl
     assert found((USER, 1, None)) == [everybody]
     assert len(found((USER, 2, None))) == 2
     assert altered(client, {CLIENT: "app", USER: "bob"}, producer_byte_rate=None) == (0, None)
-    assert quotas_of(store._engine) == {
+    assert quotas_of(engine_of(store)) == {
         ((CLIENT, "app"), (USER, "bob")): {CONSUMER: 7.0},
         ((USER, None),): {PRODUCER: 9.0},
     }
     altered(client, {CLIENT: "app", USER: "bob"}, consumer_byte_rate=None)
-    assert len(quotas_of(store._engine)) == 1
+    assert len(quotas_of(engine_of(store))) == 1
 
 
 @pytest.mark.parametrize(
@@ -203,4 +204,4 @@ def test_a_quota_that_cannot_be_kept_is_refused(
     code, said = altered(client, entity, **rates)
     assert code == INVALID_REQUEST
     assert message in str(said)
-    assert not quotas_of(store._engine)
+    assert not quotas_of(engine_of(store))

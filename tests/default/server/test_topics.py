@@ -4,6 +4,7 @@ import pytest
 
 import kafkalite
 from kafkalite import UnknownTopicError, UnknownTopicIdError
+from kafkalite.api.store import engine_of
 from kafkalite.server.topics import Topics
 from kafkalite.storage.catalogue import UNFINISHED
 
@@ -11,7 +12,7 @@ from kafkalite.storage.catalogue import UNFINISHED
 def test_clients_see_no_unfinished_copy(store: kafkalite.Store) -> None:
     """An ACL that forbids them a topic would not forbid them the copy that `repartition` makes of it."""
     store.topic("t")
-    copy = store._engine.create_topic(f"{UNFINISHED}0.2", 3, {})
+    copy = engine_of(store).create_topic(f"{UNFINISHED}0.2", 3, {})
     topics = Topics(store)
     assert [topic.name for topic in topics.all()] == ["t"]
     with pytest.raises(UnknownTopicError, match="unfinished copy"):

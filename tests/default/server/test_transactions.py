@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import OffsetConflictError, ProducerFencedError, UnsupportedError
 from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.formats.schemas.api import Api
@@ -402,7 +403,7 @@ def test_an_id_is_forgotten_after_a_week_unless_its_transaction_is_open(
     now[0] += 8 * 86_400_000
     assert busy.send(b"0") == 0
     store.compact()
-    assert store._engine.read(lambda snapshot: [one.name for one in transactional_ids(snapshot)]) == ["busy"]
+    assert engine_of(store).read(lambda snapshot: [one.name for one in transactional_ids(snapshot)]) == ["busy"]
     assert idle.send(b"1") == UNKNOWN_ID
     assert idle.claim() == 0
     assert idle.send(b"2") == 0

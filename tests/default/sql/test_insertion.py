@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 
 pytest.importorskip("duckdb")
 
@@ -62,7 +63,7 @@ def test_lag_is_0_behind_a_transaction_of_a_kafka_client(store: kafkalite.Store)
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append({"amount": 60})
     marker = control.encode(control.COMMIT, producer_id=5, producer_epoch=0, coordinator_epoch=0, timestamp_ms=1)
-    store._engine.commit(Operation([Append(orders._state.log_id(0), marker)]))
+    engine_of(store).commit(Operation([Append(orders._state.log_id(0), marker)]))
     assert catch_up(store, LARGE) == {"read": 1, "written": 1, "lag": 0}
     assert catch_up(store, LARGE) == {"read": 0, "written": 0, "lag": 0}
     assert [group.lag for group in store.groups()] == [0]
@@ -226,13 +227,13 @@ def test_what_is_refused(store: kafkalite.Store) -> None:
 @pytest.mark.parametrize("columns", ["*", "amount, _timestamp"])
 def test_a_record_without_a_timestamp_gets_the_current_time(store: kafkalite.Store, columns: str) -> None:
     log_id = store.topic("orders")._state.log_id(0)
-    store._engine.append([Append(log_id, native.encode([b'{"amount": 60}'], base_timestamp=-1))])
+    engine_of(store).append([Append(log_id, native.encode([b'{"amount": 60}'], base_timestamp=-1))])
     assert catch_up(store, LARGE.replace("*", columns))["written"] == 1
     assert [record.timestamp_ms for record in store.topic("large").read()] == [clock.now_ms()]
 
 
 def test_the_earliest_timestamp_of_a_kafka_client_can_be_queried(store: kafkalite.Store) -> None:
     log_id = store.topic("orders")._state.log_id(0)
-    store._engine.append([Append(log_id, native.encode([b'{"amount": 60}'], base_timestamp=-(2**61)))])
+    engine_of(store).append([Append(log_id, native.encode([b'{"amount": 60}'], base_timestamp=-(2**61)))])
     assert len(list(store.sql("SELECT * FROM orders WHERE _timestamp < TIMESTAMPTZ '1960-01-01 00:00:00Z'"))) == 1
     assert catch_up(store, LARGE)["written"] == 1

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 
 pytest.importorskip("duckdb")
 
@@ -42,7 +43,7 @@ def test_the_commit_for_a_replaced_log_is_refused(
     running = iter(store.sql(COPY))
     next(running), next(running)
     (name,) = [group.group_id for group in store.groups()]
-    (before,) = read_offsets(store._engine, name).values()
+    (before,) = read_offsets(engine_of(store), name).values()
     commit = Insertion.commit
 
     def late(*arguments: Any) -> None:
@@ -57,7 +58,7 @@ def test_the_commit_for_a_replaced_log_is_refused(
         patch.setattr(Insertion, "commit", late)
         with pytest.raises((OffsetOutOfRangeError, UnknownTopicError)):
             next(running)
-    assert {one.metadata for one in read_offsets(store._engine, name).values()} <= {before.metadata}
+    assert {one.metadata for one in read_offsets(engine_of(store), name).values()} <= {before.metadata}
     assert catch_up(store, COPY)["read"] == 4
     assert copied(store) == list(range(6))
 

@@ -21,6 +21,7 @@ from typing import Any, Self
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import engine as engine_module
@@ -95,15 +96,15 @@ def held_elsewhere(lock: "Lock | threading.RLock") -> Iterator[None]:
 @contextlib.contextmanager
 def busy(store: kafkalite.Store) -> Iterator[None]:
     """Another process is writing for the length of the block."""
-    with store._engine.place.file.open("r+b", buffering=0) as file:
+    with engine_of(store).place.file.open("r+b", buffering=0) as file:
         Lock("store's write", disk.lock_call(file.fileno(), locks.FIRST_BYTE + locks.WRITE)).take(60)
         yield
 
 
 def abandon(store: kafkalite.Store) -> None:
     """Let a store go as a killed process does; the file descriptors and locks are given back."""
-    abandon_engine(store._engine)
-    store._closed = True
+    abandon_engine(engine_of(store))
+    store._handle.is_closed = True
 
 
 def abandon_engine(engine: Engine) -> None:
@@ -238,7 +239,8 @@ def values(store: kafkalite.Store, name: str = "t") -> list[bytes | None]:
 
 def batch(*data: bytes, **fields: Any) -> SealedBatch:
     """A batch of these values."""
-    return native.encode(list(data), **{"base_timestamp": 1_000} | fields)
+    fields.setdefault("base_timestamp", 1_000)
+    return native.encode(list(data), **fields)
 
 
 def sized(size: int) -> SealedBatch:

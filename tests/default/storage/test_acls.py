@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Acl
+from kafkalite.api.store import engine_of
 from kafkalite.storage.acls import is_restricted
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from tests.default.storage.kit import flip, frames_of
@@ -21,13 +22,13 @@ def test_acls_outlive_the_index_and_are_in_backups(path: Path, open_store: Calla
         store.add_acls(READ, long, READ)
         store.add_acls(READ, READ._replace(operation="WRITE"))
         store.delete_acls(READ._replace(operation="WRITE"), READ._replace(host="10.0.0.7"))
-        index = store._engine.place.index
+        index = engine_of(store).place.index
         store.backup(path.with_name("copy" + path.suffix))
     index.unlink()
     for place in (path, path.with_name("copy" + path.suffix)):
         store = open_store(place)
         assert store.acls() == [long, READ]
-        assert is_restricted(store._engine)
+        assert is_restricted(engine_of(store))
 
 
 def test_who_deletes_the_last_acl_does_not_give_all_rights_to_everybody(
@@ -35,15 +36,15 @@ def test_who_deletes_the_last_acl_does_not_give_all_rights_to_everybody(
 ) -> None:
     store = open_store(":memory:")
     store.add_acls()
-    assert not is_restricted(store._engine)
+    assert not is_restricted(engine_of(store))
     store.add_acls(READ)
     store.delete_acls(READ)
     assert store.acls() == []
-    assert is_restricted(store._engine)
+    assert is_restricted(engine_of(store))
     store.add_acls(READ)
     store.clear_acls()
     assert store.acls() == []
-    assert not is_restricted(store._engine)
+    assert not is_restricted(engine_of(store))
 
 
 def test_damage_to_the_first_acl_does_not_give_all_rights_to_everybody(
@@ -57,7 +58,7 @@ def test_damage_to_the_first_acl_does_not_give_all_rights_to_everybody(
     assert kafkalite.repair(path).lost
     store = open_store(path)
     assert store.acls() == [READ]
-    assert is_restricted(store._engine)
+    assert is_restricted(engine_of(store))
 
 
 @pytest.mark.parametrize(

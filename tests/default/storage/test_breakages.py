@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import frame
 from kafkalite.storage.commit import Append, Operation
@@ -33,9 +34,9 @@ def test_cut_then_rebuild(path: Path, monkeypatch: pytest.MonkeyPatch, tmp_path:
     store = kafkalite.connect(path)
     for name in (b"A", b"B"):
         store.topic("t").append(name)
-    acknowledged = store._engine.index.positions().tail
+    acknowledged = engine_of(store).index.positions().tail
     for name in (b"C", b"D"):
-        store._engine.committer.submit([append(name)], 60)
+        engine_of(store).committer.submit([append(name)], 60)
     whole = [(found.position, found.end) for found in frames_of(path, LOG)][2:]
     place = copied(path, tmp_path, "copy")
     abandon(store)
@@ -83,12 +84,12 @@ def test_search_on_invents_nothing(path: Path, tmp_path: Path) -> None:
     """A torn last frame whose value holds frames, whole and aligned, that claim to be durable far ahead."""
     store = kafkalite.connect(path)
     store.topic("t").append(b"A")
-    at = store._engine.index.positions().tail
+    at = engine_of(store).index.positions().tail
     for position in range(at, at + 512, 8):
         inner = b"".join(frame.encode_end(2**62, number, position)[0] for number in range(3))
-        store._engine.committer.submit([append(bytes(position % 8), inner)], 60)
+        engine_of(store).committer.submit([append(bytes(position % 8), inner)], 60)
     copy = b"".join(_bytes(path, found.position, found.end) for found in frames_of(path, LOG))
-    store._engine.committer.submit([append(copy)], 60)
+    engine_of(store).committer.submit([append(copy)], 60)
     last = frames_of(path, LOG)[-1]
     place = copied(path, tmp_path, "copy")
     store.flush()
@@ -104,7 +105,7 @@ def test_search_on_invents_nothing(path: Path, tmp_path: Path) -> None:
 def test_orphan_group(path: Path, tmp_path: Path) -> None:
     """Killed between the journal's write and the index' commit, then a roll, then a rebuild: no offset twice."""
     store = kafkalite.connect(path)
-    engine = store._engine
+    engine = engine_of(store)
     engine._prepare_is_due = True
     topic = store.topic("t")
     topic.append_many([b"committed"] * 10)
@@ -160,7 +161,7 @@ def test_stuck_reader(path: Path) -> None:
         next(iterator)
         for _ in range(200):
             topic.append(b"y")
-        readers = store._engine.index.env.readers()
+        readers = engine_of(store).index.env.readers()
         assert "(no active readers)" in readers or " - " in readers
         assert len(list(iterator)) == 9
         assert store.check().ok

@@ -8,8 +8,8 @@ from typing import Literal
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError
-from kafkalite.local.groups import admin
 from kafkalite.log import log
 from kafkalite.storage import checkpoint, index, opening, recovery, segment
 from kafkalite.storage.maintenance.check import TABLE_NAMES
@@ -43,7 +43,7 @@ def recoveries(monkeypatch: pytest.MonkeyPatch) -> Recoveries:
 
 
 def take(store: kafkalite.Store) -> None:
-    engine = store._engine
+    engine = engine_of(store)
 
     def is_taken() -> bool:
         try:
@@ -63,7 +63,7 @@ def cut(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def rows(store: kafkalite.Store) -> dict[bytes, bytes]:
     """The rows of the index that are derived and have an effect, but for the segments: a recovery begins one."""
-    with store._engine.reading, store._engine.snapshot() as transaction:
+    with engine_of(store).reading, engine_of(store).snapshot() as transaction:
         removed = recovery.Removed(transaction)
         found = {key: removed.effect(key, value) for key, value in transaction.cursor() if key[:1] in TABLES}
     return {key: value for key, value in found.items() if value is not None}
@@ -94,7 +94,7 @@ def test_recovery_goes_on_from_a_checkpoint(
     take(store)
     store.alter(cleaner_min_live_ratio=0.0)  # so that the segment in which it ends stays
     life(store, "after")
-    cleaner_of(store._engine).clean()  # frees segments before and behind the checkpoint, writes internal logs anew
+    cleaner_of(engine_of(store)).clean()  # frees segments before and behind the checkpoint, writes internal logs anew
     life(store, "last")
     expected = rows(store)
     for era in (1, 2):  # the same checkpoint serves again
@@ -114,17 +114,17 @@ def test_what_was_deleted_stays_so_where_only_the_cleaner_knows_it(
     store = kafkalite.connect(path)
     store.topic("t").append(b"a")
     store.topic("gone").append(b"b")
-    admin.alter_offsets(store, "gone", {kafkalite.TopicPartition("t", 0): 1})
+    store.alter_offsets("gone", {kafkalite.TopicPartition("t", 0): 1})
     take(store)
     store.alter(cleaner_min_live_ratio=0.0)  # so that the segment in which it ends stays
     for number in range(12):
         store.topic("large").append(bytes(6000))
         if number == 4:
-            admin.delete_group(store, "gone")
+            store.delete_group("gone")
             store.delete_topic("gone")
     store.delete_topic("large")
-    admin.alter_offsets(store, "kept", {kafkalite.TopicPartition("t", 0): 1})
-    cleaner_of(store._engine).clean()
+    store.alter_offsets("kept", {kafkalite.TopicPartition("t", 0): 1})
+    cleaner_of(engine_of(store)).clean()
     assert store.stats().segments <= 3
     cut(store, monkeypatch)
     with kafkalite.connect(path) as store:
@@ -136,7 +136,7 @@ def test_what_was_deleted_stays_so_where_only_the_cleaner_knows_it(
 @pytest.mark.usefixtures("recoveries")
 def test_a_checkpoint_is_due_when_the_segment_in_which_it_ends_was_freed(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        engine, busy = store._engine, store.topic("busy")
+        engine, busy = engine_of(store), store.topic("busy")
         for _ in range(4):
             busy.append(bytes(6000))
         take(store)
@@ -299,9 +299,9 @@ def test_closing_does_not_wait_for_the_log(path: Path, monkeypatch: pytest.Monke
     monkeypatch.setattr(log(), "info", lambda *_: (logs.set(), may_log.wait()))
     with ThreadPoolExecutor() as pool:
         try:
-            store._engine.prepare_later()
+            engine_of(store).prepare_later()
             background.finish(60)
-            store._engine._checkpoints.finish(0)  # starts the task without waiting for it
+            engine_of(store)._checkpoints.finish(0)  # starts the task without waiting for it
             assert logs.wait(60)
             assert store.check().ok
             pool.submit(store.close).result(60)
@@ -331,7 +331,7 @@ def test_a_key_whose_deletion_was_compacted_away_since_does_not_come_back(
     take(store)
     topic.append(None, key=b"gone")
     topic.append(b"3", key=b"other")
-    cleaner_of(store._engine).clean(is_asked=True)
+    cleaner_of(engine_of(store)).clean(is_asked=True)
     topic.alter(key_index=True)
     cut(store, monkeypatch)
     with kafkalite.connect(path) as store:

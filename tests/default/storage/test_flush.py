@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import OutcomeUnknownError, StoreFailedError, StoreFullError
 from kafkalite.storage import index
 from kafkalite.storage.commit import Append, Operation
@@ -117,10 +118,10 @@ def test_without_a_wait_for_the_disk_a_commit_is_visible_at_once(
             topic.append(b"%d" % number)
             assert topic.end_offsets() == {0: number + 1}
         assert bad_disk.good == 0
-        positions = store._engine.index.positions()
+        positions = engine_of(store).index.positions()
         assert positions.durable < positions.published == positions.tail
         store.flush()
-        positions = store._engine.index.positions()
+        positions = engine_of(store).index.positions()
         assert positions.durable == positions.tail
         assert store.check().ok
     assert state_of(path).state is State.SEALED
@@ -131,10 +132,10 @@ def test_an_interval_store_is_flushed_by_the_keeper(path: Path, manual_clock: Ma
         topic = store.topic("t")
         topic.append(b"x")
         manual_clock.advance(0.099)
-        positions = store._engine.index.positions()
+        positions = engine_of(store).index.positions()
         assert positions.durable < positions.tail
         manual_clock.advance(0.001)
-        positions = store._engine.index.positions()
+        positions = engine_of(store).index.positions()
         assert positions.durable == positions.tail
         assert store.check().ok
 
@@ -144,10 +145,10 @@ def test_a_store_that_begins_to_promise_more_flushes_first(path: Path, durabilit
     with kafkalite.connect(path, durability=durability, flush_interval_ms=3_600_000) as store:  # type: ignore[arg-type]
         store.topic("t").append(b"x")
         store.alter(durability="commit")
-        positions = store._engine.index.positions()
+        positions = engine_of(store).index.positions()
         assert positions.durable == positions.published == positions.tail
         store.topic("t").append(b"y")
-        assert store._engine.index.positions().durable == store._engine.index.positions().tail
+        assert engine_of(store).index.positions().durable == engine_of(store).index.positions().tail
         assert store.check().ok
 
 
@@ -350,7 +351,7 @@ def test_what_the_index_does_not_say_yet_outlives_the_process(
 ) -> None:
     store = kafkalite.connect(path)
     store.topic("t").append(b"x")
-    before = store._engine.index.positions()
+    before = engine_of(store).index.positions()
     if killed:
         abandon(store)
     else:
@@ -359,7 +360,7 @@ def test_what_the_index_does_not_say_yet_outlives_the_process(
             assert environment.positions() == before
     monkeypatch.setattr(Journal, "flush", None)  # nothing need be flushed for it to be seen
     with kafkalite.connect(path) as store:
-        assert store._engine.index.positions() == before
+        assert engine_of(store).index.positions() == before
         assert values(store) == [b"x"]
         assert store.check().ok
 
@@ -400,11 +401,11 @@ def test_who_opens_after_all_were_killed_hears_of_a_flush_that_did_not_end(
 ) -> None:
     store = kafkalite.connect(path, durability="none")
     store.topic("t").append(b"x")
-    before = store._engine.index.positions()
+    before = engine_of(store).index.positions()
     if says == "flush under way":
         with pytest.raises(Killed), Fault(1, Killed):
-            store._engine.flush()
-    run = store._engine.place.run
+            engine_of(store).flush()
+    run = engine_of(store).place.run
     abandon(store)
     if says == "no page":
         shutil.rmtree(run)
@@ -447,7 +448,7 @@ def test_frames_that_no_longer_verify_fail_the_store_and_a_new_era_begins(
     topic = store.topic("t")
     for number in range(3):
         topic.append(b"%d" % number)
-    durable = store._engine.index.positions().durable
+    durable = engine_of(store).index.positions().durable
     bad_disk.broken, bad_disk.times = True, 1
     with pytest.raises(StoreFailedError):
         topic.append(b"lost")
@@ -472,7 +473,7 @@ def test_a_failed_store_is_not_joined(path: Path, bad_disk: BadDisk) -> None:
     store = kafkalite.connect(path)
     topic = store.topic("t")
     topic.append(b"good")
-    durable = store._engine.index.positions().durable
+    durable = engine_of(store).index.positions().durable
     bad_disk.broken, bad_disk.times = True, 1
     with pytest.raises(StoreFailedError):
         topic.append(b"lost")

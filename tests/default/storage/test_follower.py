@@ -10,6 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Store
+from kafkalite.api.store import engine_of
 from kafkalite.errors import NotLeaderError, OutcomeUnknownError, UnsupportedError
 from kafkalite.storage import index, key_index, segment
 from kafkalite.storage.engine import Engine
@@ -70,7 +71,7 @@ def copies(tmp_path: Path) -> Iterator[list[Store]]:
     with contextlib.ExitStack() as stack:
         stores = [stack.enter_context(kafkalite.connect(tmp_path / name)) for name in "ab"]
         for store in stores:
-            store._engine.note_replica(new_copy(), 0)
+            engine_of(store).note_replica(new_copy(), 0)
         yield stores
         for store in stores:
             report = store.check()
@@ -86,7 +87,7 @@ def contents(store: Store) -> dict[str, list[tuple[int, int, object, object]]]:
 
 def test_follower_has_all_that_the_leader_commits(copies: list[Store]) -> None:
     first, second = copies
-    Leader(first._engine, 1, Follower(second._engine))
+    Leader(engine_of(first), 1, Follower(engine_of(second)))
     topic = first.topic("t")
     for number in range(100):
         topic.append(bytes([number]) * 8000, key=bytes([number % 7]), partition=number % 2)  # rolls
@@ -103,13 +104,13 @@ def test_follower_has_all_that_the_leader_commits(copies: list[Store]) -> None:
     first.delete_topic("gone")
     assert contents(first) == contents(second)
     assert second.topic("keyed").get(b"3") == first.topic("keyed").get(b"3")
-    one, other = (store._engine.index.positions() for store in copies)
+    one, other = (engine_of(store).index.positions() for store in copies)
     assert (one.tail, one.chain, one.catalogue, one.era) == (other.tail, other.chain, other.catalogue, 1)
 
 
 def test_key_that_was_deleted_while_a_topic_had_no_index_stays_deleted(copies: list[Store]) -> None:
     first, second = copies
-    Leader(first._engine, 1, Follower(second._engine))
+    Leader(engine_of(first), 1, Follower(engine_of(second)))
     topic = first.topic("keyed", key_index=True, cleanup_policy="compact", delete_retention_ms=0)
     topic.append_many([b"1", b"2"], keys=[b"gone", b"kept"])
     topic.alter(key_index=False)
@@ -118,7 +119,7 @@ def test_key_that_was_deleted_while_a_topic_had_no_index_stays_deleted(copies: l
     topic.alter(key_index=True)
     log_id = topic._state.log_id(0)
     for store in copies:
-        with store._engine.reading, store._engine.snapshot() as transaction:
+        with engine_of(store).reading, engine_of(store).snapshot() as transaction:
             assert key_index.latest(transaction, log_id, b"gone") == key_index.NO_RECORD
             assert key_index.latest(transaction, log_id, b"kept") == 1
 
@@ -126,30 +127,30 @@ def test_key_that_was_deleted_while_a_topic_had_no_index_stays_deleted(copies: l
 def test_copy_of_a_batch_that_was_removed_meanwhile_does_not_take_back_the_end_of_its_log(copies: list[Store]) -> None:
     """The leader's cleaner copies it, and the follower's has already deleted all rows of its log."""
     first, second = copies
-    Leader(first._engine, 1, Follower(second._engine))
+    Leader(engine_of(first), 1, Follower(engine_of(second)))
     topic = first.topic("trimmed")
     for _ in range(3):
         topic.append(bytes(400_000))  # each in a segment of its own
     log_id = topic._state.log_id(0)
-    with first._engine.reading, first._engine.snapshot() as transaction:
+    with engine_of(first).reading, engine_of(first).snapshot() as transaction:
         rows = list(index.batches(transaction, log_id, 0))
-    remove_before(first._engine, {log_id: 3})
+    remove_before(engine_of(first), {log_id: 3})
     second.compact()
-    _relocate(first._engine, {segment.number_of(rows[0].position)})
+    _relocate(engine_of(first), {segment.number_of(rows[0].position)})
     assert topic.append(b"next").offset == 3
     assert [one.value for one in second.topic("trimmed").read()] == [b"next"]
 
 
 def test_unconfirmed_commit_is_never_appended_again_and_the_next_leader_decides(copies: list[Store]) -> None:
     first, second = copies
-    leader = Leader(first._engine, 1, Follower(second._engine))
+    leader = Leader(engine_of(first), 1, Follower(engine_of(second)))
     first.topic("t").append(b"confirmed", partition=1)
     leader.loses_answers = True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append(b"unconfirmed", partition=1)
     assert [one.value for one in first.topic("t").read(1)] == [b"confirmed"]
-    first._engine.follow()
-    Leader(second._engine, 2, Follower(first._engine))  # it has the commit, so the commit counts
+    engine_of(first).follow()
+    Leader(engine_of(second), 2, Follower(engine_of(first)))  # it has the commit, so the commit counts
     second.topic("t").append(b"after", partition=1)
     assert [one.value for one in first.topic("t").read(1)] == [b"confirmed", b"unconfirmed", b"after"]
     assert contents(first) == contents(second)
@@ -159,7 +160,7 @@ def test_commit_that_other_hosts_have_is_not_repeated_when_the_index_fails(
     copies: list[Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = copies
-    Leader(first._engine, 1, Follower(second._engine))
+    Leader(engine_of(first), 1, Follower(engine_of(second)))
     topic = first.topic("t")
 
     steps: list[str] = []
@@ -173,7 +174,7 @@ def test_commit_that_other_hosts_have_is_not_repeated_when_the_index_fails(
     with pytest.raises(OutcomeUnknownError):
         topic.append(b"once", partition=1)
     monkeypatch.setattr(disk, "on_step", None)
-    Leader(first._engine, 2, Follower(second._engine))
+    Leader(engine_of(first), 2, Follower(engine_of(second)))
     topic.append(b"after", partition=1)
     assert [one.value for one in second.topic("t").read(1)] == [b"once", b"after"]
     assert contents(first) == contents(second)
@@ -181,14 +182,14 @@ def test_commit_that_other_hosts_have_is_not_repeated_when_the_index_fails(
 
 def test_commit_that_the_next_leader_lacks_is_cut(copies: list[Store]) -> None:
     first, second = copies
-    leader = Leader(first._engine, 1, Follower(second._engine))
+    leader = Leader(engine_of(first), 1, Follower(engine_of(second)))
     leader.followers, leader.loses_answers = (), True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append_many([b"lost" * 2000] * 100, partition=1)  # in a segment of its own
-    first._engine.follow()
-    own = Follower(first._engine)
+    engine_of(first).follow()
+    own = Follower(engine_of(first))
     assert own.end.position > own.published.position
-    Leader(second._engine, 2, own)
+    Leader(engine_of(second), 2, own)
     second.topic("t").append(b"after", partition=1)
     assert [one.value for one in first.topic("t").read(1)] == [b"after"]
     assert contents(first) == contents(second)
@@ -196,21 +197,21 @@ def test_commit_that_the_next_leader_lacks_is_cut(copies: list[Store]) -> None:
 
 def test_a_cut_that_failed_is_finished_by_the_next_one(copies: list[Store], monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = copies
-    leader = Leader(first._engine, 1, Follower(second._engine))
+    leader = Leader(engine_of(first), 1, Follower(engine_of(second)))
     leader.followers, leader.loses_answers = (), True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append_many([b"lost" * 2000] * 100, partition=1)  # in a segment of its own
-    first._engine.follow()
-    own = Follower(first._engine)
+    engine_of(first).follow()
+    own = Follower(engine_of(first))
     with monkeypatch.context() as patch:
         patch.setattr(disk, "unlink", Mock(side_effect=OSError("the disk failed")))
         with pytest.raises(OSError, match="failed"):
             own.cut(own.published.position)
     own.cut(own.published.position)
-    assert Follower(first._engine).end == own.end
-    last = first._engine.journal.segments.extents()[-1]
+    assert Follower(engine_of(first)).end == own.end
+    last = engine_of(first).journal.segments.extents()[-1]
     assert last.number == segment.number_of(own.end.position)
-    Leader(second._engine, 2, own)
+    Leader(engine_of(second), 2, own)
     assert contents(first) == contents(second)
 
 
@@ -218,25 +219,25 @@ def test_an_append_that_failed_leaves_nothing_to_the_next_epoch(
     copies: list[Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = copies
-    follower = Follower(second._engine)
-    leader = Leader(first._engine, 1, follower)
+    follower = Follower(engine_of(second))
+    leader = Leader(engine_of(first), 1, follower)
     with monkeypatch.context() as patch:
-        patch.setattr(second._engine.journal, "flush", Mock(side_effect=OSError("the disk failed")))
+        patch.setattr(engine_of(second).journal, "flush", Mock(side_effect=OSError("the disk failed")))
         with pytest.raises(OSError, match="failed"):
             first.topic("t").append(b"unconfirmed", partition=1)
-    first._engine.follow()
+    engine_of(first).follow()
     end = follower.end
     follower.cut(end.position)
-    assert Follower(second._engine).end == end
+    assert Follower(engine_of(second)).end == end
     leader.followers = ()
-    Leader(second._engine, 2, Follower(first._engine))
+    Leader(engine_of(second), 2, Follower(engine_of(first)))
     assert contents(first) == contents(second)
 
 
 def test_a_replicated_store_stays_durable(copies: list[Store]) -> None:
     """The other hosts count on what this one has acknowledged."""
     first, second = copies
-    Leader(first._engine, 1, Follower(second._engine))
+    Leader(engine_of(first), 1, Follower(engine_of(second)))
     with pytest.raises(UnsupportedError, match="replicated"):
         first.alter(durability="interval")
     first.alter(segment_bytes=1 << 20)
@@ -245,20 +246,20 @@ def test_a_replicated_store_stays_durable(copies: list[Store]) -> None:
 
 def test_tail_survives_a_lost_index_without_an_effect(copies: list[Store], tmp_path: Path) -> None:
     first, second = copies
-    leader = Leader(first._engine, 1, Follower(second._engine))
+    leader = Leader(engine_of(first), 1, Follower(engine_of(second)))
     for number in range(3):
         first.topic("t").append(b"%d" % number, partition=1)
     leader.loses_answers = True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append(b"unconfirmed", partition=1)
-    end = Follower(second._engine).end
+    end = Follower(engine_of(second)).end
     second.close()
     disk.unlink(tmp_path / "b" / "index")
     with kafkalite.connect(tmp_path / "b") as again:
         assert [one.value for one in again.topic("t").read(1)] == [b"0", b"1", b"2"]
-        follower = Follower(again._engine)
+        follower = Follower(engine_of(again))
         assert follower.end == end
-        assert again._engine.index.positions().era == 1
+        assert engine_of(again).index.positions().era == 1
         follower.publish(end.position)
         assert [one.value for one in again.topic("t").read(1)][-1] == b"unconfirmed"
         assert again.check().ok
@@ -269,7 +270,7 @@ def test_append_on_a_copy_names_the_leader(copies: list[Store]) -> None:
     _, second = copies
     with pytest.raises(NotLeaderError, match="cluster run"):
         second.topic("t").append(b"x")
-    run = second._engine._opened.run
+    run = engine_of(second)._opened.run
     assert run is not None
     write_leader(run, "host-a:9092")
     with pytest.raises(NotLeaderError, match="host-a:9092"):

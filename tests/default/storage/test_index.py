@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreFailedError, StoreFullError
 from kafkalite.storage import index
 from kafkalite.storage.index import BatchRow, Index, Positions, ProducerState
@@ -166,7 +167,7 @@ def test_a_hundred_thousand_partitions_of_which_few_are_used(path: Path) -> None
     used = (0, 1, 255, 256, 65_535, 65_536, 99_998, 99_999)
     with kafkalite.connect(path, durability="none") as store:
         topic = store.topic("t", partitions=100_000)
-        before = disk.used_bytes(store._engine.place.index)
+        before = disk.used_bytes(engine_of(store).place.index)
         for partition in used:
             topic.append(b"%d" % partition, partition=partition)
         ends = topic.end_offsets()
@@ -175,7 +176,7 @@ def test_a_hundred_thousand_partitions_of_which_few_are_used(path: Path) -> None
         for partition in used:
             assert [record.value for record in topic.read(partition)] == [b"%d" % partition]
         assert list(topic.read(2)) == []
-        assert disk.used_bytes(store._engine.place.index) - before < 1 << 20
+        assert disk.used_bytes(engine_of(store).place.index) - before < 1 << 20
         assert store.check().ok
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreGoneError
 from kafkalite.storage.place import resolve
 from kafkalite.system import background
@@ -56,7 +57,7 @@ def test_a_moved_store_goes_on_and_never_touches_the_new_one_at_its_old_path(
     assert values(new) == of_new
     assert old.check().ok
     background.finish(60)  # it may be preparing the next segment
-    stats, extents = old.stats(), old._engine.journal.segments.extents()
+    stats, extents = old.stats(), engine_of(old).journal.segments.extents()
     assert stats.segments == sum(extent.header is not None for extent in extents)  # a prepared one has none
     assert stats.journal_bytes == sum(extent.size for extent in extents)
     old.backup(tmp_path / "copy.klite")

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import (
     NotAStoreError,
     StoreLocationError,
@@ -152,7 +153,7 @@ def test_a_store_is_open_on_disk_before_anything_is_written(path: Path) -> None:
 
 def test_the_last_handle_of_a_process_closes(path: Path) -> None:
     first, second = kafkalite.connect(path), kafkalite.connect(path)
-    assert first._engine is second._engine
+    assert engine_of(first) is engine_of(second)
     first.close()
     first.close()
     assert state_of(path).state is State.OPEN
@@ -195,7 +196,7 @@ def test_a_page_of_another_boot_or_mount_says_nothing_whatever_else_lies_beside_
     """It would be believed: how far flushes came, and what members have in hand, stand there only."""
     store = kafkalite.connect(path)
     store.topic("t").append(b"x")
-    page, run = store._engine.wakeup.page, store._engine.place.run
+    page, run = engine_of(store).wakeup.page, engine_of(store).place.run
     page.epochs[7] = 7
     page.set_flushed(2**63, 0)
     (run / "directory").mkdir()
@@ -204,9 +205,9 @@ def test_a_page_of_another_boot_or_mount_says_nothing_whatever_else_lies_beside_
     abandon(store)
     restart(monkeypatch)
     with kafkalite.connect(path) as store:
-        page = store._engine.wakeup.page
+        page = engine_of(store).wakeup.page
         assert page.epochs[7] == 0
-        assert page.flushed().end == store._engine.index.positions().durable < 2**63
+        assert page.flushed().end == engine_of(store).index.positions().durable < 2**63
         assert store.check().ok
 
 
@@ -439,7 +440,7 @@ def test_a_symbolic_link_is_another_name_of_the_same_store(path: Path, tmp_path:
     filled(path)
     (tmp_path / "link").symlink_to(path)
     with kafkalite.connect(path) as store, kafkalite.connect(tmp_path / "link") as other:
-        assert store._engine is other._engine
+        assert engine_of(store) is engine_of(other)
         assert store.check().ok
 
 
@@ -472,7 +473,7 @@ def test_an_interrupted_closing_keeps_other_threads_from_its_descriptor(
         raise KeyboardInterrupt
 
     store = kafkalite.connect(path)
-    locks = store._engine.locks
+    locks = engine_of(store).locks
     monkeypatch.setattr(locks.recover, "take", interrupt)
     with pytest.raises(KeyboardInterrupt):
         store.close()

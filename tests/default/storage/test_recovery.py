@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, KafkaliteError, SequenceError
 from kafkalite.storage import frame, segment
 from kafkalite.storage.commit import Append, Operation
@@ -140,7 +141,7 @@ def test_everything_of_the_catalogue_survives(path: Path, monkeypatch: pytest.Mo
         assert store.topic("t").settings["retention_ms"] == 6
         assert store.topic("t").partition_count == 4
         assert (store.settings["durability"], store.settings["segment_bytes"]) == ("interval", 1 << 20)
-        assert store._engine.create_topic("new", 1, {}).log_ids[0] == LOG + 7
+        assert engine_of(store).create_topic("new", 1, {}).log_ids[0] == LOG + 7
         assert values(store) == [b"y"]
         assert store.check().ok
 
@@ -161,7 +162,7 @@ def test_partitions_that_were_added_survive(path: Path, monkeypatch: pytest.Monk
         assert state.settings["retention_ms"] == 6
         assert (values(store), values(store, "u")) == ([b"0", b"3", b"4"], [b"between"])
         store.topic("t").alter(partitions=6)
-        assert store._engine.create_topic("new", 1, {}).log_ids[0] == LOG + 7
+        assert engine_of(store).create_topic("new", 1, {}).log_ids[0] == LOG + 7
         assert store.check().ok
 
 
@@ -169,11 +170,11 @@ def test_sequences_survive(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = kafkalite.connect(path)
     store.topic("t")
     for number in range(7):
-        store._engine.commit(append(b"x", producer_id=7, producer_epoch=1, base_sequence=number))
+        engine_of(store).commit(append(b"x", producer_id=7, producer_epoch=1, base_sequence=number))
     abandon(store)
     reboot(monkeypatch)
     with kafkalite.connect(path) as store:
-        engine = store._engine
+        engine = engine_of(store)
         assert engine.commit(append(b"x", producer_id=7, producer_epoch=1, base_sequence=6)).offsets == [6]
         with pytest.raises(SequenceError):
             engine.commit(append(b"x", producer_id=7, producer_epoch=1, base_sequence=9))
@@ -187,7 +188,7 @@ def test_a_store_of_many_segments(path: Path, monkeypatch: pytest.MonkeyPatch) -
     for number in range(30):
         topic.append(b"%d" % number * 100_000 if number < 10 else b"%d" % number * 50_000)
     expected = values(store)
-    assert len(store._engine.journal.segments.extents()) > 5
+    assert len(engine_of(store).journal.segments.extents()) > 5
     abandon(store)
     reboot(monkeypatch)
     assert recovered(path) == expected
@@ -256,7 +257,7 @@ def test_a_commit_over_several_logs_is_there_whole_or_not_at_all(path: Path, tmp
     store = kafkalite.connect(path)
     store.topic("t").append(b"before")
     store.topic("u", partitions=3)
-    store._engine.commit(Operation([Append(LOG + number, batch(b"x")) for number in range(4)]))
+    engine_of(store).commit(Operation([Append(LOG + number, batch(b"x")) for number in range(4)]))
     frames = [found for found in frames_of(path) if found.log_id >= LOG and found.length][-4:]
     abandon(store)
     for number, found in enumerate(frames):
@@ -296,8 +297,8 @@ def test_a_group_that_was_never_committed_is_there_whole_or_not_at_all(path: Pat
     store = kafkalite.connect(path)
     store.topic("t").append(b"before")
     with pytest.raises(Killed), Fault(2, Killed):
-        store._engine.commit(Operation([Append(LOG, batch(b"orphan")), Append(LOG, batch(b"orphan"))]))
-    assert store._engine.index.positions().tail < user_frames(path)[-1].end
+        engine_of(store).commit(Operation([Append(LOG, batch(b"orphan")), Append(LOG, batch(b"orphan"))]))
+    assert engine_of(store).index.positions().tail < user_frames(path)[-1].end
     place = copied(path, tmp_path, "copy")
     abandon(store)
     assert recovered(place) in ([b"before"], [b"before", b"orphan", b"orphan"])
@@ -307,7 +308,7 @@ def test_a_group_that_was_never_committed_is_there_whole_or_not_at_all(path: Pat
 @pytest.mark.parametrize("at", [1, 2, 3, 4])
 def test_a_roll_killed_at_every_step(path: Path, tmp_path: Path, at: int) -> None:
     store = kafkalite.connect(path)
-    engine = store._engine
+    engine = engine_of(store)
     engine._prepare_is_due = True
     large = b"x" * 400_000
     store.topic("t").append(large)
@@ -377,7 +378,7 @@ def test_damage_to_what_a_recovery_accepted_is_an_error(path: Path, tmp_path: Pa
     """The header of the era's segment is written when what lies before it is durable: it witnesses all of that."""
     store = kafkalite.connect(path)
     store.topic("t", partitions=2)
-    store._engine.commit(Operation([Append(LOG, batch(b"x")), Append(LOG + 1, batch(b"y"))]))
+    engine_of(store).commit(Operation([Append(LOG, batch(b"x")), Append(LOG + 1, batch(b"y"))]))
     abandon(store)
     place = copied(path, tmp_path, "first")
     store = kafkalite.connect(place)

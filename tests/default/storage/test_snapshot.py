@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import ClosedError, UnknownTopicError
 from kafkalite.storage.commit import Append
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
@@ -21,8 +22,8 @@ def test_a_snapshot_shows_offsets_and_keys(store: kafkalite.Store) -> None:
     for key, value in [(b"a", b"1"), (b"b", b"2"), (b"a", b"3"), (b"b", None)]:
         topic.append(value, key=key)
     topic.delete_records({0: 1})
-    store._engine.flush()
-    log_id = store._engine.topic("t").log_id(0)
+    engine_of(store).flush()
+    log_id = engine_of(store).topic("t").log_id(0)
 
     def check(snapshot: Snapshot) -> None:
         assert list(snapshot.topic_names().values()) == ["t"]
@@ -32,15 +33,15 @@ def test_a_snapshot_shows_offsets_and_keys(store: kafkalite.Store) -> None:
         assert [snapshot.key_offset(log_id, key) for key in (b"a", b"b", b"c")] == [2, -1, -1]
         assert [snapshot.key_end_offset(log_id, key) for key in (b"a", b"c")] == [3, None]
 
-    store._engine.read(check)
+    engine_of(store).read(check)
 
 
 def test_refreshing_a_deleted_topic_fails(store: kafkalite.Store) -> None:
-    state = store._engine.topic(store.topic("t").name)
+    state = engine_of(store).topic(store.topic("t").name)
     store.delete_topic("t")
     with pytest.raises(UnknownTopicError, match="was deleted"):
-        store._engine.read(Snapshot.refresh, state)
-    assert not store._engine.is_interrupted()  # the error released the lock
+        engine_of(store).read(Snapshot.refresh, state)
+    assert not engine_of(store).is_interrupted()  # the error released the lock
 
 
 def test_only_a_decision_sets_volatile_state(store: kafkalite.Store) -> None:
@@ -48,14 +49,14 @@ def test_only_a_decision_sets_volatile_state(store: kafkalite.Store) -> None:
         snapshot.set_share_locks(b"key", b"locks")
         return []
 
-    store._engine.decide(lock)
-    assert store._engine.read(Snapshot.share_locks, b"key") == b"locks"
-    assert store._engine.read(Snapshot.locked_share_partitions, b"k") == [b"key"]
-    assert not store._engine.read(lambda snapshot: isinstance(snapshot, WritableSnapshot))
+    engine_of(store).decide(lock)
+    assert engine_of(store).read(Snapshot.share_locks, b"key") == b"locks"
+    assert engine_of(store).read(Snapshot.locked_share_partitions, b"k") == [b"key"]
+    assert not engine_of(store).read(lambda snapshot: isinstance(snapshot, WritableSnapshot))
 
 
 def test_a_closed_engine_refuses_to_read(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
-        engine = store._engine
+        engine = engine_of(store)
     with pytest.raises(ClosedError):
         engine.read(Snapshot.version)

@@ -8,12 +8,13 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.storage import users
 from kafkalite.storage.users import MECHANISMS
 
 
 def proof_is(store: kafkalite.Store, name: str, password: str) -> bool:
-    found = users.credentials(store._engine, name)
+    found = users.credentials(engine_of(store), name)
     return set(found) == set(MECHANISMS) and all(
         credential.fits(password.encode(), mechanism) for mechanism, credential in found.items()
     )
@@ -35,7 +36,7 @@ def test_users_outlive_the_index_and_are_in_backups(path: Path, open_store: Call
         store.add_user("gone", "x")
         store.add_user("bob", "builder")
         store.delete_user("gone")
-        index = store._engine.place.index
+        index = engine_of(store).place.index
         store.backup(path.with_name("copy" + path.suffix))
     index.unlink()
     for place in (path, path.with_name("copy" + path.suffix)):
@@ -44,13 +45,13 @@ def test_users_outlive_the_index_and_are_in_backups(path: Path, open_store: Call
         assert proof_is(store, "alice", "wonder land é")
         assert proof_is(store, "bob", "builder")
         assert not proof_is(store, "bob", "old")
-        assert users.credentials(store._engine, "gone") == {}
+        assert users.credentials(engine_of(store), "gone") == {}
 
 
 def test_the_password_stands_nowhere(path: Path, open_store: Callable[..., kafkalite.Store]) -> None:
     with open_store(path) as store:
         store.add_user("alice", "correct horse")
-        assert "correct" not in repr(users.credentials(store._engine, "alice"))
+        assert "correct" not in repr(users.credentials(engine_of(store), "alice"))
         files = [path, *path.parent.rglob("*")]
         found = b"".join(file.read_bytes() for file in files if file.is_file())
     assert b"alice" in found

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.mirror import Mirror
 from kafkalite.storage import checkpoint
 from kafkalite.storage.maintenance.repair import repair
@@ -33,7 +34,7 @@ def modes(directory: Path) -> set[tuple[str, int]]:
 def use_everything(path: Path) -> Iterator[None]:
     """Make a store create each kind of file, and yield while they exist."""
     with kafkalite.connect(path) as store:
-        topic, engine = store.topic("t"), store._engine
+        topic, engine = store.topic("t"), engine_of(store)
         checkpoint.take(engine.index, engine.here(), lambda _: None)
         topic.append_many([bytes(400_000)] * 3)
         for name in ("backup.klite", "backup"):
@@ -60,7 +61,7 @@ def test_every_file_gets_the_mode_of_the_store(tmp_path: Path, name: str, mode: 
     assert path.is_dir() or report.bytes_after < report.bytes_before
     assert modes(tmp_path) == wanted
     with kafkalite.connect(path) as store:
-        log_id = store._engine.topic("t").log_id(0)
+        log_id = engine_of(store).topic("t").log_id(0)
     flip(path, frames_of(path, log_id)[0].position + 200)
     assert repair(path).outcome == "journal"
     assert modes(tmp_path) == wanted

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.system import disk, wakeup
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import SharedPage
@@ -195,7 +196,7 @@ def test_an_append_succeeds_although_its_process_can_import_nothing_more(
     """A service that drops its privileges may lose access to the standard library."""
     with kafkalite.connect(tmp_path / "s.klite", segment_bytes=1 << 19) as store:
         topic = store.topic("t")
-        store._engine.wakeup.page.arm(topic._state.log_id(0))
+        engine_of(store).wakeup.page.arm(topic._state.log_id(0))
         monkeypatch.setitem(sys.modules, "socket", None)
         monkeypatch.setitem(sys.modules, "kafkalite.storage.maintenance", None)
         assert [topic.append(bytes(400_000)).offset for _ in range(2)] == [0, 1]

@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Acl
+from kafkalite.api.store import engine_of
 from kafkalite.storage.quotas import CONSUMER, quotas_of
 from tests.kit import apache_kafka
 
@@ -44,6 +45,6 @@ def test_kafka_acls_and_kafka_configs(tmp_path: Path) -> None:
 
             bob = "--entity-type users --entity-name bob --entity-type clients --entity-default"
             run(configs, f"--alter {bob} --add-config consumer_byte_rate=2048")
-            assert quotas_of(store._engine) == {(("client-id", None), ("user", "bob")): {CONSUMER: 2048.0}}
+            assert quotas_of(engine_of(store)) == {(("client-id", None), ("user", "bob")): {CONSUMER: 2048.0}}
             assert "consumer_byte_rate=2048.0" in run(configs, f"--describe {bob}")
         assert store.check().ok

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.local.groups import admin
 from kafkalite.storage.schedule import cleaner_of
 from tests.default.storage.test_checkpoint import Recoveries, cut, recoveries, rows, take
@@ -40,7 +41,7 @@ def random_step(store: kafkalite.Store, draw: random.Random) -> None:
         case "forget" if group in {one.group_id for one in store.groups()}:
             admin.delete_group(store, group)
         case "clean":
-            cleaner_of(store._engine).clean()
+            cleaner_of(engine_of(store)).clean()
         case "take":
             take(store)
         case "alter":

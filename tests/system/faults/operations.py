@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from kafkalite.api.store import engine_of
 from kafkalite.errors import KafkaliteError, OffsetConflictError
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.segment import BYTE_MASK
@@ -63,7 +64,7 @@ def append_queued(world: World) -> None:
         Operation([Append(state.log_ids[number], batch(value), state) for number, value in enumerate(values)])
         for values in given
     ]
-    world.store._engine.commit_all(operations)
+    engine_of(world.store).commit_all(operations)
     for operation, values in zip(operations, given, strict=True):
         assert operation.is_done
         assert operation.error is None
@@ -101,7 +102,7 @@ def fill(world: World, *, prepared: bool) -> None:
 
 def room(world: World) -> int:
     """What is left of the segment in use."""
-    positions = world.store._engine.index.positions()
+    positions = engine_of(world.store).index.positions()
     return positions.segment_size - (positions.tail & BYTE_MASK)
 
 
@@ -113,7 +114,7 @@ def roll(world: World) -> None:
 
 def prepare_spare(world: World) -> None:
     """The background thread's part of a roll."""
-    world.tasks.after(0, world.store._engine._prepare_now)
+    world.tasks.after(0, engine_of(world.store)._prepare_now)
     world.tasks.run()
 
 

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.storage import checkpoint, superblock
 from kafkalite.storage.place import resolve
@@ -133,7 +134,7 @@ class Scribe:
 
     def abandon(self) -> None:
         """The power is gone."""
-        if self.store is not None and not self.store._closed:
+        if self.store is not None and not self.store._handle.is_closed:
             abandon(self.store)
         abandon_at(self.path)
 
@@ -143,11 +144,11 @@ class Scribe:
 
     def clean(self) -> None:
         """Free the space of what was removed. Nobody sees a difference, now or after a cut."""
-        cleaner_of(self.store._engine).clean()
+        cleaner_of(engine_of(self.store)).clean()
 
     def take_checkpoint(self) -> None:
         """Copy the index for a recovery. As above."""
-        engine = self.store._engine
+        engine = engine_of(self.store)
         checkpoint.take(engine.index, engine.here(), lambda _: engine.flush())
 
     def alter_store(self, **settings: Any) -> None:

@@ -21,6 +21,7 @@ import pytest
 
 import kafkalite
 from kafkalite import CorruptRecordError, KafkaliteError
+from kafkalite.api.store import engine_of
 from kafkalite.storage import frame, segment, superblock
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import resolve
@@ -227,7 +228,7 @@ def reopened(path: Path) -> Truth:
     store = kafkalite.connect(path)
     store.topic("plain").append_many([b"since then"] * 3, partition=1)
     truth.answers.append(small_store.contents(store))
-    truth.tails.append(store._engine.index.positions().tail)
+    truth.tails.append(engine_of(store).index.positions().tail)
     abandon(store)
     return truth
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from kafkalite.api.store import engine_of
 from kafkalite.errors import KafkaliteError
 from kafkalite.storage import segment
 from tests.default.storage.kit import where
@@ -104,7 +105,7 @@ def go_on(world: World, work: Work, dirt: Dirt) -> None:
 
 def unsafe(world: World, dirt: Dirt) -> list[str]:
     """Ranges of the journal, said to be durable, that are not on the disk."""
-    durable = world.store._engine.index.positions().durable
+    durable = engine_of(world.store).index.positions().durable
     file, end = where(world.path, durable)
     _, start = where(world.path, segment.position_of(segment.number_of(durable), 0))
     status = file.stat()
@@ -115,7 +116,7 @@ def is_early(world: World) -> bool:
     """Whether readers see what is not durable yet, in a store that promises otherwise."""
     if world._store is None or world.store.settings["durability"] != "commit":
         return False
-    positions = world.store._engine.index.positions()
+    positions = engine_of(world.store).index.positions()
     return positions.published > positions.durable
 
 

@@ -19,6 +19,7 @@ import pytest
 
 import kafkalite
 from kafkalite import TopicPartition
+from kafkalite.api.store import engine_of
 from kafkalite.local.groups.group_log import groups
 from kafkalite.local.groups.heartbeat import members_of_store
 from kafkalite.system import disk
@@ -109,11 +110,11 @@ def child() -> Iterator[Callable[..., Child]]:
 
 def forget(store: kafkalite.Store, crash: Crash) -> None:
     """The process is gone, with all that it had."""
-    known = members_of_store(store._engine)
+    known = members_of_store(engine_of(store))
     abandon(store)
     known._members.clear()
     for group in [one for one in gc.get_objects() if isinstance(one, kafkalite.ConsumerGroup)]:
-        if group._engine is store._engine:
+        if engine_of(group._store) is engine_of(store):
             group._member = None
     if crash.struck:
         crash.take_back()
@@ -212,7 +213,7 @@ def test_crash_at_each_step_of_removing_a_dead_member(tmp_path: Path, child: Cal
         crash = Crash(at, path)
         with crash:
             try:
-                members_of_store(store._engine).expel_dead()
+                members_of_store(engine_of(store)).expel_dead()
             except Killed:
                 assert crash.struck
         forget(store, crash)
@@ -266,7 +267,7 @@ def test_groups_are_rebuilt_from_the_journal(tmp_path: Path, suffix: str) -> Non
                 store.flush()
                 copy = copied(path, tmp_path, f"copy-{name}")
             with kafkalite.connect(copy) as again:
-                assert name in again._engine.read(groups)
+                assert name in engine_of(again).read(groups)
                 assert {at: next_offset(again, name, at) for at in before} == before
                 with again.consumer_group(name, "t") as other:
                     assert other.position() == before
@@ -286,7 +287,7 @@ def test_a_thousand_groups(tmp_path: Path) -> None:
                 list(group.records(max_records=number % 3 + 1))
         assert member_files(store) == 0
     with kafkalite.connect(copied(path, tmp_path, "copy")) as again:
-        assert again._engine.read(groups) == [f"group-{number:04}" for number in range(1000)]
+        assert engine_of(again).read(groups) == [f"group-{number:04}" for number in range(1000)]
         assert [next_offset(again, f"group-{number:04}") for number in range(1000)] == [
             number % 3 + 1 for number in range(1000)
         ]

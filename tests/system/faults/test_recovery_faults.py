@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from kafkalite.api.store import engine_of
 from kafkalite.storage.commit import Append
 from kafkalite.storage.place import resolve
 from tests.default.storage.kit import batch, where
@@ -48,8 +49,8 @@ STRIDE = 7
 
 def leave_torn_tail(world: World) -> None:
     """A frame of which the last part never reached the disk lies behind the journal's end."""
-    positions = world.store._engine.index.positions()
-    found = world.store._engine.journal.read(positions.tail - 64, 64)
+    positions = engine_of(world.store).index.positions()
+    found = engine_of(world.store).journal.read(positions.tail - 64, 64)
     file, byte = where(world.path, positions.tail)
     world.crash()
     with file.open("r+b") as stream:
@@ -88,11 +89,11 @@ def leave_stale_frames(world: World) -> None:
     pair = [Append(state.log_ids[number], batch(value), state) for number, value in enumerate((first, second))]
     kind = Kind("before the index", {INDEX_COMMIT}.__contains__, is_crash=True)
     with Injector(kind, 1), pytest.raises(Crash):
-        world.store._engine.append(pair)
+        engine_of(world.store).append(pair)
     world.crash()
     world.open()
     (value,) = world.notes.values(1)
-    done = world.store._engine.append([Append(state.log_ids[0], batch(value), world.topic._state)])
+    done = engine_of(world.store).append([Append(state.log_ids[0], batch(value), world.topic._state)])
     world.notes.acknowledge(0, done.offsets[0], value)
     world.crash()
 

@@ -21,6 +21,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_state_machine_as_test
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import (
     ClosedError,
     OffsetConflictError,
@@ -376,7 +377,7 @@ class FaceMachine(StoreMachine):
 
     def _open_again(self) -> None:
         """After a crash the other stores of the path are gone as well: they are of the same process."""
-        if any(not other._engine.is_open for other in self.others):
+        if any(not engine_of(other).is_open for other in self.others):
             for other in self.others:
                 other._closed = True
             self.others.clear()

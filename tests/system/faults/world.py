@@ -22,6 +22,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Delivery, KafkaliteError, Producer, RecordMetadata, Store
+from kafkalite.api.store import engine_of
 from kafkalite.storage.segment import NUMBER_SHIFT
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon, abandon_at
@@ -196,10 +197,10 @@ class World:
         self.tasks.forget()
         if self.producer is not None:
             self.producer._closed = True
-        if self._store is not None and self._store._engine.is_open:
+        if self._store is not None and engine_of(self._store).is_open:
             abandon(self._store)
         elif self._store is not None:
-            self._store._closed = True
+            self._store._handle.is_closed = True
         else:
             abandon_at(self.path)
         self._store = self.producer = None
@@ -217,7 +218,7 @@ class World:
 
     def renew(self) -> None:
         """Begin another store where this one has become large."""
-        tail = self.store._engine.index.positions().tail
+        tail = engine_of(self.store).index.positions().tail
         if tail >> NUMBER_SHIFT > MOST_SEGMENTS or len(self.notes.commits) > MOST_COMMITS:
             self.end()
             self.begin()

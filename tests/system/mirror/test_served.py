@@ -10,6 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import OffsetConflictError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror
 from kafkalite.storage.commit import Append
@@ -147,6 +148,6 @@ def test_a_header_name_that_is_not_utf_8_is_a_clear_error(served: Served) -> Non
     payload = kafka_v2.pack([b"v"], headers=[(("name", b"1"),)]).replace(b"name", b"\xffame")
     state = served.store.topic("odd")._state
     batch = envelope.seal(payload, 1, 5, 5, 0, None, magic=envelope.MAGIC_V2)
-    served.store._engine.append([Append(state.log_ids[0], batch, state)])
+    engine_of(served.store).append([Append(state.log_ids[0], batch, state)])
     with kafkalite.connect(served.url) as remote, pytest.raises(kafkalite.CorruptRecordError, match="not UTF-8"):
         list(remote.topic("odd").read())

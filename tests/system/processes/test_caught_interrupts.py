@@ -10,9 +10,10 @@ from types import FrameType
 from typing import Any, Self
 
 import pytest
+from kafkalite.local.read.iterators import BatchIterator
 
 import kafkalite
-from kafkalite.local.read.iterators import BatchIterator
+from kafkalite.api.store import engine_of
 
 PACKAGE = str(Path(kafkalite.__file__).parent)
 PATIENCE = 30
@@ -187,9 +188,9 @@ def test_a_store_is_flushed_at_its_interval_after_an_interrupt_at_any_moment(
             topic.append(b"v")
         topic.append(b"w")
         end = time.monotonic() + PATIENCE
-        while store._engine._owes_flush and time.monotonic() < end:
+        while engine_of(store)._owes_flush and time.monotonic() < end:
             time.sleep(0.001)
-        assert not store._engine._owes_flush, f"not flushed after an interrupt at {interrupt.where}"
+        assert not engine_of(store)._owes_flush, f"not flushed after an interrupt at {interrupt.where}"
         if interrupt.moments < at:
             break
         at += 1

@@ -410,7 +410,7 @@ def interrupt_the_fork():
     holds.clear()
 
 store = kafkalite.connect(sys.argv[1])
-topic, locks = store.topic("t"), store._engine.locks
+topic, locks = store.topic("t"), kafkalite.api.store.engine_of(store).locks
 kafkalite.system.background.finish(10)
 holds, interrupted = threading.Event(), threading.Event()
 sys.unraisablehook = lambda _: interrupted.set()

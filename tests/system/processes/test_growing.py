@@ -5,6 +5,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
+from kafkalite.api.store import engine_of
 from tests.conftest import OpenStore
 from tests.kit import elsewhere, procs
 
@@ -41,5 +42,5 @@ def test_processes_that_grow_a_topic_at_once_each_add_their_own(tmp_path: Path, 
             child.succeed()
     assert sorted(number for some in reached for number in some) == list(range(2, 40))
     assert [record.value for record in topic.tail(1)] == [b"%d" % number for number in range(2, 40)]
-    logs = [log for name in store.topics() for log in store._engine.topic(name).log_ids]
+    logs = [log for name in store.topics() for log in engine_of(store).topic(name).log_ids]
     assert len(set(logs)) == len(logs)

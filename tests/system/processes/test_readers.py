@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.storage import index
 from kafkalite.storage.commit import Append
 from kafkalite.storage.place import resolve
@@ -186,7 +187,7 @@ def test_followers_in_threads_of_one_process(fork: Fork, board: Board, place: Pa
 def hold_a_snapshot(path: Path, board: Board) -> None:
     """Read the index until the test says so in `board[1]`."""
     with kafkalite.connect(path) as store:
-        engine = store._engine
+        engine = engine_of(store)
         with engine.reading, engine.snapshot():
             board[0] = 1
             until(lambda: board[1] == 1, "the test to let the reader go on")
@@ -202,7 +203,7 @@ def index_growth(store: kafkalite.Store, path: Path, count: int) -> int:
 
 def append_briefly(store: kafkalite.Store, count: int) -> None:
     for _ in range(count):
-        store._engine.append([Append(16, batch(b""))], timeout=0.05)
+        engine_of(store).append([Append(16, batch(b""))], timeout=0.05)
 
 
 def test_a_killed_reader_lets_the_index_grow_only_until_the_next_look(

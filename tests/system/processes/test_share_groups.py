@@ -17,6 +17,7 @@ from typing import Final
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.local.share_groups.state_machine import SharePartition
 from kafkalite.storage.place import resolve
 from kafkalite.system import clock, disk
@@ -265,7 +266,7 @@ def interrupted(path: Path) -> list[tuple[int, int]]:
         jobs = store.topic("jobs")
 
         def interrupt_when_it_waits() -> None:
-            until(lambda: any(store._engine.wakeup.page.armed), "the member to wait")
+            until(lambda: any(engine_of(store).wakeup.page.armed), "the member to wait")
             os.kill(os.getpid(), signal.SIGALRM)
 
         for hold in (True, False):

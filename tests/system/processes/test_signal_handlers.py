@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import ClosedError, InterruptedCallError
 from kafkalite.storage.index import Index
 from kafkalite.system import disk
@@ -85,7 +86,7 @@ def test_a_handler_that_interrupts_a_look_into_the_index_does_not_wait(
                 CALLS[call](topic, producer)
 
         handle(called)
-        with store._engine.reading, store._engine.snapshot():
+        with engine_of(store).reading, engine_of(store).snapshot():
             signal.raise_signal(signal.SIGUSR1)
             time.sleep(0)  # the handler has run
 
@@ -114,7 +115,7 @@ def test_a_handler_closes_the_store_while_it_interrupts_an_append(tmp_path: Path
 def test_closing_waits_for_a_commit_in_progress_before_the_last_flush(tmp_path: Path, handle: Handle) -> None:
     store = kafkalite.connect(tmp_path / "s.klite")
     topic = store.topic("t")
-    store._engine.flusher.settle(Deadline(10))  # so that closing has nothing to write into the index
+    engine_of(store).flusher.settle(Deadline(10))  # so that closing has nothing to write into the index
     handle(lambda: (store.close(), time.sleep(0.3)))
     interrupt_at("index commit")
     assert topic.append(b"interrupted").offset == 0

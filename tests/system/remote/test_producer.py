@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import KafkaException
+from kafkalite.remote.sender import Sender
 
 import kafkalite
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError, SequenceError
-from kafkalite.remote.sender import Sender
 from tests.conftest import OpenStore
 
 

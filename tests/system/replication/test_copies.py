@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError, StoreFullError
 from kafkalite.replication import host as host_module
 from kafkalite.replication import node as node_module
@@ -118,7 +119,7 @@ def test_a_new_replica_is_copied_once(healthy: Hosts, tmp_path: Path, monkeypatc
                 store.topic("t").append(random.randbytes(3 * segment.FIRST_SIZE))  # starts another segment
                 store.topic("t").delete_records({0: store.topic("t").end_offsets()[0]})
                 with contextlib.suppress(StoreBusyError):
-                    cleaner_of(store._engine).clean(timeout=0.5)
+                    cleaner_of(engine_of(store)).clean(timeout=0.5)
         adopt(*arguments)
 
     monkeypatch.setattr(opening, "adopt", adopt_late)
@@ -143,7 +144,7 @@ def test_a_replica_whose_next_commits_were_freed_is_replaced(healthy: Hosts, tmp
         for size in (100, 3 * segment.FIRST_SIZE, 7 * segment.FIRST_SIZE):
             topic.append(random.randbytes(size))
         topic.delete_records({0: topic.end_offsets()[0]})
-        cleaner_of(store._engine).clean()
+        cleaner_of(engine_of(store)).clean()
     healthy.start("c")
     wait_until_replaced(healthy, "c", copy)
 

@@ -16,6 +16,7 @@ import pytest
 
 import kafkalite
 from kafkalite import metrics
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import kafka_v2
 from kafkalite.formats.records.envelope import MAGIC_V2, seal
 from kafkalite.formats.schemas.apis import APIS
@@ -98,7 +99,9 @@ class Client:
     def _fixed(self, code: str, name: str) -> Any:
         rng = self._rng
         if code == "16s":
-            return self._store._engine.topic(self._topic).topic_id if self._topic in self._store.topics() else bytes(16)
+            return (
+                engine_of(self._store).topic(self._topic).topic_id if self._topic in self._store.topics() else bytes(16)
+            )
         if code in "?dH":
             return {"?": rng.random() < 0.5, "d": 1.0, "H": 0}[code]
         if name in ("max_wait_ms", "acks"):

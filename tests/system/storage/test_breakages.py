@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreFailedError, StoreFullError
 from kafkalite.storage.place import resolve
 from kafkalite.system import disk, locks
@@ -85,7 +86,7 @@ def test_lock_file_closed(path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"parent")
         place = resolve(path)
-        write = store._engine.locks.write
+        write = engine_of(store).locks.write
         with write.threads:
             write.take(60)
             for file in (place.index_lock, place.index, place.file):
@@ -133,8 +134,8 @@ def test_published_past_durable(path: Path) -> None:
             kafkalite.connect(path, durability="none")
         topic = store.topic("t")
         for number in range(5):
-            store._engine.committer.submit([append(b"%d" % number)], 60)
-            positions = store._engine.index.positions()
+            engine_of(store).committer.submit([append(b"%d" % number)], 60)
+            positions = engine_of(store).index.positions()
             assert positions.published <= positions.durable < positions.tail
             assert topic.end_offsets() == {0: 0}
             assert list(topic.read()) == []

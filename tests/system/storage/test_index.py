@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from kafkalite.api.store import engine_of
 from kafkalite.storage import index
 from tests.conftest import OpenStore
 from tests.kit.procs import python
@@ -31,7 +32,7 @@ def test_an_index_outgrows_its_map_in_all_processes(
         child.wait_for("open")
         for _ in range(3):
             topic.append_many([b""] * 4000, keys=[b"%d" % number for number in range(4000)])
-        assert store._engine.index.env.info()["map_size"] > 1 << 18
+        assert engine_of(store).index.env.info()["map_size"] > 1 << 18
         child.say("go on")
         assert child.wait_for("end") == f"end {topic.end_offsets()[0]}"
         child.succeed()

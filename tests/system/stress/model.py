@@ -2,6 +2,7 @@
 
 Writers are embedded, idempotent (with repeated batches) and transactional. Maintenance is compaction, retention,
 repartition, backup, restore, vacuum and a rebuilt index. After each maintenance step, every kind of reader continues
+from kafkalite.api.store import engine_of
 from its position: it must see each committed record once and in the order of its key, or get a justified error.
 """
 
@@ -18,6 +19,7 @@ from typing import Any, Final
 
 import kafkalite
 from kafkalite import OffsetConflictError, OffsetOutOfRangeError
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.partitioner import KeyPartitions
@@ -96,7 +98,7 @@ class Round:
 
     def open(self, **settings: Any) -> None:
         self.store = kafkalite.connect(self.path, **settings)
-        self.logs = PartitionLogs(self.store._engine)
+        self.logs = PartitionLogs(engine_of(self.store))
 
     def run(self) -> None:
         try:
@@ -126,7 +128,7 @@ class Round:
             self.claim(who)
         elif draw < 0.88 and self.state.last_batches:
             (name, number), raw = self.random.choice(list(self.state.last_batches.items()))
-            self.logs.append([Produced(self.store._engine.topic(name), number, raw)])
+            self.logs.append([Produced(engine_of(self.store).topic(name), number, raw)])
             self.counts["repeated batches"] += 1
         elif draw < 0.93:
             self.store.topic("junk").append(self.random.randbytes(300_000))
@@ -155,7 +157,7 @@ class Round:
         self.counts["records"] += 1
 
     def produce(self, who: str, name: str, pair: Pair) -> None:
-        state, topic, is_transactional = self.state, self.store._engine.topic(name), who in TRANSACTIONAL
+        state, topic, is_transactional = self.state, engine_of(self.store).topic(name), who in TRANSACTIONAL
         if is_transactional and who not in state.producers:
             self.claim(who)
         producer = state.producers[who][1:] if is_transactional else IDEMPOTENT
@@ -197,7 +199,7 @@ class Round:
         self.may_conflict.add(topic.name)
         if topic.name == "log":
             self.state.is_stale = bool(self.state.positions)
-            if any(one.metadata == REPEATS for one in read_offsets(self.store._engine, "group").values()):
+            if any(one.metadata == REPEATS for one in read_offsets(engine_of(self.store), "group").values()):
                 self.state.may_repeat |= set(self.state.consumed)
         self.counts["repartitions"] += 1
 
@@ -269,7 +271,7 @@ class Round:
 
     def fetch(self, name: str, number: int, positions: dict[int, int]) -> list[Pair]:
         """Fetch committed records as a Kafka client does, and advance the position."""
-        topic, found = self.store._engine.topic(name), list[Pair]()
+        topic, found = engine_of(self.store).topic(name), list[Pair]()
         while True:
             wanted = Wanted(topic, number, positions[number], self.pace.choice([1, 400, 10**6]))
             (got,) = self.logs.fetch([wanted], 10**7, reads_committed=True)
@@ -297,7 +299,7 @@ class Round:
         """A Kafka client with `assign()` and `auto.offset.reset=earliest`."""
         state = self.state
         if state.is_stale:
-            topic = self.store._engine.topic("log")
+            topic = engine_of(self.store).topic("log")
             outcomes = self.logs.fetch([Wanted(topic, *place, 1) for place in state.positions.items()], 1)
             assert all(isinstance(one, OffsetOutOfRangeError) for one in outcomes), outcomes
             state.positions, state.fetched, state.is_stale = {}, [], False
@@ -349,7 +351,7 @@ class Round:
                     break
         except OffsetOutOfRangeError:
             (name,) = [one.group_id for one in self.store.groups() if one.group_id.startswith(f"sql-{target}-")]
-            assert {one.metadata for one in read_offsets(self.store._engine, name).values()} == {REPEATS}
+            assert {one.metadata for one in read_offsets(engine_of(self.store), name).values()} == {REPEATS}
             self.store.delete_group(name)
             self.store.delete_topic(target)
             self.counts["refused statements"] += 1
@@ -368,7 +370,7 @@ class Round:
 
     def share(self, fetches: int) -> None:
         """A Kafka client of a share group takes records, accepts most, and leaves."""
-        engine, idle = self.store._engine, 0
+        engine, idle = engine_of(self.store), 0
         settings = {"group_share_record_lock_duration_ms": 600_000, "group_share_delivery_count_limit": 1000}
         member = ServedMember(engine, self.logs, ("workers", "m"), Client("c", "/h"), settings)
         topics = {one.topic_id: one for one in map(engine.topic, TOPICS)}

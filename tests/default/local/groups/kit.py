@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import kafkalite
 from kafkalite import Topic, TopicPartition
+from kafkalite.api.store import engine_of
 from kafkalite.local.groups.group_log import committed
 from tests.kit.manual_clock import until
 
@@ -45,13 +46,13 @@ def when_it_waits(group: Group, call: Callable[[], object]) -> Iterator[None]:
 
 def next_offset(store: Store, group_id: str = "g", at: TopicPartition = FIRST) -> int | None:
     """What a group has committed, without being a member of it."""
-    found = store._engine.read(committed, group_id, *at)
+    found = engine_of(store).read(committed, group_id, *at)
     return None if found is None else found.offset
 
 
 def member_files(store: Store) -> int:
     """How many members there are, those included that are away."""
-    return len(store._engine.member_files.names())
+    return len(engine_of(store).member_files.names())
 
 
 def offsets(records: Any) -> list[int]:

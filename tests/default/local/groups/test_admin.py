@@ -7,10 +7,11 @@ import pytest
 
 import kafkalite
 from kafkalite import TopicPartition
+from kafkalite.api.store import engine_of
 from kafkalite.errors import GroupNotEmptyError, GroupNotFoundError
 from kafkalite.formats.records import control
 from kafkalite.formats.schemas.group_records import ShareGroupMemberMetadata
-from kafkalite.local.groups.admin import alter_offsets, delete_group, describe_group, list_groups
+from kafkalite.local.groups.admin import describe_group
 from kafkalite.local.share_groups.admin import topic_ids
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.index import MEMBERS
@@ -29,8 +30,8 @@ def store(tmp_path: Path) -> Iterator[kafkalite.Store]:
 
 
 def test_partition_without_an_offset_lags_by_all_that_it_holds(store: kafkalite.Store) -> None:
-    alter_offsets(store, "g", {ZERO: 1})
-    (info,) = list_groups(store)
+    store.alter_offsets("g", {ZERO: 1})
+    (info,) = store.groups()
     assert [(one.committed, one.end, one.lag) for one in info.partitions] == [(1, 2, 1), (None, 1, None)]
     assert (info.lag, store.groups("g")) == (2, [info])
 
@@ -38,9 +39,9 @@ def test_partition_without_an_offset_lags_by_all_that_it_holds(store: kafkalite.
 def test_the_marker_of_a_transaction_is_no_lag(store: kafkalite.Store) -> None:
     """A Kafka client's transaction ends with a marker, which takes an offset and is no record."""
     marker = control.encode(control.COMMIT, producer_id=5, producer_epoch=0, coordinator_epoch=0, timestamp_ms=1)
-    store._engine.commit(Operation([Append(store.topic("t")._state.log_id(0), marker)]))
-    alter_offsets(store, "g", {ZERO: 2, ONE: 1})
-    assert [(one.committed, one.end, one.lag) for one in describe_group(store, "g").partitions] == [
+    engine_of(store).commit(Operation([Append(store.topic("t")._state.log_id(0), marker)]))
+    store.alter_offsets("g", {ZERO: 2, ONE: 1})
+    assert [(one.committed, one.end, one.lag) for one in describe_group(engine_of(store), "g").partitions] == [
         (2, 3, 0), (1, 1, 0),
     ]  # fmt: skip
     with store.consumer_group("g", "t") as group:
@@ -48,16 +49,16 @@ def test_the_marker_of_a_transaction_is_no_lag(store: kafkalite.Store) -> None:
     with store.share_group("queue", "t") as queue:
         assert len(list(queue.records(until="end"))) == 3
         assert queue.lag() == {ZERO: 0, ONE: 0}
-    assert describe_group(store, "queue").lag == 0
+    assert describe_group(engine_of(store), "queue").lag == 0
 
 
 def test_offset_of_a_deleted_topic_is_not_that_of_the_next_one_of_its_name(store: kafkalite.Store) -> None:
     store.topic("u")
-    alter_offsets(store, "g", {ZERO: 2, TopicPartition("u", 0): 0})
+    store.alter_offsets("g", {ZERO: 2, TopicPartition("u", 0): 0})
     store.delete_topic("t")
-    assert [one.topic for one in describe_group(store, "g").partitions] == ["u"]
+    assert [one.topic for one in describe_group(engine_of(store), "g").partitions] == ["u"]
     store.topic("t").append(b"new")
-    assert all(one.committed is None for one in describe_group(store, "g").partitions if one.topic == "t")
+    assert all(one.committed is None for one in describe_group(engine_of(store), "g").partitions if one.topic == "t")
 
 
 def test_share_groups_forget_a_deleted_topic(store: kafkalite.Store) -> None:
@@ -68,7 +69,7 @@ def test_share_groups_forget_a_deleted_topic(store: kafkalite.Store) -> None:
             queue.poll()
 
     def recorded() -> int:
-        return len(store._engine.read(topic_ids, "queue"))
+        return len(engine_of(store).read(topic_ids, "queue"))
 
     assert recorded() == 2
     store.delete_topic("t")
@@ -79,33 +80,33 @@ def test_share_groups_forget_a_deleted_topic(store: kafkalite.Store) -> None:
 def test_members_and_their_partitions_are_shown_until_they_leave(store: kafkalite.Store) -> None:
     with store.consumer_group("g", "t", client_id="desk") as group:
         next(group.records())
-        info = describe_group(store, "g")
+        info = describe_group(engine_of(store), "g")
         (member,) = info.members
         assert (info.state, member.client_id, member.partitions) == ("Stable", "desk", (ZERO, ONE))
         assert {one.owner for one in info.partitions} == {member.member_id}
-        for refused in (lambda: alter_offsets(store, "g", {ZERO: 0}), lambda: delete_group(store, "g")):
+        for refused in (lambda: store.alter_offsets("g", {ZERO: 0}), lambda: store.delete_group("g")):
             with pytest.raises(GroupNotEmptyError, match=member.member_id):
                 refused()
-    info = describe_group(store, "g")
+    info = describe_group(engine_of(store), "g")
     assert (info.state, info.members, {one.owner for one in info.partitions}) == ("Empty", (), {None})
 
 
 def test_changes_of_several_offsets_are_one_commit_or_none(store: kafkalite.Store) -> None:
     with pytest.raises(kafkalite.OffsetOutOfRangeError, match="offsets 0 to 1"):
-        alter_offsets(store, "g", {ZERO: 1, ONE: 5})
+        store.alter_offsets("g", {ZERO: 1, ONE: 5})
     with pytest.raises(kafkalite.UnknownTopicError):
-        alter_offsets(store, "g", {ZERO: 1, TopicPartition("nowhere", 0): 0})
+        store.alter_offsets("g", {ZERO: 1, TopicPartition("nowhere", 0): 0})
     with pytest.raises(kafkalite.UnknownPartitionError):
-        alter_offsets(store, "g", {ZERO: 1, TopicPartition("t", 9): 0})
-    assert list_groups(store) == []
+        store.alter_offsets("g", {ZERO: 1, TopicPartition("t", 9): 0})
+    assert store.groups() == []
 
 
 def progress(store: kafkalite.Store) -> list[tuple[int | None, int | None, int | None]]:
-    return [(one.committed, one.in_flight, one.lag) for one in describe_group(store, "g").partitions]
+    return [(one.committed, one.in_flight, one.lag) for one in describe_group(engine_of(store), "g").partitions]
 
 
 def test_share_group_is_listed_with_what_is_in_flight(store: kafkalite.Store) -> None:
-    alter_offsets(store, "a", {ZERO: 1})
+    store.alter_offsets("a", {ZERO: 1})
     with store.share_group("g", ["t"]) as group:
         first = min(group.poll())
         assert progress(store) == [(0, 2, 2), (0, 1, 1)]
@@ -116,7 +117,7 @@ def test_share_group_is_listed_with_what_is_in_flight(store: kafkalite.Store) ->
         assert (consumers.type, queue.type, queue.state, queue.lag) == ("Consumer", "Share", "Stable", 2)
         assert [one.partitions for one in queue.members] == [(ZERO, ONE)]
     assert progress(store) == [(1, 0, 1), (0, 0, 1)]
-    assert (describe_group(store, "g").state, describe_group(store, "g").members) == ("Empty", ())
+    assert (describe_group(engine_of(store), "g").state, describe_group(engine_of(store), "g").members) == ("Empty", ())
 
 
 def test_member_of_a_share_group_whose_process_died_does_not_count(store: kafkalite.Store) -> None:
@@ -125,26 +126,26 @@ def test_member_of_a_share_group_whose_process_died_does_not_count(store: kafkal
     dead = ShareGroupMemberMetadata(
         group_id="g", member_id="share-0001-0000000000000007-1", subscribed_topic_names=("t",)
     )
-    with store._engine.index.writing() as transaction:
+    with engine_of(store).index.writing() as transaction:
         transaction.put(MEMBERS + dead.key(), dead.value())
-    assert describe_group(store, "g").members == ()
-    with store.share_group("g", ["t"]), store._engine.index.writing() as transaction:
+    assert describe_group(engine_of(store), "g").members == ()
+    with store.share_group("g", ["t"]), engine_of(store).index.writing() as transaction:
         assert transaction.get(MEMBERS + dead.key()) is None
 
 
 def test_share_group_begins_again_at_altered_offsets_and_with_its_deletion(store: kafkalite.Store) -> None:
     def values() -> list[bytes | None]:
         with store.share_group("g", ["t"]) as group:
-            for refused in (lambda: alter_offsets(store, "g", {ZERO: 0}), lambda: delete_group(store, "g")):
+            for refused in (lambda: store.alter_offsets("g", {ZERO: 0}), lambda: store.delete_group("g")):
                 with pytest.raises(GroupNotEmptyError, match="'g' has members, share-"):
                     refused()
             return sorted(record.value for record in group.records())
 
     assert values() == [b"a", b"b", b"c"]
-    alter_offsets(store, "g", {ZERO: 1})
+    store.alter_offsets("g", {ZERO: 1})
     assert progress(store) == [(1, 0, 1), (1, 0, 0)]
     assert values() == [b"b"]
-    delete_group(store, "g")
+    store.delete_group("g")
     assert store.groups() == []
     assert values() == [b"a", b"b", b"c"]
 
@@ -152,9 +153,9 @@ def test_share_group_begins_again_at_altered_offsets_and_with_its_deletion(store
 def test_deleted_group_leaves_nothing_and_is_not_there(store: kafkalite.Store) -> None:
     with store.consumer_group("g", "t") as group:
         assert sum(1 for _ in group.records()) == 3
-    delete_group(store, "g")
-    assert list_groups(store) == []
-    for gone in (lambda: delete_group(store, "g"), lambda: describe_group(store, "g")):
+    store.delete_group("g")
+    assert store.groups() == []
+    for gone in (lambda: store.delete_group("g"), lambda: describe_group(engine_of(store), "g")):
         with pytest.raises(GroupNotFoundError, match="there is no group 'g'"):
             gone()
     with store.consumer_group("g", "t") as group:
@@ -162,6 +163,6 @@ def test_deleted_group_leaves_nothing_and_is_not_there(store: kafkalite.Store) -
 
 
 def test_names_that_no_group_can_have_are_refused(store: kafkalite.Store) -> None:
-    for call in (lambda: describe_group(store, ""), lambda: alter_offsets(store, "x" * 250, {})):
+    for call in (lambda: describe_group(engine_of(store), ""), lambda: store.alter_offsets("x" * 250, {})):
         with pytest.raises(kafkalite.InvalidGroupIdError):
             call()

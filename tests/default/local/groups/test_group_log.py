@@ -7,6 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite import TopicPartition
+from kafkalite.api.store import engine_of
 from kafkalite.local.groups.group_log import Loaded, Topics, committed, groups, load, members_of
 from kafkalite.local.groups.state_machine import Group, Install, Join, Leave
 from kafkalite.storage import internal
@@ -28,11 +29,11 @@ def store(layout: Path | str, open_store: OpenStore) -> Store:
 def loaded(store: Store, group_id: str = "g") -> Loaded:
 
     def read(snapshot: Snapshot) -> Loaded:
-        found = load(snapshot, group_id, store._engine.member_files)
+        found = load(snapshot, group_id, engine_of(store).member_files)
         found.changes()  # reads the topics that it needs while it can
         return found
 
-    return store._engine.read(read)
+    return engine_of(store).read(read)
 
 
 def stepped(store: Store, *events: Any, group_id: str = "g") -> list[bytes]:
@@ -40,14 +41,14 @@ def stepped(store: Store, *events: Any, group_id: str = "g") -> list[bytes]:
     keys: list[bytes] = []
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        found = load(snapshot, group_id, store._engine.member_files)
+        found = load(snapshot, group_id, engine_of(store).member_files)
         for event in events:
             found.group.step(event, NOW_MS)
         records = found.changes()
         keys[:] = [key for key, _ in records]
         return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
 
-    store._engine.decide(decide, waits=False)
+    engine_of(store).decide(decide, waits=False)
     return keys
 
 
@@ -132,7 +133,7 @@ def test_topics_translate_both_ways(store: Store) -> None:
         assert topics.identified(b"?" * 16) is None
         assert topics.partitions(frozenset([10_000])) == {}
 
-    store._engine.read(check)
+    engine_of(store).read(check)
 
 
 @pytest.mark.parametrize("name", ["g", "g" * 249, "ü" * 124, "g\x01", " "])
@@ -149,7 +150,7 @@ def test_groups_whose_names_begin_alike_are_kept_apart(store: Store, name: str) 
             found = committed(snapshot, each, "t", 0)
             assert found is not None
 
-    store._engine.read(check)
+    engine_of(store).read(check)
     for each in names:
         assert loaded(store, each).group.members == {}
 
@@ -161,7 +162,7 @@ def test_offsets_alone_make_a_group(store: Store) -> None:
         assert groups(snapshot) == []
         assert committed(snapshot, "g", "t", 0) is None
 
-    store._engine.read(check)
+    engine_of(store).read(check)
 
 
 def test_members_are_found_by_their_files(store: Store) -> None:
@@ -172,6 +173,6 @@ def test_members_are_found_by_their_files(store: Store) -> None:
         same_group,
         other_group,
     ):
-        found = store._engine.read(members_of, store._engine.member_files.own)
+        found = engine_of(store).read(members_of, engine_of(store).member_files.own)
         assert {name: len(members) for name, members in found.items()} == {"g": 2, "h": 1}
-        assert store._engine.read(members_of, {"0123456789abcde"}) == {}
+        assert engine_of(store).read(members_of, {"0123456789abcde"}) == {}

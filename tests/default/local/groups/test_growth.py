@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from kafkalite import Record, TopicPartition
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.schemas.group_records import ConsumerGroupPartitionMetadata
-from kafkalite.local.groups import admin as group_admin
 from kafkalite.storage import internal
 from kafkalite.storage.internal import OFFSETS_LOG
 from tests.conftest import OpenStore
@@ -93,7 +93,7 @@ def test_new_partitions_go_to_somebody_and_nobody_is_interrupted_for_them(store:
 @pytest.mark.parametrize("how", ["latest", "error"])
 def test_partitions_that_were_added_begin_at_their_beginning_whatever_the_reset_says(store: Store, how: Any) -> None:
     topic = filled(store, 2, partitions=2)
-    group_admin.alter_offsets(store, "g", {FIRST: 2, SECOND: 2})
+    store.alter_offsets("g", {FIRST: 2, SECOND: 2})
     with store.consumer_group("g", topic, auto_offset_reset=how) as group:
         assert list(group.records()) == []
         topic.alter(partitions=3)
@@ -127,7 +127,7 @@ def test_partitions_that_a_group_finds_when_it_begins_are_not_new_to_it(store: S
 def test_a_partition_nobody_has_read_yet_is_not_new_because_others_were(store: Store) -> None:
     """What was there when the group began follows the reset, also for who takes it late."""
     topic = filled(store, 2, partitions=2)
-    group_admin.alter_offsets(store, "g", {FIRST: 1})
+    store.alter_offsets("g", {FIRST: 1})
     with store.consumer_group("g", topic, auto_offset_reset="latest") as group:
         assert group.position() == {FIRST: 1, SECOND: 2}
 
@@ -151,8 +151,8 @@ def test_a_deleted_group_remembers_nothing(store: Store) -> None:
         pass
     topic.alter(partitions=2)
     topic.append(b"x", partition=1)
-    group_admin.delete_group(store, "g")
-    with store._engine.reading, store._engine.snapshot() as transaction:
+    store.delete_group("g")
+    with engine_of(store).reading, engine_of(store).snapshot() as transaction:
         key = ConsumerGroupPartitionMetadata.key_of(group_id="g")
         assert internal.state(transaction, OFFSETS_LOG, key) is None
     with store.consumer_group("g", topic, auto_offset_reset="latest") as group:

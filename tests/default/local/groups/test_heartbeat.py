@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from kafkalite import ConfigError, TopicPartition
+from kafkalite.api.store import engine_of
 from kafkalite.local.groups.heartbeat import LATE_MS, PROBE_SECONDS, QUIET_MS, Heartbeat, members_of_store
 from kafkalite.local.groups.member import Membership
 from kafkalite.storage.engine import Engine
@@ -153,7 +154,7 @@ def raise_epoch(group: Group, to: int) -> None:
 
 
 def last_transaction(store: Store) -> int:
-    with store._engine.reading, store._engine.snapshot() as transaction:
+    with engine_of(store).reading, engine_of(store).snapshot() as transaction:
         return int(transaction.id())
 
 
@@ -323,7 +324,7 @@ def test_the_background_thread_commits_when_the_member_waits(tmp_path: Path, ope
 def test_a_member_that_asks_for_records_with_equal_offsets_is_at_work(tmp_path: Path, open_store: OpenStore) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
     with store.consumer_group("g", filled(store, 1, partitions=2), enable_auto_commit=False) as group:
-        heartbeat, member = members_of_store(store._engine), member_of(group)
+        heartbeat, member = members_of_store(engine_of(store)), member_of(group)
         heartbeat.remove(member)  # only this test looks after it
         for partition in group.assignment:
             assert offsets(group.poll(1, timeout=0)) == [0], partition

@@ -13,6 +13,7 @@ from unittest.mock import patch
 import pytest
 
 from kafkalite import ClosedError, ConcurrentUseError, ConfigError, Topic, TopicPartition, UnknownTopicError
+from kafkalite.api.store import engine_of
 from kafkalite.errors import FencedMemberError
 from kafkalite.local.groups.heartbeat import members_of_store
 from kafkalite.local.groups.step import Stepped
@@ -370,7 +371,7 @@ def test_waiting_does_not_count_as_being_stuck(store: Store, topic: Topic[Any, A
 
         def judge_in(hours: int) -> None:
             """As the background thread does, so many hours later."""
-            members_of_store(store._engine)._judge(member, clock.boot_ms() + hours * 3_600_000, is_late=False)
+            members_of_store(engine_of(store))._judge(member, clock.boot_ms() + hours * 3_600_000, is_late=False)
 
         with when_it_waits(group, lambda: (judge_in(1), judge_in(2), group.stop())):
             assert group.poll(timeout=None) == []
@@ -401,10 +402,10 @@ def test_others_in_the_process_go_on_when_one_was_removed_by_others(store: Store
 def test_a_member_takes_up_many_partitions_in_one_commit(store: Store) -> None:
     topic = store.topic("t", partitions=500)
     topic.append(b"last", partition=499)
-    before = store._engine.index.positions().commits
+    before = engine_of(store).index.positions().commits
     with store.consumer_group("g", topic) as group:
         assert len(group.assignment) == 500
-        assert store._engine.index.positions().commits - before < 10
+        assert engine_of(store).index.positions().commits - before < 10
         assert [record.value for record in group.records(until="end")] == [b"last"]
 
 

@@ -23,6 +23,7 @@ from kafkalite import (
     UnknownPartitionError,
     UnknownTopicError,
 )
+from kafkalite.api.store import engine_of
 from kafkalite.system import clock
 
 OpenStore = Callable[..., Store]
@@ -452,7 +453,7 @@ def test_an_interrupted_follower_goes_on_when_it_is_asked_again(
         raise _Interrupted
 
     with monkeypatch.context() as patch:
-        patch.setattr(store._engine.wakeup, "wait", interrupt)
+        patch.setattr(engine_of(store).wakeup, "wait", interrupt)
         for _ in range(2):
             with pytest.raises(_Interrupted):
                 next(following)

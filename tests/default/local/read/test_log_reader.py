@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, StoreFullError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.read import log_reader
@@ -152,7 +153,7 @@ def test_a_time_is_the_first_record_at_or_after_it(
     whole = [stamp for stamps in batches for stamp in stamps]
     for stamp in {0, 41, data.draw(st.integers(0, 41)), *whole}:
         expected = next((offset for offset, at in enumerate(whole) if at >= stamp), len(whole))
-        assert log_reader.offset_at(timed._engine, topic._state, 0, stamp) == expected
+        assert log_reader.offset_at(engine_of(timed), topic._state, 0, stamp) == expected
 
 
 @given(

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import control, kafka_v2, native
 from kafkalite.formats.records.envelope import TRANSACTIONAL, SealedBatch
 from kafkalite.local.read import log_reader
@@ -205,7 +206,7 @@ def test_without_transactions_nothing_is_read_ahead(engine: Engine, topic: Topic
 def test_topics_and_groups_see_what_is_committed(tmp_path: Path, encode: Encode) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         topic = store.topic("t")
-        engine = store._engine
+        engine = engine_of(store)
         one = Wire(engine, encode, 5)
         one.send(b"aborted")
         one.end(control.ABORT)
@@ -233,7 +234,7 @@ def test_the_end_of_a_group_is_what_its_isolation_level_shows(
     """An open transaction does not keep `until="end"` waiting, neither at its partition nor at another one."""
     with kafkalite.connect(tmp_path / "s.klite") as store:
         topic = store.topic("t", partitions=2)
-        one = Wire(store._engine, encode, 5)
+        one = Wire(engine_of(store), encode, 5)
         topic.append(b"before", partition=0)
         one.send(b"open")
         topic.append(b"behind", partition=0)
@@ -259,7 +260,7 @@ def test_the_end_of_a_group_is_what_its_isolation_level_shows(
 def test_a_follower_goes_on_after_old_records_were_removed(tmp_path: Path, encode: Encode) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         topic = store.topic("t")
-        one = Wire(store._engine, encode, 5)
+        one = Wire(engine_of(store), encode, 5)
         found = topic.read(until=None)
         one.send(b"0")
         one.end(control.COMMIT)
@@ -288,7 +289,7 @@ def test_an_interrupted_look_ahead_loses_no_record(
 def test_a_time_within_an_open_transaction_is_its_first_record(tmp_path: Path, encode: Encode) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         topic = store.topic("t")
-        one = Wire(store._engine, encode, 5)
+        one = Wire(engine_of(store), encode, 5)
         topic.append(b"before", timestamp_ms=10)
         one.send(b"0", b"1")
         since = topic.read(start=datetime.fromtimestamp(0.5, UTC), until=3)

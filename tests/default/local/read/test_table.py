@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from kafkalite import JSON, ConfigError, OffsetConflictError, Store, Topic, TopicSettingsError
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import checkpoint
@@ -74,10 +75,10 @@ def test_a_table_is_what_a_dictionary_would_be(
                 assert_same(topic, histories)
             case _:
                 pass
-    cleaner_of(store._engine).clean()
+    cleaner_of(engine_of(store)).clean()
     assert_same(topic, histories)
     store.delete_topic("t")
-    cleaner_of(store._engine).clean()
+    cleaner_of(engine_of(store)).clean()
     assert_same(store.topic("t", partitions=3, key_index=True), {key: [] for key in keys})
 
 
@@ -106,9 +107,9 @@ def test_compaction_a_checkpoint_and_more_partitions_change_no_table(
     for _ in range(3):
         change(40)
         for log_id in topic._state.log_ids:
-            compact(store._engine, log_id, topic.settings, is_asked=True)
+            compact(engine_of(store), log_id, topic.settings, is_asked=True)
         assert_unchanged()
-    checkpoint.take(store._engine.index, store._engine.here(), lambda _: store.flush())
+    checkpoint.take(engine_of(store).index, engine_of(store).here(), lambda _: store.flush())
     change(20)
     store.flush()
     abandon(store)
@@ -159,7 +160,7 @@ def test_a_key_that_its_sender_put_elsewhere_is_found_there(store: Store) -> Non
 def append_later(topic: Topic[bytes, bytes | None], batch: SealedBatch) -> None:
     """Append without a flush."""
     state = topic._state
-    topic._engine.decide(lambda _: [Append(state.log_ids[0], batch, state)], waits=False)
+    engine_of(topic._store).decide(lambda _: [Append(state.log_ids[0], batch, state)], waits=False)
 
 
 def test_what_is_appended_and_not_flushed_is_flushed_for_who_asks(store: Store) -> None:
@@ -179,7 +180,7 @@ def test_a_record_that_compaction_has_removed_meanwhile_has_a_later_one(store: S
     append_later(
         topic, native.encode([b"2"], keys=[b"b"], offset_deltas=[1], base_timestamp=0)
     )  # as compaction leaves it
-    with store._engine.index.writing() as transaction:
+    with engine_of(store).index.writing() as transaction:
         transaction.put(row_key(topic._state.log_ids[0], b"a"), ROW.pack(0))
     items = topic.items()
     topic.append(b"3", key=b"a")

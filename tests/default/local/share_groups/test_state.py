@@ -9,6 +9,7 @@ from kafkalite import (
     Store,
     Topic,
 )
+from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, InvalidRecordStateError, StoreVersionError
 from kafkalite.storage import index
 from kafkalite.storage.commit import Append
@@ -114,7 +115,7 @@ def test_locks_are_no_part_of_what_is_checked_and_damage_to_them_frees(store: St
     group.poll(3)
     group._is_entered = False
     assert store.check().ok
-    with store._engine.index.writing() as transaction:
+    with engine_of(store).index.writing() as transaction:
         [(row, value)] = index.rows(transaction, b"\x09")
         transaction.put(row, value[:-2])
     assert drained(store, jobs) == [(value, 1) for value in range(10)]
@@ -128,7 +129,7 @@ def test_consumer_group_with_members_is_refused_and_an_empty_one_changes_its_typ
 
     state = ConsumerGroupMetadata(group_id="g", epoch=1)
     member = ConsumerGroupMemberMetadata(group_id="g", member_id="m")
-    engine = store._engine
+    engine = engine_of(store)
 
     def put(*records: tuple[bytes, bytes | None]) -> None:
         engine.append([Append(internal.OFFSETS_LOG, internal.batch_of(records))])
@@ -158,7 +159,7 @@ def test_state_of_a_newer_version_and_damaged_state_are_said_and_not_written_ove
         write_timestamp_ms=0,
         state_batches=(StateBatch(first_offset=7, last_offset=7, delivery_state=9, delivery_count=1),),
     )
-    key, engine = good.key(), store._engine
+    key, engine = good.key(), engine_of(store)
     for value, error in ((b"\x00\x09" + good.value()[2:], StoreVersionError), (good.value(), CorruptRecordError)):
         engine.append([Append(internal.SHARE_LOG, internal.batch_of([(key, value)]))])
         with pytest.raises(error, match="share group"):

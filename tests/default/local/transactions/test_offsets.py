@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from kafkalite import GroupMetadata, Store, TopicPartition
+from kafkalite.api.store import engine_of
 from kafkalite.errors import (
     ConfigError,
     FencedMemberError,
@@ -48,18 +49,18 @@ def test_offsets_are_committed_with_the_records_or_not_at_all(store: Store, memb
         tx.send("t", b"out", partition=1)
         tx.send_offsets({ZERO: 1}, metadata_of(member), metadata={ZERO: "so far"})
         tx.send_offsets({ZERO: 2}, metadata_of(member))
-        assert read_offsets(store._engine, "g") == {ZERO: Committed(0), ONE: Committed(0)}
-    assert read_offsets(store._engine, "g")[ZERO] == Committed(2)
+        assert read_offsets(engine_of(store), "g") == {ZERO: Committed(0), ONE: Committed(0)}
+    assert read_offsets(engine_of(store), "g")[ZERO] == Committed(2)
     with pytest.raises(ZeroDivisionError), store.transaction() as tx:
         tx.send_offsets({ZERO: 1}, metadata_of(member))
         raise ZeroDivisionError
-    assert read_offsets(store._engine, "g")[ZERO] == Committed(2)
+    assert read_offsets(engine_of(store), "g")[ZERO] == Committed(2)
 
 
 def test_offsets_alone_are_a_transaction(store: Store) -> None:
     with store.transaction() as tx:
         tx.send_offsets({ONE: 0}, GroupMetadata("alone"), metadata={ONE: "why"})
-    assert read_offsets(store._engine, "alone") == {ONE: Committed(0, "why")}
+    assert read_offsets(engine_of(store), "alone") == {ONE: Committed(0, "why")}
 
 
 def test_member_that_left_is_fenced(store: Store) -> None:
@@ -96,13 +97,13 @@ def test_member_that_went_on_to_another_epoch_commits_nothing_of_the_old_one(sto
                 with pytest.raises(StaleMemberEpochError, match="is of epoch"):
                     tx.send_offsets({ZERO: 1}, old)
                 tx.send_offsets({ZERO: 1}, metadata_of(first._member))
-    assert read_offsets(store._engine, "g")[ZERO] == Committed(1)
+    assert read_offsets(engine_of(store), "g")[ZERO] == Committed(1)
 
 
 def test_consumer_that_is_no_member_is_not_looked_for(store: Store, member: Any) -> None:
     with store.transaction() as tx:
         tx.send_offsets({ZERO: 1}, GroupMetadata(member.group_id))
-    assert read_offsets(store._engine, "g")[ZERO] == Committed(1)
+    assert read_offsets(engine_of(store), "g")[ZERO] == Committed(1)
 
 
 def test_what_can_not_be_committed_is_refused_when_it_is_sent(store: Store) -> None:
@@ -121,7 +122,7 @@ def test_what_can_not_be_committed_is_refused_when_it_is_sent(store: Store) -> N
         tx.send_offsets({}, group)
     with pytest.raises(TransactionStateError, match="was committed"):
         tx.send_offsets({ZERO: 1}, group)
-    assert read_offsets(store._engine, "g") == {}
+    assert read_offsets(engine_of(store), "g") == {}
 
 
 def test_topic_that_is_deleted_before_the_commit_takes_the_transaction_with_it(store: Store) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Acl
+from kafkalite.api.store import engine_of
 from kafkalite.errors import NotEnoughReplicasError
 from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.formats.schemas.apis.consumer_group_describe import CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest
@@ -91,9 +92,9 @@ def test_a_client_tries_again_while_nothing_can_be_written(client: WireClient, s
     """After any other error than this one it would end for good."""
     leadership = Mock()
     leadership.check.side_effect = NotEnoughReplicasError("two hosts are gone")
-    store._engine.committer.leadership = leadership
+    engine_of(store).committer.leadership = leadership
     assert join(client).error_code == COORDINATOR_NOT_AVAILABLE
-    store._engine.committer.leadership = None
+    engine_of(store).committer.leadership = None
     assert join(client).error_code == 0
 
 

@@ -11,6 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Acl
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import seal
 from kafkalite.formats.schemas.apis import alter_share_group_offsets, delete_share_group_offsets
@@ -45,7 +46,6 @@ from kafkalite.formats.schemas.apis.share_fetch import (
 )
 from kafkalite.formats.schemas.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
 from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.local.groups.admin import delete_group
 from kafkalite.server import share_groups
 from kafkalite.server.error_code import NOT_COORDINATOR
 from kafkalite.server.leader_epoch import NOT_LEADER_OR_FOLLOWER, NOT_LEADING
@@ -318,8 +318,8 @@ def test_records_behind_a_damaged_batch_are_delivered() -> None:
     with kafkalite.connect(":memory:") as store, serve(store, port=0) as server:
         topic = store.topic("mails")
         topic.append(b"a")
-        state = store._engine.topic("mails")
-        store._engine.commit(Operation([Append(state.log_id(0), seal(b"no records", 1, 0, 0), state)]))
+        state = engine_of(store).topic("mails")
+        engine_of(store).commit(Operation([Append(state.log_id(0), seal(b"no records", 1, 0, 0), state)]))
         topic.append(b"b")
         codes, done = list[int](), set[int]()
         with closing(Worker(server, topic)) as one:
@@ -532,10 +532,10 @@ def test_a_group_has_one_type(store: kafkalite.Store, topic: Any, worker: Callab
         assert one.beat(0, "mails").error_code == GROUP_ID_NOT_FOUND
         assert one.fetch().error_code == GROUP_ID_NOT_FOUND
     assert one.beat(0, "mails").error_code == GROUP_ID_NOT_FOUND  # it has offsets
-    delete_group(store, "g")
+    store.delete_group("g")
     assert one.beat(0, "mails").error_code == 0
     with pytest.raises(kafkalite.GroupNotEmptyError):
-        delete_group(store, "g")
+        store.delete_group("g")
 
 
 def test_a_deleted_topic_is_told_to_its_workers(

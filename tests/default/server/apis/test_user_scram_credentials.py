@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
     ALTER_USER_SCRAM_CREDENTIALS,
     AlterUserScramCredentialsRequest,
@@ -31,7 +32,7 @@ def test_users_are_added_described_and_deleted(store: kafkalite.Store) -> None:
         added = admin.UserScramCredentialUpsertion("alice", admin.ScramCredentialInfo(SHA_512, 8192), b"secret")
         client.alter_user_scram_credentials([added])["alice"].result(60)
         assert store.users() == ["alice", "root"]
-        assert users.credentials(store._engine, "alice")["SCRAM-SHA-512"].fits(b"secret", "SCRAM-SHA-512")
+        assert users.credentials(engine_of(store), "alice")["SCRAM-SHA-512"].fits(b"secret", "SCRAM-SHA-512")
         assert connected(server, "alice", "secret").list_topics(timeout=60).brokers
         found = client.describe_user_scram_credentials().result(60)
         assert {
@@ -42,7 +43,7 @@ def test_users_are_added_described_and_deleted(store: kafkalite.Store) -> None:
         for done in client.alter_user_scram_credentials(deletions).values():
             done.result(60)
         assert store.users() == ["root"]
-        assert list(users.credentials(store._engine, "root")) == ["SCRAM-SHA-256"]
+        assert list(users.credentials(engine_of(store), "root")) == ["SCRAM-SHA-256"]
 
 
 def upsertion(**fields: Any) -> ScramCredentialUpsertion:

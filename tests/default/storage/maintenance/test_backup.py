@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.storage import segment, superblock
 from kafkalite.system import disk
 from kafkalite.system.locks import is_free_within
@@ -40,7 +41,7 @@ def filled(path: Path, *, rolls: int = 2, **settings: Any) -> kafkalite.Store:
 
 
 def era_of(store: kafkalite.Store) -> int:
-    return store._engine.index.positions().era
+    return engine_of(store).index.positions().era
 
 
 def entries(path: Path) -> set[str]:
@@ -97,10 +98,10 @@ def test_an_empty_store_has_a_backup(path: Path, tmp_path: Path) -> None:
 
 def test_backup_is_byte_for_byte_the_journal_up_to_its_tail_and_zeros_behind(path: Path, tmp_path: Path) -> None:
     with filled(path, rolls=3) as store:
-        tail = store._engine.index.positions().tail
+        tail = engine_of(store).index.positions().tail
         store.topic("t").append(b"later", partition=0)  # stands behind the tail that a later seal would name
         store.backup(tmp_path / "copy")
-        tail_now = store._engine.index.positions().tail
+        tail_now = engine_of(store).index.positions().tail
         assert store.check().ok
     assert tail_now > tail
     numbers = [extent.number for extent in kit.extents_of(path)]
@@ -154,7 +155,7 @@ def test_it_is_reserved_not_written_where_the_store_is(path: Path, tmp_path: Pat
 @target_layout
 def test_what_is_not_flushed_yet_is_in_it_over_several_segments(path: Path, target: Path) -> None:
     with filled(path, rolls=4, durability="none") as store:
-        positions = store._engine.index.positions()
+        positions = engine_of(store).index.positions()
         assert segment.number_of(positions.durable) < segment.number_of(positions.tail)
         expected = kit.values(store)
         store.backup(target)
@@ -166,7 +167,7 @@ def test_what_is_not_flushed_yet_is_in_it_over_several_segments(path: Path, targ
 def test_what_was_not_flushed_and_is_damaged_makes_no_backup(path: Path, tmp_path: Path, which: int) -> None:
     """After a failed flush the page cache may give other bytes: a backup must not seal them."""
     store = filled(path, rolls=3, durability="none")
-    durable = store._engine.index.positions().durable
+    durable = engine_of(store).index.positions().durable
     victims = [found for found in kit.frames_of(path) if found.position >= durable and found.length]
     kit.flip(path, victims[which].position + 50)
     with pytest.raises(kafkalite.StoreFailedError, match="does not verify"):
@@ -412,13 +413,13 @@ def test_readers_of_the_index_wait_only_for_the_index(tmp_path: Path) -> None:
         seen: list[list[str]] = []
 
         def look(done: int, total: int) -> None:
-            with store._engine.reading:  # so that no other thread looks into the index
-                readers = store._engine.index.env.readers().splitlines()[1:]
+            with engine_of(store).reading:  # so that no other thread looks into the index
+                readers = engine_of(store).index.env.readers().splitlines()[1:]
             seen.append([line for line in readers if line.split()[-1] != "-"])
             assert kit.values(store)
 
         store.backup(tmp_path / "copy.klite", progress=look)
         assert seen
         assert not any(seen)
-        assert is_free_within(store._engine.index.reading, 60)  # a thread of the store may read it just now
+        assert is_free_within(engine_of(store).index.reading, 60)  # a thread of the store may read it just now
         assert store.check().ok

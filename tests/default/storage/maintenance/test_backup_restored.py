@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.storage import index, superblock
 from kafkalite.storage.place import resolve
 from kafkalite.system import disk
@@ -95,7 +96,7 @@ def test_backup_opens_where_nothing_may_be_written(path: Path, tmp_path: Path, m
         assert store.check().ok
     monkeypatch.setattr(disk, "may_write", lambda path: False)
     with kafkalite.connect(tmp_path / "copy", read_only=True) as made:
-        assert made._engine.is_read_only
+        assert engine_of(made).is_read_only
         assert kit.values(made) == expected
         made.backup(tmp_path / "copy of the copy.klite")
         assert made.check().ok

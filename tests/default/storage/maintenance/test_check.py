@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import seal
 from kafkalite.storage import catalogue, index, recovery, segment, superblock
@@ -26,7 +27,7 @@ def store(path: Path) -> Iterator[kafkalite.Store]:
     found = kafkalite.connect(path)
     for number in range(3):
         found.topic("t", partitions=2).append(b"%d" % number, partition=0)
-    found._engine.commit(append(b"x", producer_id=7, producer_epoch=0, base_sequence=0))
+    engine_of(found).commit(append(b"x", producer_id=7, producer_epoch=0, base_sequence=0))
     assert found.check().ok
     yield found
     abandon(found)
@@ -42,7 +43,7 @@ def test_what_was_looked_at_is_counted(store: kafkalite.Store) -> None:
 
 
 def change(store: kafkalite.Store, key: bytes, value: bytes | None) -> None:
-    engine = store._engine
+    engine = engine_of(store)
     with engine.locks.write.threads, engine.index.writing() as transaction:
         if value is None:
             transaction.delete(key)
@@ -51,7 +52,7 @@ def change(store: kafkalite.Store, key: bytes, value: bytes | None) -> None:
 
 
 def rows_of(store: kafkalite.Store, table: bytes) -> list[tuple[bytes, bytes]]:
-    with store._engine.index.reading, store._engine.index.snapshot() as transaction:
+    with engine_of(store).index.reading, engine_of(store).index.snapshot() as transaction:
         return list(index.rows(transaction, table))
 
 
@@ -82,7 +83,7 @@ def test_every_flipped_frame_is_found(store: kafkalite.Store, path: Path) -> Non
 
 
 def test_positions_out_of_order_are_found(store: kafkalite.Store) -> None:
-    with store._engine.index.reading, store._engine.index.snapshot() as transaction:
+    with engine_of(store).index.reading, engine_of(store).index.snapshot() as transaction:
         positions = index.read_positions(transaction)
     for wrong in (
         positions._replace(durable=positions.tail + 8),
@@ -99,7 +100,7 @@ def _set(store: kafkalite.Store, positions: Positions) -> None:
 
 
 def test_a_batch_whose_payload_is_no_batch_is_found(store: kafkalite.Store) -> None:
-    store._engine.commit(Operation([Append(LOG, seal(b"\xc1", count=1, base_timestamp=1, max_timestamp=1))]))
+    engine_of(store).commit(Operation([Append(LOG, seal(b"\xc1", count=1, base_timestamp=1, max_timestamp=1))]))
     report = store.check()
     assert len(report.problems) == 1
     assert "no msgpack array" in report.problems[0]
@@ -107,7 +108,7 @@ def test_a_batch_whose_payload_is_no_batch_is_found(store: kafkalite.Store) -> N
 
 def test_a_value_that_is_not_bytes_is_found(store: kafkalite.Store) -> None:
     sealed = native.encode(["text"], base_timestamp=1)  # type: ignore[list-item]
-    store._engine.commit(Operation([Append(LOG, sealed)]))
+    engine_of(store).commit(Operation([Append(LOG, sealed)]))
     assert "values of type str" in str(store.check())
 
 
@@ -121,7 +122,7 @@ def test_it_stops_after_a_hundred_problems(store: kafkalite.Store) -> None:
 
 
 def test_what_is_appended_and_not_flushed_is_checked_too(store: kafkalite.Store) -> None:
-    store._engine.committer.submit([Operation([Append(LOG, batch(b"unflushed"))])], 60)
+    engine_of(store).committer.submit([Operation([Append(LOG, batch(b"unflushed"))])], 60)
     report = store.check()
     assert report.ok
     assert report.records == 7
@@ -137,8 +138,8 @@ def test_what_is_appended_while_it_reads_is_read_as_well(
 
     def busy(*arguments: object) -> recovery.SegmentPath:
         found = whole_path(*arguments)  # type: ignore[arg-type]
-        store._engine.append([Append(LOG, sized(300_000))])
-        store._engine.append([Append(LOG, sized(300_000))])  # into the next segment
+        engine_of(store).append([Append(LOG, sized(300_000))])
+        engine_of(store).append([Append(LOG, sized(300_000))])  # into the next segment
         store.topic("new").append(b"1")
         return found
 
@@ -179,7 +180,7 @@ def test_no_snapshot_of_the_index_is_held_while_the_journal_is_read(store: kafka
     seen: list[tuple[int, int]] = []
 
     def look(done: int, total: int) -> None:
-        engine = store._engine
+        engine = engine_of(store)
         free = []
         thread = threading.Thread(target=lambda: free.append(is_free_within(engine.index.reading, 60)))
         thread.start()
@@ -190,8 +191,8 @@ def test_no_snapshot_of_the_index_is_held_while_the_journal_is_read(store: kafka
         assert [line for line in readers if line.split()[-1] != "-"] == []
         seen.append((done, total))
 
-    store._engine.append([Append(LOG, sized(300_000))])
-    engine = store._engine
+    engine_of(store).append([Append(LOG, sized(300_000))])
+    engine = engine_of(store)
     assert check.check(engine.index, engine.journal, engine.place, look).ok
     done, total = seen[-1]
     assert done == total > 300_000
@@ -281,12 +282,12 @@ def test_a_damaged_slot_of_the_superblock_is_found(path: Path) -> None:
 def test_offsets_without_records_must_be_known_as_lost(path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t")
-        store._engine.append([Append(LOG, native.encode([], base_timestamp=1, last_offset_delta=4))])
+        engine_of(store).append([Append(LOG, native.encode([], base_timestamp=1, last_offset_delta=4))])
         problems = store.check().problems
         assert problems == [
             "topic 't', partition 0: offsets 0 to 4 have no records, and nothing says that they are lost"
         ]
-        store._engine.append([Append(0, catalogue.batch_of([(("lost", LOG), [[0, 5]])]))])
+        engine_of(store).append([Append(0, catalogue.batch_of([(("lost", LOG), [[0, 5]])]))])
         report = store.check()
         assert report.ok, report
         assert [str(one) for one in report.lost] == ["topic 't', partition 0: offsets 0 to 4"]
@@ -298,7 +299,7 @@ def test_spare_segments_deleted_topics_and_strays_are_noted(tmp_path: Path) -> N
     with kafkalite.connect(path) as store:
         store.topic("gone").append(b"1")
         store.delete_topic("gone")
-        store._engine._prepare(0, Deadline(60))
+        engine_of(store)._prepare(0, Deadline(60))
         (path / "notes.txt").write_text("mine")
         report = kafkalite.check(path)
         assert report.ok

@@ -11,6 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite import OffsetOutOfRangeError
+from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError, StoreFullError
 from kafkalite.local.transactions.transaction_log import transactional_ids
 from kafkalite.storage import index, segment
@@ -51,11 +52,11 @@ def cleans_when_told(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyP
 
 
 def clean(store: kafkalite.Store) -> None:
-    cleaner_of(store._engine).clean()
+    cleaner_of(engine_of(store)).clean()
 
 
 def knows_producers(store: kafkalite.Store) -> bool:
-    return any(published.table(store._engine, index.PRODUCERS))
+    return any(published.table(engine_of(store), index.PRODUCERS))
 
 
 def used(path: Path) -> int:
@@ -388,7 +389,7 @@ def test_nobody_cleans_while_the_journal_is_read(open_store: Open, tmp_path: Pat
     store = open_store(path)
     with CleanerLock(path, shared=True, timeout=0), CleanerLock(path, shared=True, timeout=0):
         with pytest.raises(StoreBusyError, match="cleaner lock"):
-            cleaner_of(store._engine).clean(timeout=0)
+            cleaner_of(engine_of(store)).clean(timeout=0)
         assert store.check().ok
     clean(store)
 
@@ -402,7 +403,7 @@ def test_idle_producers_of_kafka_clients_are_forgotten(
 
     def send(producer_id: int, sequence: int) -> int:
         batch = append(b"x", log_id=LOG, producer_id=producer_id, producer_epoch=0, base_sequence=sequence)
-        return store._engine.commit(batch).offsets[0]
+        return engine_of(store).commit(batch).offsets[0]
 
     send(1, 0)
     send(2, 0)
@@ -429,7 +430,7 @@ def test_idle_producers_are_forgotten_when_no_batch_of_their_log_is_left(
 ) -> None:
     store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES, producer_id_expiration_ms=1000)
     topic, filler = store.topic("t"), store.topic("filler")
-    store._engine.commit(
+    engine_of(store).commit(
         append(b"x", log_id=LOG, producer_id=1, producer_epoch=0, base_sequence=0, base_timestamp=clock.now_ms())
     )
     topic.delete_records(topic.end_offsets())
@@ -455,7 +456,7 @@ def test_a_transactional_id_that_nobody_uses_is_forgotten_after_a_week(
             transaction.send(topic, value)
 
     def known() -> list[str]:
-        return store._engine.read(lambda snapshot: [one.name for one in transactional_ids(snapshot)])
+        return engine_of(store).read(lambda snapshot: [one.name for one in transactional_ids(snapshot)])
 
     manual_clock.jump(6 * day)
     commit(used, b"1")
@@ -492,7 +493,7 @@ def test_the_background_thread_cleans(open_store: Open, tmp_path: Path, manual_c
 
 def start_of(store: kafkalite.Store) -> int:
     """Where topic `t` starts, without opening a handle for it."""
-    with store._engine.reading, store._engine.snapshot() as transaction:
+    with engine_of(store).reading, engine_of(store).snapshot() as transaction:
         return index.log_bounds(transaction, LOG)[0]
 
 
@@ -576,10 +577,10 @@ def test_an_emptied_log_goes_on_at_its_end_when_only_its_oldest_batches_are_stil
     topic, filler = store.topic("t"), store.topic("filler")
     store.topic("kept").append(b"keeps the first segment")
     fields = {"producer_id": 7, "producer_epoch": 0}
-    store._engine.commit(append(b"0", base_sequence=0, **fields))
+    engine_of(store).commit(append(b"0", base_sequence=0, **fields))
     fill(filler, 6)
     for number in range(1, 4):
-        store._engine.commit(append(b"%d" % number, base_sequence=number, **fields))
+        engine_of(store).commit(append(b"%d" % number, base_sequence=number, **fields))
     fill(filler, 6)
     for one in (topic, filler):
         one.delete_records(one.end_offsets())
@@ -588,7 +589,7 @@ def test_an_emptied_log_goes_on_at_its_end_when_only_its_oldest_batches_are_stil
     resolve(path).index.unlink()
     again = open_store(path)
     assert again.topic("t").end_offsets() == {0: 4}
-    assert again._engine.commit(append(b"4", base_sequence=4, **fields)).offsets == [4]
+    assert engine_of(again).commit(append(b"4", base_sequence=4, **fields)).offsets == [4]
     assert len(extents_of(path)) >= 3, "some segment was freed between others"
 
 
@@ -600,7 +601,7 @@ def test_a_log_tells_its_end_while_its_rows_are_deleted(
     topic = store.topic("t")
     for number in range(5):
         topic.append(b"%d" % number)
-    remove_before(store._engine, {LOG: 5})
+    remove_before(engine_of(store), {LOG: 5})
     with Fault(2), pytest.raises(Killed):
         clean(store)
     assert topic.end_offsets() == {0: 5}

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.storage import segment
 from kafkalite.storage.maintenance.cleaner import Cleaner
 from kafkalite.storage.place import resolve
@@ -57,17 +58,18 @@ class History:
         """A producer on the wire, which repeats its last batch."""
         producer = self.draw.choice(list(self.sequences))
         name, (key, value) = "keyed", self.record()
-        log_id = self.store._engine.topic(name).log_ids[0]
+        log_id = engine_of(self.store).topic(name).log_ids[0]
         fields = {"producer_id": producer, "producer_epoch": 0, "base_sequence": self.sequences[producer]}
         offsets = [
-            self.store._engine.commit(append(value, log_id=log_id, keys=[key], **fields)).offsets[0] for _ in range(2)
+            engine_of(self.store).commit(append(value, log_id=log_id, keys=[key], **fields)).offsets[0]
+            for _ in range(2)
         ]
         assert offsets[0] == offsets[1]
         self.sequences[producer] += 1
         self.added(name, offsets[0], [(key, value)])
 
     def clean(self) -> None:
-        cleaner_of(self.store._engine).clean(is_asked=self.draw.random() < 0.5)
+        cleaner_of(engine_of(self.store)).clean(is_asked=self.draw.random() < 0.5)
 
     def trim(self) -> None:
         name = self.draw.choice(("cut", "keyed"))

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import compression, control, kafka_v2, native
 from kafkalite.formats.records.conversion import to_v2
@@ -200,7 +201,7 @@ def test_readers_find_the_same_value_of_each_key_after_any_compactions(seed: int
 
 
 def clean(store: kafkalite.Store) -> None:
-    cleaner_of(store._engine).clean()
+    cleaner_of(engine_of(store)).clean()
 
 
 def kept(store: kafkalite.Store, name: str = "t") -> Kept:
@@ -215,9 +216,9 @@ def write(store: kafkalite.Store, seed: int, count: int = 300) -> None:
     for number in range(count):
         values = [draw.choice((None, b"%d " % number * draw.randrange(50))) for _ in range(draw.choice((1, 1, 9)))]
         topic.append_many(values, keys=[b"%d" % draw.randrange(20) for _ in values])
-    state = store._engine.topic("t")
+    state = engine_of(store).topic("t")
     for number in range(7):
-        store._engine.commit(
+        engine_of(store).commit(
             append(
                 b"w", log_id=state.log_ids[0], keys=[b"wire"], producer_id=seed, producer_epoch=0, base_sequence=number
             )
@@ -290,12 +291,12 @@ def test_a_batch_that_cannot_be_decoded_stays_and_others_are_compacted(path: Pat
     with kafkalite.connect(path) as store:
         topic = store.topic("t", cleanup_policy="compact")
         topic.append_many([b"0", b"1"], keys=[b"a", b"a"])
-        state = store._engine.topic("t")
+        state = engine_of(store).topic("t")
         damaged = seal(b"no records", 2, 0, 0, magic=MAGIC_V2)
-        store._engine.commit(Operation([Append(state.log_id(0), damaged, state)]))
+        engine_of(store).commit(Operation([Append(state.log_id(0), damaged, state)]))
         topic.append_many([b"4", b"5"], keys=[b"a", b"a"])
         for _ in range(2):
-            assert cleaner_of(store._engine).clean().problems == ()
+            assert cleaner_of(engine_of(store)).clean().problems == ()
         records, values = iter(topic.read()), []
         with pytest.raises(kafkalite.CorruptRecordError, match="at offset 2"):
             values.extend(record.value for record in records)
@@ -383,7 +384,7 @@ def test_a_compacted_topic_can_be_copied(path: Path, open_store: Open, tmp_path:
     topic.append(bytes(100_000), key=b"large")
     topic.append(None, key=b"1")
     for _ in range(2):  # the last record goes, and leaves a batch without any
-        store._engine.locks.write.holding(1, forget, store)
+        engine_of(store).locks.write.holding(1, forget, store)
         clean(store)
     target = open_store(tmp_path / "target")
     kafkalite.copy_topics(store, target)
@@ -393,7 +394,7 @@ def test_a_compacted_topic_can_be_copied(path: Path, open_store: Open, tmp_path:
 
 def forget(store: kafkalite.Store) -> None:
     """That a topic was compacted, so that it is again."""
-    with store._engine.index.writing() as transaction:
+    with engine_of(store).index.writing() as transaction:
         index.set_cleaned(transaction, LOG, index.Cleaned())
 
 
@@ -403,11 +404,11 @@ def test_a_reader_that_knew_a_transaction_finds_its_records_after_compaction(ope
     topic = store.topic("t", cleanup_policy="compact")
     topic.append(b"before", key=b"before")
     wire = {"producer_id": 7, "producer_epoch": 0}
-    store._engine.commit(append(b"1", keys=[b"a"], attributes=TRANSACTIONAL, base_sequence=0, **wire))
+    engine_of(store).commit(append(b"1", keys=[b"a"], attributes=TRANSACTIONAL, base_sequence=0, **wire))
     end = control.encode(control.COMMIT, coordinator_epoch=0, timestamp_ms=1, **wire)
-    store._engine.commit(Operation([Append(LOG, end)]))
+    engine_of(store).commit(Operation([Append(LOG, end)]))
     topic.append(b"behind", key=b"behind")
-    reader = LogReader(store._engine, store._engine.topic("t"), 0, 0)
+    reader = LogReader(engine_of(store), engine_of(store).topic("t"), 0, 0)
     assert reader.has_next()
     clean(store)
     found = []
@@ -429,13 +430,13 @@ def test_the_marker_of_the_next_transaction_does_not_decide_about_a_compacted_on
 
     def transaction(number: int, kind: int) -> None:
         sent = append(b"%d" % number, keys=[b"%d" % number], attributes=TRANSACTIONAL, base_sequence=number, **wire)
-        store._engine.commit(sent)
+        engine_of(store).commit(sent)
         marker = control.encode(kind, coordinator_epoch=0, timestamp_ms=1, **wire)
-        store._engine.commit(Operation([Append(LOG, marker)]))
+        engine_of(store).commit(Operation([Append(LOG, marker)]))
 
     topic.append(b"before", key=b"before")
     transaction(0, kind)
-    reader = LogReader(store._engine, store._engine.topic("t"), 0, 0)
+    reader = LogReader(engine_of(store), engine_of(store).topic("t"), 0, 0)
     assert reader.has_next()
     clean(store)
     transaction(1, next_kind)
@@ -454,11 +455,11 @@ def test_compaction_gets_past_a_transaction_that_began_before_more_keys_than_fit
     for producer, kind in ((7, control.COMMIT), (8, control.ABORT)):
         wire = {"producer_id": producer, "producer_epoch": 0}
         sent = append(b"%d" % producer, keys=[b"%d" % producer], attributes=TRANSACTIONAL, base_sequence=0, **wire)
-        store._engine.commit(sent)
+        engine_of(store).commit(sent)
         for number in range(100):
             topic.append(b"%d" % number, key=b"k%d" % (number % 50))
         marker = control.encode(kind, coordinator_epoch=0, timestamp_ms=1, **wire)
-        store._engine.commit(Operation([Append(LOG, marker)]))
+        engine_of(store).commit(Operation([Append(LOG, marker)]))
     store.compact()
     assert [record.value for record in topic.read()] == [b"7", *(b"%d" % number for number in range(50, 100))]
 
@@ -470,11 +471,11 @@ def test_a_marker_behind_an_open_transaction_counts(open_store: Open, tmp_path: 
 
     def send(producer: int, value: bytes) -> None:
         wire = {"producer_id": producer, "producer_epoch": 0, "base_sequence": 0, "attributes": TRANSACTIONAL}
-        store._engine.commit(append(value, keys=[b"a"], **wire))
+        engine_of(store).commit(append(value, keys=[b"a"], **wire))
 
     def end(producer: int, kind: int) -> None:
         marker = control.encode(kind, producer_id=producer, producer_epoch=0, coordinator_epoch=0, timestamp_ms=1)
-        store._engine.commit(Operation([Append(LOG, marker)]))
+        engine_of(store).commit(Operation([Append(LOG, marker)]))
 
     topic.append(b"before", key=b"a")
     send(7, b"committed")
@@ -493,7 +494,7 @@ def test_a_marker_behind_an_open_transaction_counts(open_store: Open, tmp_path: 
 
 def for_clients(store: kafkalite.Store) -> list[bytes | memoryview]:
     """The batches of the first topic, as Kafka clients get them."""
-    engine = store._engine
+    engine = engine_of(store)
     return [to_v2(published.read(engine, LOG, row)) for row in published.forward(engine, LOG)]
 
 
@@ -521,7 +522,7 @@ def test_a_large_compressed_batch_stays_compressed_for_clients(open_store: Open,
     topic = store.topic("t", cleanup_policy="compact")
     keys: list[bytes | None] = [b"a", b"b", b"c", b"c"]
     sent = kafka_v2.encode([bytes(900_000)] * 4, keys=keys, base_timestamp=NOW, codec=compression.ZSTD)
-    store._engine.append([Append(LOG, sent)])
+    engine_of(store).append([Append(LOG, sent)])
     assert store.compact().superseded == 1
     (fetched,) = for_clients(store)
     assert len(fetched) <= topic.settings["max_message_bytes"]
@@ -535,7 +536,7 @@ def test_the_extreme_timestamps_survive_being_joined(open_store: Open, tmp_path:
     for value in (b"v", None):
         for number, timestamp in enumerate(timestamps):
             sent = kafka_v2.encode([value], keys=[b"%d %r" % (number, value)], base_timestamp=timestamp)
-            store._engine.append([Append(LOG, sent)])
+            engine_of(store).append([Append(LOG, sent)])
     assert store.compact().problems == ()
     assert [record.timestamp_ms for record in topic.read()] == timestamps * 2
     assert [list(batches.decode(one)[1].timestamps_ms) for one in for_clients(store)] == [timestamps] * 2

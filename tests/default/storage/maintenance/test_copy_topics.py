@@ -10,6 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import StoreBusyError, TopicSettingsError
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import control, kafka_v2, native
 from kafkalite.formats.records.envelope import seal
 from kafkalite.storage.catalogue import UNFINISHED
@@ -102,8 +103,8 @@ def test_kafkas_own_records_and_damaged_utf8_travel_undecoded(tmp_path: Path) ->
     broken = seal(b"\xc1 not msgpack", 3, 1, 2)
     with kafkalite.connect(tmp_path / "s.klite") as source:
         log_id = source.topic("t")._state.log_id(0)
-        source._engine.append([Append(log_id, v2)])
-        source._engine.append([Append(log_id, broken)])
+        engine_of(source).append([Append(log_id, v2)])
+        engine_of(source).append([Append(log_id, broken)])
         kafkalite.copy_topics(source, tmp_path / "copy")
         with kafkalite.connect(tmp_path / "copy") as target:
             here, there = (
@@ -386,7 +387,7 @@ def test_compaction_waits_for_a_copy(tmp_path: Path) -> None:
             for number in range(3):
                 topic.append(b"new", key=b"%d" % number, partition=1)
             with contextlib.suppress(StoreBusyError):
-                cleaner_of(source._engine).clean(0, is_asked=True)
+                cleaner_of(engine_of(source)).clean(0, is_asked=True)
 
         (copied,) = kafkalite.copy_topics(source, target, progress=meanwhile)
         assert copied.records == 6
@@ -476,7 +477,7 @@ def test_ended_transactions_are_copied_as_readers_see_them(tmp_path: Path, monke
     monkeypatch.setattr(transfer, "PATIENCE", 0)
     with kafkalite.connect(tmp_path / "s.klite") as source, kafkalite.connect(tmp_path / "t") as target:
         topic = source.topic("a")
-        one, two = (Wire(source._engine, native.encode, producer) for producer in (5, 6))
+        one, two = (Wire(engine_of(source), native.encode, producer) for producer in (5, 6))
         one.send(b"1a", b"1b")
         two.send(b"2a")
         topic.append(b"plain")
@@ -496,7 +497,7 @@ def test_an_interrupted_copy_of_a_transaction_goes_on(tmp_path: Path, monkeypatc
     monkeypatch.setattr(copying, "COMMIT_BYTES", 3_000)
     with kafkalite.connect(tmp_path / "s.klite") as source, kafkalite.connect(tmp_path / "t") as target:
         topic = source.topic("a")
-        one = Wire(source._engine, native.encode, 5)
+        one = Wire(engine_of(source), native.encode, 5)
         for number in range(40):
             one.send(b"%d " % number * 200)
         one.end(control.COMMIT)

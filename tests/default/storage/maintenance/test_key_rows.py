@@ -9,6 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite import InvalidPartitionsError, Store, TopicSettingsError
+from kafkalite.api.store import engine_of
 from kafkalite.storage import index, key_index
 from kafkalite.storage.maintenance import check
 from kafkalite.storage.maintenance.key_rows import delete_stale
@@ -23,7 +24,7 @@ def store(open_store: OpenStore, path: Path) -> Store:
 
 
 def rows(store: Store) -> int:
-    engine = store._engine
+    engine = engine_of(store)
     with engine.reading, engine.snapshot() as transaction:
         return sum(1 for _ in index.rows(transaction, index.KEYS))
 
@@ -100,7 +101,7 @@ def test_rows_without_effect_are_deleted(store: Store) -> None:
     store.delete_topic("gone")
     assert rows(store) == 2
     table.alter(key_index=False)
-    delete_stale(store._engine)
+    delete_stale(engine_of(store))
     assert rows(store) == 0
 
 
@@ -127,7 +128,7 @@ def test_check_sees_a_row_that_is_wrong(path: Path, key: bytes) -> None:
         topic = store.topic("t", key_index=True)
         topic.append_many([b"1", b"2"], keys=[b"a", b"a"])
         assert store.check().ok
-        with store._engine.index.writing() as transaction:
+        with engine_of(store).index.writing() as transaction:
             transaction.put(key_index.row_key(topic._state.log_ids[0], key), key_index.ROW.pack(0))
         (problem,) = store.check().problems
         assert problem.startswith("index, keys: the row")

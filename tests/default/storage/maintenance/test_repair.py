@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite import NotAStoreError, RepairReport, StoreBusyError, StoreNotFoundError, UnsupportedError
+from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreLocationError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import parse, seal
@@ -46,7 +47,7 @@ def shop(path: Path) -> Path:
         topic = store.topic("t", partitions=2)
         for number in range(6):
             topic.append(b"%d" % number, partition=number % 2, timestamp_ms=NOON + number)
-        store._engine.append([Append(LOG, batch(b"both")), Append(LOG + 1, batch(b"both"))])
+        engine_of(store).append([Append(LOG, batch(b"both")), Append(LOG + 1, batch(b"both"))])
         topic.append(b"last", partition=0)
         topic.append(b"last", partition=1)
     return path
@@ -135,7 +136,7 @@ def test_an_index_that_ends_who_reads_it_is_built_anew(path: Path, monkeypatch: 
 def test_an_index_with_a_wrong_row_is_built_anew(path: Path) -> None:
     shop(path)
     store = kafkalite.connect(path)
-    with store._engine.index.writing() as transaction:
+    with engine_of(store).index.writing() as transaction:
         transaction.put(index.topic_key("ghost"), b"\x80")
     abandon(store)  # the machine runs on: the index is trusted
     report = kafkalite.repair(path)
@@ -416,8 +417,8 @@ def test_what_an_earlier_recovery_cut_does_not_come_back(path: Path, monkeypatch
 
 def test_a_batch_that_was_written_unreadable_is_given_up(path: Path) -> None:
     store = kafkalite.connect(shop(path))
-    store._engine.append([Append(LOG, seal(b"\xc1", count=1, base_timestamp=1, max_timestamp=1))])
-    store._engine.append([Append(LOG, native.encode(["text"], base_timestamp=1))])  # type: ignore[list-item]
+    engine_of(store).append([Append(LOG, seal(b"\xc1", count=1, base_timestamp=1, max_timestamp=1))])
+    engine_of(store).append([Append(LOG, native.encode(["text"], base_timestamp=1))])  # type: ignore[list-item]
     store.topic("t").append(b"after", partition=0)
     store.close()
     report = reported(path)
@@ -515,8 +516,8 @@ def test_topics_outlive_the_records_that_the_cleaner_wrote_anew(path: Path) -> N
         store.topic("t").append(b"kept")
         store.topic("gone").append(b"")
         store.delete_topic("gone")
-        end = store._engine.index.positions().catalogue
-        _write_anew(store._engine, CATALOGUE_LOG)
+        end = engine_of(store).index.positions().catalogue
+        _write_anew(engine_of(store), CATALOGUE_LOG)
     flip(path, batch_at(path, CATALOGUE_LOG, end) + BODY)
     report = reported(path)
     assert [(one.log_id, one.first) for one in report.lost] == [(CATALOGUE_LOG, end)]

@@ -21,6 +21,7 @@ from kafkalite import (
     UnknownTopicError,
     UnsupportedError,
 )
+from kafkalite.api.store import engine_of
 from kafkalite.formats.records import control, native
 from kafkalite.formats.schemas.group_records import ClassicMember, GroupMetadata
 from kafkalite.local.groups import admin, group_log
@@ -117,7 +118,7 @@ def test_a_key_s_last_record_stays_the_last_though_the_cleaner_has_moved_it(
     for _ in range(9):
         gone.append(bytes(100_000))
     store.delete_topic("gone")
-    rows = [row for log_id in topic._state.log_ids for row in published.forward(store._engine, log_id)]
+    rows = [row for log_id in topic._state.log_ids for row in published.forward(engine_of(store), log_id)]
     assert not rows[0].is_copy
     assert rows[-1].is_copy
     topic.repartition(8)
@@ -144,7 +145,7 @@ def test_only_committed_records_of_kafka_clients_move(store: Store, monkeypatch:
     monkeypatch.setattr(transfer, "PATIENCE", 0)
     topic = store.topic("t")
     fill(topic, 20)
-    one, two = (Wire(store._engine, native.encode, producer) for producer in (5, 6))
+    one, two = (Wire(engine_of(store), native.encode, producer) for producer in (5, 6))
     one.send(b"aborted")
     two.send(b"committed")
     one.end(control.ABORT)
@@ -163,7 +164,7 @@ def test_a_group_goes_on_in_a_transaction_whose_marker_was_copied_later(
 ) -> None:
     monkeypatch.setattr(copy_topics, "COMMIT_BYTES", 1)
     topic = store.topic("t")
-    client = Wire(store._engine, native.encode, 5)
+    client = Wire(engine_of(store), native.encode, 5)
     client.send(b"0")
     client.send(b"1")
     client.end(control.COMMIT)
@@ -187,7 +188,7 @@ def test_what_was_removed_does_not_come_back(store: Store, monkeypatch: pytest.M
 
 
 def test_a_transaction_moves_though_its_first_record_was_removed(store: Store) -> None:
-    topic, client = store.topic("t"), Wire(store._engine, native.encode, 7)
+    topic, client = store.topic("t"), Wire(engine_of(store), native.encode, 7)
     client.send(b"removed", b"left")
     client.end(control.COMMIT)
     topic.delete_records({0: 1})
@@ -309,7 +310,7 @@ def test_others_do_not_wait_for_a_group_s_place_to_be_searched_in_the_whole_copy
     decode = repartition.Step.decode
 
     def noted(value: bytes) -> repartition.Step:
-        read.append(store._engine.locks.write.is_held)
+        read.append(engine_of(store).locks.write.is_held)
         return decode(value)
 
     monkeypatch.setattr(repartition.Step, "decode", noted)
@@ -370,7 +371,7 @@ def test_a_topic_of_a_group_of_kafka_clients_is_refused_while_they_run(store: St
         member_id="m", client_id="c", client_host="h", session_timeout_ms=1, subscription=b"\0\1t", assignment=b""
     )
     group = GroupMetadata(group_id="g", protocol_type="consumer", generation=1, members=(member,))
-    engine = store._engine
+    engine = engine_of(store)
     engine.append([Append(OFFSETS_LOG, internal.batch_of([(group.key(), group.value())]))])
     with pytest.raises(GroupNotEmptyError, match="Kafka clients of the group 'g'"):
         topic.repartition(2)
@@ -391,9 +392,9 @@ def test_a_deleted_topic_leaves_no_unfinished_copy(store: Store) -> None:
 
     with pytest.raises(Killed):
         topic.repartition(3, progress=interrupt)
-    assert len(store._engine.topic_names()) == 2
+    assert len(engine_of(store).topic_names()) == 2
     store.delete_topic("t")
-    assert store._engine.topic_names() == []
+    assert engine_of(store).topic_names() == []
 
 
 def test_what_a_member_commits_of_an_old_partition_is_dropped(store: Store) -> None:
@@ -401,7 +402,7 @@ def test_what_a_member_commits_of_an_old_partition_is_dropped(store: Store) -> N
     fill(topic, 100)
 
     def committed() -> dict[int, int]:
-        engine = store._engine
+        engine = engine_of(store)
         found = {number: engine.read(group_log.committed, "g", "t", number) for number in range(5)}
         return {number: commit.offset for number, commit in found.items() if commit is not None}
 

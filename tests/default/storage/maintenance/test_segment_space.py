@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.storage.maintenance.segment_space import Usage, worth_anew, worth_moving
 from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import disk
@@ -42,7 +43,7 @@ def test_a_record_now_and_then_keeps_no_segment_of_a_busy_topic(
         kept.append(b"%d" % life, timestamp_ms=life)
         for _ in range(12):
             busy.append(bytes(100_000))
-        cleaner_of(store._engine).clean()
+        cleaner_of(engine_of(store)).clean()
         most = max(most, sum(map(disk.used_bytes, path.glob("*.segment") if path.is_dir() else [path])))
     assert most < 7 * SEGMENT_BYTES, "three that are written between two cleanings, and three"
     assert values(store, "kept") == [b"%d" % life for life in range(12)]
@@ -63,5 +64,5 @@ def test_a_batch_moves_though_commits_must_be_smaller_by_now(
             busy.append(bytes(100_000))
     store.alter(max_commit_bytes=1 << 20)
     store.delete_topic("busy")
-    assert cleaner_of(store._engine).clean().problems == ()
+    assert cleaner_of(engine_of(store)).clean().problems == ()
     assert store.stats().segments <= 5

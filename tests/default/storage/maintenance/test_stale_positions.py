@@ -17,6 +17,7 @@ import pytest
 import kafkalite
 import kafkalite.aio
 from kafkalite import FencedMemberError, OffsetOutOfRangeError, Store, TopicPartition, UnknownTopicError
+from kafkalite.api.store import engine_of
 from kafkalite.console import messages
 from kafkalite.formats.records import control, native
 from kafkalite.local.groups.admin import read_offsets
@@ -62,7 +63,7 @@ def test_new_logs_start_far_above_the_old_ends_and_count_only_their_records(stor
         assert max(old.values()) + REPARTITION_GAP <= min(starts.values()) < 2**53 // 10**6
         assert sum(ends.values()) - sum(starts.values()) == 70
         wanted = [Wanted(topic._state, number, at, 1000) for number, end in old.items() for at in (0, end - 1, end)]
-        assert {type(one) for one in PartitionLogs(store._engine).fetch(wanted, 1000)} == {OffsetOutOfRangeError}
+        assert {type(one) for one in PartitionLogs(engine_of(store)).fetch(wanted, 1000)} == {OffsetOutOfRangeError}
     store.alter_offsets("g", {FIRST: starts[0]})
     assert store.groups("g")[0].lag == 70
     samples = [sample for family in StoreCollector(store).collect() for sample in family.samples]
@@ -95,7 +96,7 @@ def test_old_offsets_are_refused_everywhere(store: Store, topic: Raw) -> None:
     store.alter_offsets("g", {FIRST: 70})
     topic.repartition(2)
     topic.alter(partitions=3)
-    translated = read_offsets(store._engine, "g")
+    translated = read_offsets(engine_of(store), "g")
 
     def send_offsets() -> None:
         with store.transaction() as transaction:
@@ -119,9 +120,9 @@ def test_old_offsets_are_refused_everywhere(store: Store, topic: Raw) -> None:
     added = TopicPartition("t", 2)
     for write in (None, lambda *_: []):  # OffsetCommit and TxnOffsetCommit, in groups of both protocols
         sent = {FIRST: Committed(70), added: Committed(0)}
-        codes = offsets.commit(store._engine, "g", sent, Code.NONE, lambda _: None, write)
+        codes = offsets.commit(engine_of(store), "g", sent, Code.NONE, lambda _: None, write)
         assert codes == {FIRST: Code.OFFSET_OUT_OF_RANGE, added: Code.NONE}
-    assert read_offsets(store._engine, "g")[FIRST] == translated[FIRST]
+    assert read_offsets(engine_of(store), "g")[FIRST] == translated[FIRST]
     with pytest.raises(kafkalite.OffsetConflictError):
         topic.append(b"x", partition=0, expected_end_offset=len(list(topic.read(0))))
 
@@ -134,7 +135,7 @@ def test_a_transaction_does_not_commit_offsets_for_a_log_that_was_replaced_meanw
         transaction.send_offsets({FIRST: topic.end_offsets()[0]}, GroupMetadata("g"))
         store.delete_topic("t")
         store.topic("t")
-    assert read_offsets(store._engine, "g") == {}
+    assert read_offsets(engine_of(store), "g") == {}
 
 
 def test_a_member_continues_in_the_new_logs_up_to_the_end(store: Store, topic: Raw) -> None:
@@ -165,7 +166,7 @@ def test_a_translation_is_exact_or_says_that_it_is_not(
     topic.repartition(3)
     inexact = []
     for number, counts in enumerate(seen):
-        found = read_offsets(store._engine, f"g{number}")
+        found = read_offsets(engine_of(store), f"g{number}")
         counts.update(numbers(topic.read(start={place.partition: one.offset for place, one in found.items()})))
         assert set(counts) == set(range(140))
         inexact.append(found[FIRST].metadata == REPEATS)
@@ -176,7 +177,7 @@ def test_a_translation_is_exact_or_says_that_it_is_not(
 
 def test_a_group_that_stands_before_a_marker_gets_nothing_again(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy_topics, "COMMIT_BYTES", 1)
-    topic, client = store.topic("t", partitions=2), Wire(store._engine, native.encode, 5)
+    topic, client = store.topic("t", partitions=2), Wire(engine_of(store), native.encode, 5)
     client.send(b"0")
     client.end(control.COMMIT)
     for _ in range(8):

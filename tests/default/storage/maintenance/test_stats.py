@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.storage.maintenance import stats
 from kafkalite.storage.maintenance.stats import PartitionWatch
 from kafkalite.storage.place import resolve
@@ -30,10 +31,10 @@ def test_a_new_store_has_done_nothing(path: Path) -> None:
 def test_bytes_are_those_of_the_frames(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
-        before, tail = store.stats(), store._engine.index.positions().tail
+        before, tail = store.stats(), engine_of(store).index.positions().tail
         topic.append(bytes(1000))
         topic.append_many([bytes(10)] * 9)
-        assert store.stats().appended_bytes - before.appended_bytes == store._engine.index.positions().tail - tail
+        assert store.stats().appended_bytes - before.appended_bytes == engine_of(store).index.positions().tail - tail
         assert store.check().ok
 
 
@@ -55,7 +56,7 @@ def test_counters_outlive_a_close_and_begin_anew_with_the_index(path: Path) -> N
 def test_what_was_not_flushed_shows_until_it_is(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
-        engine = store._engine
+        engine = engine_of(store)
         engine.committer.submit([kit.append(b"x", log_id=topic._state.log_ids[0])], 10.0)
         assert store.stats().unpublished_bytes > 0
         store.flush()
@@ -83,7 +84,7 @@ def test_figures_by_name(path: Path) -> None:
 
 def test_a_watch_counts_only_what_is_new_and_forgets_what_was_removed(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        topic, watch = store.topic("t", partitions=2), PartitionWatch(store)
+        topic, watch = store.topic("t", partitions=2), PartitionWatch(engine_of(store))
         assert watch.look() == [("t", 0, 0, 0, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0)]
         topic.append(bytes(1000), partition=0)
         size = watch.look()[0].size_bytes
@@ -96,7 +97,7 @@ def test_a_watch_counts_only_what_is_new_and_forgets_what_was_removed(path: Path
         assert watch.look()[0] == ("t", 0, 1, 10, first.size_bytes - size, first.appended_bytes, 0)
         topic.delete_records({0: 10})
         assert watch.look()[0] == ("t", 0, 10, 10, 0, first.appended_bytes, 0)
-        assert PartitionWatch(store).look() == [("t", 0, 10, 10, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0)]
+        assert PartitionWatch(engine_of(store)).look() == [("t", 0, 10, 10, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0)]
         store.delete_topic("t")
         assert watch.look() == []
         assert store.check().ok
@@ -104,13 +105,13 @@ def test_a_watch_counts_only_what_is_new_and_forgets_what_was_removed(path: Path
 
 def test_a_watch_counts_a_compacted_partition_anew(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        topic, watch = store.topic("t", cleanup_policy="compact"), PartitionWatch(store)
+        topic, watch = store.topic("t", cleanup_policy="compact"), PartitionWatch(engine_of(store))
         for _ in range(9):
             topic.append(bytes(1000), key=b"k")
         before = watch.look()[0]
-        cleaner_of(store._engine).clean()
+        cleaner_of(engine_of(store)).clean()
         after = watch.look()[0]
-        assert after == PartitionWatch(store).look()[0]._replace(appended_bytes=before.appended_bytes)
+        assert after == PartitionWatch(engine_of(store)).look()[0]._replace(appended_bytes=before.appended_bytes)
         assert (after.end_offset, after.size_bytes < before.size_bytes / 2) == (9, True)
         assert store.check().ok
 
@@ -123,8 +124,8 @@ def test_a_watch_sees_what_readers_see_however_many_batches_there_are(
         topic = store.topic("t")
         for number in range(10):
             topic.append(b"%d" % number)
-        store._engine.committer.submit([kit.append(b"x", log_id=topic._state.log_ids[0])], 10.0)
-        watch = PartitionWatch(store)
+        engine_of(store).committer.submit([kit.append(b"x", log_id=topic._state.log_ids[0])], 10.0)
+        watch = PartitionWatch(engine_of(store))
         assert watch.look()[0].end_offset == 10
         store.flush()
         assert watch.look()[0].end_offset == 11

@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite import CorruptRecordError, StoreBusyError
+from kafkalite.api.store import engine_of
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.storage.maintenance.cleaner import Cleaner
 from kafkalite.storage.maintenance.log_start import remove_before
@@ -27,7 +28,7 @@ def make(path: Path) -> int:
             kept.append(b"%d" % number, partition=number % 2)
             keyed.append(b"%d" % number, key=b"%d" % (number % 3))
             busy.append(bytes(100_000))
-        store._engine.commit(append(b"wire", log_id=LOG, producer_id=7, producer_epoch=0, base_sequence=0))
+        engine_of(store).commit(append(b"wire", log_id=LOG, producer_id=7, producer_epoch=0, base_sequence=0))
         store.compact()
     return path.stat().st_size
 
@@ -38,7 +39,7 @@ def prove(path: Path) -> None:
         assert sorted(values(store, "kept")) == sorted([*(b"%d" % number for number in range(30)), b"wire"])
         assert values(store, "keyed") == [b"27", b"28", b"29"]
         assert store.topic("busy").end_offsets() == {0: 30}
-        assert store._engine.commit(
+        assert engine_of(store).commit(
             append(b"wire", log_id=LOG, producer_id=7, producer_epoch=0, base_sequence=0)
         ).offsets == [15], "the producer is still known"
 
@@ -93,11 +94,11 @@ def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(
         fill(gone)
         fill(kept, gone)
         fill(busy)
-        store._engine.delete_topic("gone")
+        engine_of(store).delete_topic("gone")
         fill(busy)
         fill(busy)
-        remove_before(store._engine, {busy._state.log_id(0): 15})
-        _write_anew(store._engine, CATALOGUE_LOG)
+        remove_before(engine_of(store), {busy._state.log_id(0): 15})
+        _write_anew(engine_of(store), CATALOGUE_LOG)
         store.compact()
         assert store.check().ok
     assert kafkalite.vacuum(path).bytes_after

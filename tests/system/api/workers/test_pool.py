@@ -17,6 +17,7 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.api.workers import pool
 from kafkalite.api.workers.pool import Status
 from kafkalite.errors import StoreBusyError, WorkerError
@@ -35,7 +36,7 @@ def _event_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def committed(store: kafkalite.Store, group_id: str = "g") -> list[int | None]:
-    return [one.committed for one in describe_group(store, group_id).partitions]
+    return [one.committed for one in describe_group(engine_of(store), group_id).partitions]
 
 
 def headers(letter: kafkalite.Record[Any, Any]) -> dict[str, str]:
@@ -54,7 +55,7 @@ def test_several_processes_share_the_partitions_and_each_record_is_handled_once(
     assert len(pids) == 2
     assert str(os.getpid()) not in pids
     assert committed(store) == [5] * 6
-    assert describe_group(store, "g").members == ()
+    assert describe_group(engine_of(store), "g").members == ()
 
 
 def test_a_worker_that_read_to_the_end_is_left_to_end_by_itself(store: kafkalite.Store) -> None:
@@ -75,7 +76,7 @@ def test_static_members_get_names_of_their_own(store: kafkalite.Store) -> None:
     fill(store, [b"a"], [b"b"])
     store.consumer_group("g", "jobs", group_instance_id="here").run(handlers.handle, workers=2, until="end")
     assert sorted(values("handled")) == ["a", "b"]
-    assert {one.instance_id for one in describe_group(store, "g").members} == {"here-1", "here-2"}
+    assert {one.instance_id for one in describe_group(engine_of(store), "g").members} == {"here-1", "here-2"}
 
 
 def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(store: kafkalite.Store) -> None:
@@ -158,7 +159,7 @@ def test_share_group_delivers_a_failed_record_again_and_gives_it_up_at_last(stor
     assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")
     assert headers(letter)["message"] == "failed at delivery 2 of 2 with ValueError: this one is bad"
     assert (status.handled, status.retried, status.letters, status.restarts) == (2, 1, 1, 0)
-    assert describe_group(store, "g").lag == 0
+    assert describe_group(engine_of(store), "g").lag == 0
 
 
 def test_share_group_gives_up_at_once_what_cannot_be_decoded(store: kafkalite.Store) -> None:
@@ -307,7 +308,7 @@ def test_sigterm_finishes_the_record_in_hand_of_a_share_group(store: kafkalite.S
             os.kill(os.getpid(), signal.SIGTERM)
 
     pool.run_share_group(store.share_group("g", "jobs"), handlers.wait_for_release, watch=watch)
-    (partition,) = describe_group(store, "g").partitions
+    (partition,) = describe_group(engine_of(store), "g").partitions
     assert (values("handled"), partition.committed, partition.lag) == (["a"], 1, 1)
 
 

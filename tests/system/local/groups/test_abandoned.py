@@ -9,6 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Topic
+from kafkalite.api.store import engine_of
 from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import FIRST, PATIENCE_S
@@ -85,7 +86,7 @@ def test_a_store_collected_inside_a_commit_is_closed_after_it(
 ) -> None:
     stores = [kafkalite.connect(layout)]
     stores[0].topic("t").append(b"v")
-    engine = stores[0]._engine
+    engine = engine_of(stores[0])
     abandon(stores)
     append_while_collecting(topic, monkeypatch, "was not closed")
     until(lambda: not engine.is_open, "the store is closed")

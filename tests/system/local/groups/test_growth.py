@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from kafkalite.api.store import engine_of
 from kafkalite.system import wakeup
 from tests.default.local.groups.kit import PATIENCE_S, Store, filled
 from tests.default.local.groups.test_growth import following, store
@@ -48,10 +49,10 @@ def test_a_share_group_that_waits_takes_what_is_new(store: Store, monkeypatch: p
 
         thread = threading.Thread(target=read)
         thread.start()
-        until(lambda: any(store._engine.wakeup.page.armed), "it sleeps")
+        until(lambda: any(engine_of(store).wakeup.page.armed), "it sleeps")
         elsewhere.grow(store, "t", 3, "theirs")
         assert found.get(timeout=PATIENCE_S) == (2, b"theirs")
-        until(lambda: any(store._engine.wakeup.page.armed), "it sleeps")
+        until(lambda: any(engine_of(store).wakeup.page.armed), "it sleeps")
         store.topic("t").append(b"mine", partition=1)
         assert found.get(timeout=PATIENCE_S) == (1, b"mine")
         thread.join(PATIENCE_S)

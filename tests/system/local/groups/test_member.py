@@ -9,6 +9,7 @@ import pytest
 from kafkalite import (
     ForkedError,
 )
+from kafkalite.api.store import engine_of
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import FIRST, filled, offsets, outside
 
@@ -31,8 +32,8 @@ def test_a_forked_child_cannot_use_a_membership(tmp_path: Path, open_store: Open
                 group.close()  # harmless
                 with store.consumer_group("h", topic) as mine:
                     assert offsets(mine.records(until="end")) == [0, 1, 2, 3, 4, 5]
-                    assert list(store._engine.member_files.own) != [parents]
-                    assert store._engine.member_files.is_alive(parents)
+                    assert list(engine_of(store).member_files.own) != [parents]
+                    assert engine_of(store).member_files.is_alive(parents)
                 store.close()
                 status = 0
             except BaseException:

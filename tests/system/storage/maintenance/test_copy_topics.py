@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.storage.catalogue import UNFINISHED
 from kafkalite.storage.maintenance import copy_topics as copying
 from tests.default.storage import kit
@@ -60,7 +61,7 @@ def test_killed_at_any_step_nothing_appears_and_the_next_copy_goes_on(
     for at in itertools.count(1):
         path = tmp_path / f"{at}.klite"
         target = kafkalite.connect(path)
-        target._engine._prepare_is_due = True  # no help of another thread, whose steps would count
+        engine_of(target)._prepare_is_due = True  # no help of another thread, whose steps would count
         try:
             with Injector(crash(), at) as fault:
                 kafkalite.copy_topics(source, target)

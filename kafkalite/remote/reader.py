@@ -1,7 +1,7 @@
-"""Reads topics of a cluster without a group: the iterator that `read` and `batches` return.
+"""Reads topics of a cluster without a group: a `Reader`.
 
 It has a consumer of its own, which is assigned the partitions and joins no group. What the consumer has fetched comes
-in runs of one partition, each a `RecordBatch`. A partition is finished with its last record, or with the first one
+in runs of one partition. A partition is finished with its last record, or with the first one
 behind its end, or when the cluster has nothing more: the last offsets may be those of control records.
 
 The client library would continue at its offset in whatever log the topic's name means now. So the reader compares the
@@ -10,72 +10,47 @@ again, and compares it: a restored backup has the same id, and reuses offsets.
 """
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import groupby
 from operator import methodcaller
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, TypeVar
 
-from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, KafkaError, TopicPartition
+from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, TopicPartition
 
+from kafkalite.backend import Fetched, Range, Source, Topics
 from kafkalite.errors import (
     CorruptRecordError,
-    DeserializationError,
     ForkedError,
     KafkaliteError,
     KafkaTimeoutError,
     OffsetOutOfRangeError,
 )
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
-from kafkalite.local.read.iterators import OneByOne, RecordBatch, Source, TimestampType, batch_of
-from kafkalite.model import Record
 from kafkalite.remote.cluster import CALL_SECONDS, Cluster, Consumer
-from kafkalite.remote.failure import failure
+from kafkalite.remote.failure import client_code, failure
 from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
 
-K = TypeVar("K")
-V = TypeVar("V")
+T = TypeVar("T")
 
 MOST_RECORDS: Final = 1000
 WAIT_SECONDS: Final = 0.5
 """How long one wait for records takes, at most: then a closed store is noticed."""
+MIN_WAIT_SECONDS: Final = 0.002
 FOLLOW_MS: Final = 500
 """How long the cluster holds a request for records that are not there yet."""
 GROWTH_SECONDS: Final = 5.0
 """How often a reader of whole topics without an end looks for new partitions."""
 IDENTITY_SECONDS: Final = 0.1
 """How long a comparison of topic ids is valid: less than the client takes to find a topic that was created again."""
-DISCONNECTED: Final = frozenset({KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN})
+DISCONNECTED: Final = frozenset({client_code("TRANSPORT"), client_code("ALL_BROKERS_DOWN")})
 
 Place = tuple[str, int]
 """A topic's name and a partition."""
 
 
-class Run(NamedTuple):
-    """Records of one partition that were fetched together."""
-
-    source: Source
-    partition: int
-    columns: Columns
-    leader_epoch: int
-    is_log_append_time: bool
-
-    @property
-    def place(self) -> Place:
-        """The topic's name, and the partition."""
-        return self.source.topic.name, self.partition
-
-    def part(self, start: int, end: int | None) -> "Run":
-        """The records from one place in the run to another."""
-        columns: Any = [column[start:end] for column in self.columns]
-        return self._replace(columns=Columns(*columns))
-
-    def decoded(self) -> RecordBatch[Any, Any]:
-        """The records for users; raises `DeserializationError`."""
-        kind: TimestampType = "log_append" if self.is_log_append_time else "create"
-        return batch_of(self.source, self.partition, self.columns, self.leader_epoch, kind)
-
-
-def run_of(source: Source, partition: int, messages: Sequence[Any]) -> Run:
+def run_of(source: Source, partition: int, messages: Sequence[Any]) -> Fetched:
     """Messages of one partition as columns."""
     stamps = [message.timestamp() for message in messages]
     columns = Columns(
@@ -86,7 +61,9 @@ def run_of(source: Source, partition: int, messages: Sequence[Any]) -> Run:
         _headers(messages),
     )
     epoch = messages[0].leader_epoch()
-    return Run(source, partition, columns, -1 if epoch is None else epoch, stamps[0][0] == TIMESTAMP_LOG_APPEND_TIME)
+    return Fetched(
+        source, partition, columns, -1 if epoch is None else epoch, stamps[0][0] == TIMESTAMP_LOG_APPEND_TIME
+    )
 
 
 def _headers(messages: Sequence[Any]) -> list[HeaderTuple]:
@@ -114,17 +91,11 @@ def place_of(message: Any) -> Place:
     return message.topic(), message.partition()
 
 
-class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
-    """Batches of one or several topics. Only the process that created it may use it."""
+class KafkaReader:
+    """A `Reader` on a Kafka cluster."""
 
-    def __init__(
-        self, cluster: Cluster, sources: Sequence[Source], *, follow: bool, store: object, key: bytes | None = None
-    ) -> None:
-        """With `key` only the records of that key."""
-        self._key = key
-        self.timeout: float | None = None
-        self._store = store
-        """Keeps the store open as long as this iterator is in use."""
+    def __init__(self, cluster: Cluster, topics: Topics, sources: Sequence[Source], *, follow: bool) -> None:
+        self._topics = topics
         self._cluster = cluster
         self._incarnation = cluster.incarnation
         self._follow = follow
@@ -137,7 +108,9 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
         }
         """The partitions that are not finished: where each begins and ends."""
         self._consumer: Consumer | None = None
-        self._runs: deque[Run] = deque()
+        self._runs: deque[Fetched] = deque()
+        self._reached: set[Place] = set()
+        """The partitions whose end the consumer has reached at least once."""
         self._heard = self._looked = self._identified = clock.monotonic()
         self._is_unidentified = False
         """Whether records were fetched since the last one was handed out."""
@@ -150,18 +123,18 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
         self._codes: set[int] = set()
         """The errors of the consumer's connections since the last message."""
 
-    def __next__(self) -> RecordBatch[K, V]:
-        return self._next_run().decoded()
-
-    def next_records(self) -> Iterator[Record[K, V]]:
-        """The records of the next batch. A record that cannot be decoded raises in its place."""
-        run = self._next_run()
+    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+        self._fill(Deadline(timeout if self._follow else None))
         try:
-            return iter(run.decoded())
-        except DeserializationError:
-            return OneByOne(run.source, run.partition, run.columns)
+            found = decode(self._runs[0])
+        except KafkaliteError:
+            self._runs.popleft()
+            raise
+        self._runs.popleft()
+        return found
 
-    def _next_run(self) -> Run:
+    def _fill(self, deadline: Deadline) -> None:
+        """Wait until there is a run. Raises StopIteration at the end, or at the deadline."""
         while not self._runs:
             if self._incarnation != self._cluster.incarnation:
                 raise ForkedError("this iterator belongs to the parent process: read again in the child")
@@ -171,15 +144,18 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
             if self._failure is not None:
                 raise self._failure
             self._cluster.use()
-            self._fetch(self._consumer or self._begin())
-            if self._follow and self.timeout is not None and not self._runs:
+            self._fetch(self._consumer or self._begin(), min(WAIT_SECONDS, max(deadline.left(), MIN_WAIT_SECONDS)))
+            if not self._runs and deadline.passed() and self._is_idle():
                 raise StopIteration
         if self._is_unidentified and clock.monotonic() - self._identified > IDENTITY_SECONDS:
             for source in self._sources.values():
                 self._cluster.refuse_replaced(source.topic)
             self._identified = clock.monotonic()
         self._is_unidentified = False
-        return self._runs.popleft()
+
+    def _is_idle(self) -> bool:
+        """Return whether a timeout may end the wait: not before the records that existed at the start were fetched."""
+        return self._reached.issuperset(self._left) or clock.monotonic() - self._heard > CALL_SECONDS
 
     def _begin(self) -> Consumer:
         starts = self._starts()
@@ -201,8 +177,8 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
             self._consumer.close()
             self._consumer = None
 
-    def _fetch(self, consumer: Consumer) -> None:
-        messages = fetched(consumer, MOST_RECORDS, WAIT_SECONDS)
+    def _fetch(self, consumer: Consumer, seconds: float) -> None:
+        messages = fetched(consumer, MOST_RECORDS, seconds)
         if messages:
             self._heard = clock.monotonic()
         elif not self._follow and clock.monotonic() - self._heard > CALL_SECONDS:
@@ -228,7 +204,7 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
         self._unverified.clear()
         for name, source in self._sources.items():
             numbers = [number for topic, number in self._last.keys() & starts.keys() if topic == name]
-            for number, (first, _) in self._cluster.bounds(source.topic, numbers).items():
+            for number, (first, _) in self._topics.stable_bounds(source.topic, numbers).items():
                 offset = self._last[name, number].offset()
                 starts[name, number] = offset if offset >= first else offset + 1
                 if offset >= first:
@@ -253,8 +229,12 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
             return None
         end = self._left[place][1]
         errors = [error for message in messages if (error := message.error()) is not None]
-        reached = [one.offset() for one in messages if one.error() and one.error().code() == KafkaError._PARTITION_EOF]
+        reached = [
+            one.offset() for one in messages if one.error() and one.error().code() == client_code("PARTITION_EOF")
+        ]
         messages = [message for message in messages if message.error() is None]
+        if reached:
+            self._reached.add(place)
         if messages and place in self._unverified:
             if (verified := self._verified(place, messages)) is None:
                 self._failure = OffsetOutOfRangeError(
@@ -274,7 +254,7 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
             del self._left[place]
             consumer.pause([TopicPartition(*place)])
         for error in errors:
-            if error.code() != KafkaError._PARTITION_EOF:
+            if error.code() != client_code("PARTITION_EOF"):
                 return failure(error, f"{self._cluster.name}: reading topic {place[0]!r}, partition {place[1]}")
         return None
 
@@ -284,11 +264,11 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
         if end is None or offset >= end:
             return True
         name, number = place
-        return offset >= self._cluster.bounds(self._sources[name].topic, [number])[number][1]
+        return offset >= self._topics.stable_bounds(self._sources[name].topic, [number])[number][1]
 
     def _queue(self, place: Place, messages: list[Any]) -> None:
-        if self._key is not None:
-            messages = [message for message in messages if message.key() == self._key]
+        if (key := self._sources[place[0]].only_key) is not None:
+            messages = [message for message in messages if message.key() == key]
         if messages:
             self._runs.append(run_of(self._sources[place[0]], place[1], messages))
 
@@ -297,8 +277,50 @@ class ClusterBatches(Iterator[RecordBatch[K, V]], Generic[K, V]):
         self._looked = clock.monotonic()
         for name, source in self._sources.items():
             if source.grows:
-                count = self._cluster.current(source.topic).partition_count
+                count = self._topics.current(source.topic).partition_count
                 added = [(name, number) for number in range(count) if (name, number) not in self._left]
                 self._left |= dict.fromkeys(added, (0, None))
                 if added:
                     consumer.incremental_assign([TopicPartition(*place, 0) for place in added])
+
+
+class TableReader:
+    """A `Reader` of the latest record of each key. It scans the topic, and keeps those records in memory."""
+
+    def __init__(self, cluster: Cluster, topics: Topics, source: Source) -> None:
+        self._latest: dict[int, dict[bytes, tuple[Any, ...]]] = {}
+        partitions = range(topics.current(source.topic).partition_count)
+        starts: dict[int, int] = {}
+        # Compaction may remove a record during the scan because a newer one was appended. A second pass finds that one.
+        for _ in range(2 if source.topic.is_compacted else 1):
+            bounds = topics.stable_bounds(source.topic, partitions)
+            ranges = [Range(number, max(first, starts.get(number, 0)), end) for number, (first, end) in bounds.items()]
+            reader = KafkaReader(cluster, topics, [source._replace(ranges=ranges)], follow=False)
+            with suppress(StopIteration):
+                while True:
+                    reader.take(self._add, None)
+            starts = {one.partition: one.end or 0 for one in ranges}
+        self._runs = deque(
+            Fetched(source, partition, Columns(*zip(*rows[start : start + MOST_RECORDS], strict=True)), -1, False)
+            for partition, latest in sorted(self._latest.items())
+            for rows in [list(latest.values())]
+            for start in range(0, len(rows), MOST_RECORDS)
+        )
+        self._latest.clear()
+
+    def _add(self, fetched: Fetched) -> None:
+        latest = self._latest.setdefault(fetched.partition, {})
+        for key, value, row in zip(
+            fetched.columns.keys, fetched.columns.values, zip(*fetched.columns, strict=True), strict=True
+        ):
+            if key is not None:
+                latest.pop(key, None)  # so that the rows stay in the order of their offsets
+                if value is not None:
+                    latest[key] = row
+
+    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+        if not self._runs:
+            raise StopIteration
+        found = decode(self._runs[0])
+        self._runs.popleft()
+        return found

@@ -1,38 +1,27 @@
 """What a group reads, and how: turns a user's arguments into names, patterns, serdes and checked settings."""
 
 import re
-from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
 
 from kafkalite import config
 from kafkalite.api.topic import Topic
+from kafkalite.backend import Backend, Subscription
 from kafkalite.config import ConfigMapping
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.local.groups.assignors import named
+from kafkalite.storage.catalogue import check_name
 
 CHOICES: Final = "on_error='skip', or dead_letter=TOPIC"
 """What an error about a record offers."""
 _FLAGS = (("i", re.IGNORECASE), ("m", re.MULTILINE), ("s", re.DOTALL), ("x", re.VERBOSE))
 
 
-class Subscription(NamedTuple):
-    """Topics by name with their serdes, patterns of whole names, and the serdes for topics that patterns match.
-
-    A subscription with patterns also has the names among them. So they can be resolved again without anything else.
-    """
-
-    serdes: Mapping[str, tuple[BatchSerde[Any], BatchSerde[Any]]]
-    patterns: tuple[str, ...]
-    key: BatchSerde[Any]
-    value: BatchSerde[Any]
-
-
 def given_group_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
     """A member's settings, checked, with defaults for the rest."""
     given = config.given("group", settings, dotted)
     found = config.defaults("group") | given | error_settings(given.get("on_error"), given.get("dead_letter"))
-    named(found["partition_assignment_strategy"])
+    config.check_assignor(found["partition_assignment_strategy"])
     if found["dead_letter"] is not None and not found["enable_auto_commit"]:
         raise ConfigError(
             "dead_letter= commits offsets, and enable_auto_commit=False leaves that to you: give on_error='skip', or "
@@ -43,13 +32,16 @@ def given_group_settings(settings: Mapping[str, Any], dotted: ConfigMapping | No
 
 def subscription(topics: Any, key: BatchSerde[Any], value: BatchSerde[Any]) -> Subscription:
     """A subscription from a user's arguments; raises `ConfigError`."""
-    given = [topics] if isinstance(topics, str | re.Pattern | Topic) else list(topics)
+    given = (
+        [topics] if isinstance(topics, str | re.Pattern | Topic) or not isinstance(topics, Iterable) else list(topics)
+    )
     serdes: dict[str, tuple[BatchSerde[Any], BatchSerde[Any]]] = {}
     patterns: list[str] = []
     for one in given:
         if isinstance(one, Topic):
             serdes[one.name] = (one.key_serde, one.value_serde)
         elif isinstance(one, str):
+            check_name(one)
             serdes[one] = (key, value)
         elif isinstance(one, re.Pattern) and isinstance(one.pattern, str):
             patterns.append(_text(one))
@@ -60,6 +52,14 @@ def subscription(topics: Any, key: BatchSerde[Any], value: BatchSerde[Any]) -> S
     if patterns:
         patterns += [re.escape(name) for name in sorted(serdes)]
     return Subscription(serdes, tuple(patterns), key, value)
+
+
+def check_topics(backend: Backend, wanted: Subscription, dead_letter: str | None) -> None:
+    """Raise `UnknownTopicError` for a missing topic, and `ConfigError` if the group reads its own dead letter topic."""
+    for name in (*wanted.serdes, *filter(None, [dead_letter])):
+        backend.topics.get(name)
+    if dead_letter is not None and dead_letter in wanted.names(backend.topics.names):
+        raise ConfigError(f"dead_letter={dead_letter!r} is a topic that the group itself reads: give another")
 
 
 def _text(pattern: "re.Pattern[str]") -> str:

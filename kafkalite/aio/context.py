@@ -1,0 +1,94 @@
+"""What all objects of one asynchronous store share: the backend, the threads, and the event loop's watch.
+
+On a local store, lookups in the index take microseconds and run in the event loop, which also watches for new records.
+On a connection, every lookup may wait for the network, so threads do both.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from kafkalite.aio.threads import READS, OwnThread, Threads, outcome
+from kafkalite.aio.waiting import Watch
+from kafkalite.api import store as sync
+from kafkalite.errors import ClosedError
+
+T = TypeVar("T")
+
+TURNS: Final = 3
+"""How many loop iterations a lookup waits for another thread's, before a thread waits instead. Only a backup holds the
+index for longer.
+"""
+
+
+class Context:
+    """A store in a process, as its asynchronous handles see it."""
+
+    def __init__(self, store: sync.Store, threads: Threads) -> None:
+        self.store = store
+        self.backend = store._backend
+        self.is_remote = self.backend.is_remote
+        self.threads = threads
+        self.is_closed = False
+        self._engine = None if self.is_remote else self.backend.engine("waiting for records")
+        self._reset()
+        self.backend.after_fork(self._after_fork)
+
+    def _reset(self) -> None:
+        self.lookups = OwnThread()
+        """Runs the lookups of a connection, in the order in which tasks start them."""
+        self._watch: Watch | None = None
+
+    def _after_fork(self) -> None:
+        self.threads.begin()
+        self._reset()
+
+    def use(self) -> None:
+        """Raise `ClosedError` unless the store is open."""
+        if self.is_closed:
+            raise ClosedError(f"the store {self.backend.location} is closed: open it again with aio.connect()")
+
+    def watch(self) -> Watch:
+        """Return the watch of the running loop, for a local store."""
+        assert self._engine is not None
+        loop = asyncio.get_running_loop()
+        if self._watch is None or self._watch.loop is not loop:
+            self._abandon_closed_loop()
+            self._watch = Watch(self._engine, loop)
+        return self._watch
+
+    def may_look(self) -> bool:
+        """Return whether a lookup can run in the event loop now."""
+        return self._engine is not None and self._engine.can_read_now()
+
+    async def look_up(self, work: Callable[[], T]) -> T:
+        """Run a function that reads the catalog or the index and takes no other lock, without blocking the loop."""
+        if self._engine is None:
+            return await outcome(self.lookups.begin(work))
+        if not self._engine.can_read_now():
+            await self.until_may_look()
+            self.use()
+        return work()
+
+    async def until_may_look(self) -> None:
+        """Wait until a local lookup can start. A backup locks the index, and a forked child has to reopen it."""
+        assert self._engine is not None
+        for _ in range(TURNS):
+            if self.may_look():
+                return
+            await asyncio.sleep(0)
+        while not self.may_look():
+            await self.threads.call(self._engine.wait_until_readable, READS)
+
+    def close(self) -> None:
+        """Refuse new calls, and wake the waiting tasks, which then raise `ClosedError`."""
+        self.is_closed = True
+        self._abandon_closed_loop()
+        if self._watch is not None:
+            with contextlib.suppress(RuntimeError):
+                self._watch.wake_all()
+
+    def _abandon_closed_loop(self) -> None:
+        if self._watch is not None and self._watch.loop.is_closed():
+            self._watch.abandon()

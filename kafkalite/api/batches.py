@@ -1,0 +1,201 @@
+"""Record batches, and the iterators that `read` and `batches` return.
+
+A backend returns serialized records, and this module deserializes them. `records` chains the records of batches in C,
+so the only Python work for a record is to create it. The iterators can be used again after an error: the next `next()`
+continues after what could not be read.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, repeat
+from typing import Any, Final, Generic, Literal, TypeVar, overload
+
+from kafkalite.backend import Fetched, Reader
+from kafkalite.errors import DeserializationError
+from kafkalite.formats.records.native import Columns
+from kafkalite.model import Record
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+_new: Final[Callable[..., Any]] = tuple.__new__
+
+TimestampType = Literal["create", "log_append"]
+
+
+class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
+    """Records of one partition that were committed together: a sequence of `Record`, with their parts as columns.
+
+    `offsets`, `timestamps_ms`, `keys`, `values` and `headers` are as long as the batch. `timestamp_type` is "create" or
+    "log_append"; `leader_epoch` is the epoch in which the batch was appended.
+    """
+
+    __slots__ = (
+        "headers",
+        "keys",
+        "leader_epoch",
+        "offsets",
+        "partition",
+        "timestamp_type",
+        "timestamps_ms",
+        "topic",
+        "values",
+    )
+
+    def __init__(self, fetched: Fetched, keys: Sequence[Any], values: Sequence[Any]) -> None:
+        source, partition, columns, leader_epoch, is_log_append_time = fetched
+        self.topic: str = source.topic.name
+        self.partition: int = partition
+        self.leader_epoch: int = leader_epoch
+        self.timestamp_type: TimestampType = "log_append" if is_log_append_time else "create"
+        self.offsets = columns.offsets
+        self.timestamps_ms = columns.timestamps_ms
+        self.headers = columns.headers
+        self.keys: Sequence[K | None] = keys
+        self.values: Sequence[V] = values
+
+    def __len__(self) -> int:
+        return len(self.values)
+
+    def __repr__(self) -> str:
+        where = f"{self.topic!r} partition {self.partition} from offset {self.offsets[0]}"
+        return f"<RecordBatch of {len(self)} records, {where}>"
+
+    @overload
+    def __getitem__(self, index: int, /) -> Record[K, V]: ...
+    @overload
+    def __getitem__(self, index: slice, /) -> list[Record[K, V]]: ...
+    def __getitem__(self, index: int | slice, /) -> Any:
+        if isinstance(index, slice):
+            return [self[number] for number in range(*index.indices(len(self)))]
+        return Record(
+            self.topic,
+            self.partition,
+            self.offsets[index],
+            self.timestamps_ms[index],
+            self.keys[index],
+            self.values[index],
+            self.headers[index],
+        )
+
+    def __iter__(self) -> Iterator[Record[K, V]]:
+        rows = zip(
+            repeat(self.topic),
+            repeat(self.partition),
+            self.offsets,
+            self.timestamps_ms,
+            self.keys,
+            self.values,
+            self.headers,
+        )
+        return map(_new, repeat(Record), rows)
+
+
+def decode_batch(fetched: Fetched) -> RecordBatch[Any, Any]:
+    """Deserialize records. Raises `DeserializationError` for the first one that fails."""
+    source, columns = fetched[0], fetched[2]
+    try:
+        keys = columns.keys if source.key.is_identity else source.key.deserialize_many(columns.keys)
+        values = columns.values if source.value.is_identity else source.value.deserialize_many(columns.values)
+    except DeserializationError:
+        list(OneByOne(fetched))  # raises an error that names the record
+        raise
+    return RecordBatch(fetched, keys, values)
+
+
+def decode_records(fetched: Fetched) -> Iterator[Record[Any, Any]]:
+    """Deserialize records. One that fails raises its error when the iterator reaches it."""
+    try:
+        return iter(decode_batch(fetched))
+    except DeserializationError:
+        return OneByOne(fetched)
+
+
+class OneByOne(Iterator[Record[Any, Any]]):
+    """The records of a batch in which some cannot be decoded: each of those raises in its place."""
+
+    def __init__(self, fetched: Fetched) -> None:
+        self._source, self._partition, self._columns = fetched[:3]
+        self._places = iter(range(len(fetched.columns.values)))
+
+    def __next__(self) -> Record[Any, Any]:
+        number = next(self._places)
+        source = self._source
+        raw = _raw(source.topic.name, self._partition, self._columns, number)
+        try:
+            return raw._replace(key=source.key.deserialize(raw.key), value=source.value.deserialize(raw.value))
+        except DeserializationError as error:
+            raise DeserializationError(
+                f"topic {raw.topic!r}, partition {raw.partition}, offset {raw.offset}: {error}", raw
+            ) from error
+
+
+def _raw(topic: str, partition: int, columns: Columns, number: int) -> Record[Any, Any]:
+    return Record(
+        topic,
+        partition,
+        columns.offsets[number],
+        columns.timestamps_ms[number],
+        columns.keys[number],
+        columns.values[number],
+        columns.headers[number],
+    )
+
+
+class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
+    """The batches of a reader. It keeps `owner`, the store, from being collected while it is in use."""
+
+    def __init__(self, reader: Reader, owner: object, timeout: float | None = None) -> None:
+        self._take = reader.take
+        self._owner = owner
+        self._timeout = timeout
+
+    def __next__(self) -> RecordBatch[K, V]:
+        return self._take(decode_batch, self._timeout)
+
+    def next_records(self) -> Iterator[Record[K, V]]:
+        """Return the records of the next batch."""
+        return self._take(decode_records, self._timeout)
+
+    def records(self) -> Iterator[Record[K, V]]:
+        """Return the records of all batches."""
+        if self._timeout is not None:
+            return _Resumable(self.next_records)
+        return chain.from_iterable(Runs(self.next_records))
+
+
+class _Resumable(Iterator[Record[K, V]], Generic[K, V]):
+    """Chains runs of records. Unlike `chain`, it can continue after it has raised StopIteration."""
+
+    def __init__(self, next_run: Callable[[], Iterator[Record[K, V]]]) -> None:
+        self._next_run = next_run
+        self._run: Iterator[Record[K, V]] = iter(())
+
+    def __next__(self) -> Record[K, V]:
+        while True:
+            for record in self._run:
+                return record
+            self._run = self._next_run()
+
+
+class Runs(Iterator[Iterator[Record[K, V]]], Generic[K, V]):
+    """Runs of records, for `chain`. If `next_run` raises, this returns a run that raises the error.
+
+    Only Ctrl-C at the very entry of `__next__` still ends the chain.
+    """
+
+    def __init__(self, next_run: Callable[[], Iterator[Record[K, V]]]) -> None:
+        self._next = next_run
+
+    def __next__(self) -> Iterator[Record[K, V]]:
+        try:
+            return self._next()
+        except StopIteration:
+            raise
+        except BaseException as error:  # noqa: BLE001  (raised below)
+            return _raising(error)
+
+
+def _raising(error: BaseException) -> Iterator[Any]:
+    """A run that raises. `chain` ends for good when its source raises, but continues after a run that raises."""
+    yield from ()
+    raise error

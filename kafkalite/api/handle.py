@@ -1,0 +1,50 @@
+"""What a `Store` shares with the objects that it creates."""
+
+import weakref
+from typing import Final, Protocol
+
+from kafkalite import config
+from kafkalite.backend import Backend
+from kafkalite.errors import ClosedError, StorePermissionError
+
+DEFAULT_TIMEOUT: Final = 60.0
+"""Seconds that a call without a timeout of its own waits for the store: Kafka's `default.api.timeout.ms`."""
+
+
+class Closable(Protocol):
+    """An object that is closed with its store."""
+
+    def close(self) -> None:
+        """Close it, unless it is closed already."""
+
+
+class Handle:
+    """One opening of a store. It is closed on its own and may be read-only, even if its backend is shared."""
+
+    def __init__(self, backend: Backend, *, read_only: bool) -> None:
+        self.backend = backend
+        self.read_only = read_only
+        self.is_closed = False
+        self.writer = backend.writer(config.defaults("producer"))
+        """Commits appends, dead letters, and transactions without a producer."""
+        self.children: weakref.WeakSet[Closable] = weakref.WeakSet()
+        """The producers, transactions, groups and servers to close with the store."""
+
+    def use(self) -> None:
+        """Raise `ClosedError` unless the store is open."""
+        if self.is_closed:
+            raise ClosedError(f"the store {self.backend.location} is closed: open it again with kafkalite.connect()")
+
+    def use_to_write(self) -> None:
+        """Raise `ClosedError` unless the store is open, and `StorePermissionError` if it is read-only."""
+        if self.is_closed or self.read_only:
+            self.use()
+            raise StorePermissionError(
+                f"the store {self.backend.location} was opened with read_only=True: open it without to write"
+            )
+
+
+class Owner(Protocol):
+    """A `Store`, as the objects that it creates see it. They refer to it, so that it is not collected before them."""
+
+    _handle: Handle

@@ -1,0 +1,121 @@
+"""Turns the `start` and `until` arguments of reads into offsets."""
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+from kafkalite.backend import Backend, Fetched, Range, Source, Topics
+from kafkalite.errors import ConfigError, OffsetOutOfRangeError
+from kafkalite.model import Position, Until
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.system import clock
+
+MAX_OFFSET: Final = 2**63 - 1
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+MIN_TAIL_STEP: Final = 64
+"""The fewest offsets by which `tail_offsets` steps back when it has not found enough records."""
+
+
+def tail_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> dict[int, Range]:
+    """Return, by partition, the offsets of its last `counts[partition]` records.
+
+    Transaction markers, aborted records and compaction leave offsets without a record. So this reads backward in
+    growing steps, until it has seen enough records.
+    """
+    bounds = backend.topics.stable_bounds(source.topic, list(counts))
+    missing = dict(counts)
+    starts = {partition: end for partition, (_, end) in bounds.items()}
+    steps = dict(counts)
+    while ranges := [
+        Range(partition, max(bounds[partition][0], start - steps[partition]), start)
+        for partition, start in starts.items()
+        if missing[partition] and start > bounds[partition][0]
+    ]:
+        is_whole = {one.partition for one in ranges if one.start == bounds[one.partition][0]}
+        unsure = [
+            one for one in ranges if one.partition not in is_whole or steps[one.partition] > missing[one.partition]
+        ]
+        found = _last_offsets(backend, source._replace(ranges=unsure), missing)
+        for partition, start, _ in ranges:
+            offsets = found.get(partition, ())
+            missing[partition] -= len(offsets)
+            starts[partition] = start if missing[partition] else offsets[0]
+            steps[partition] = max(MIN_TAIL_STEP, 4 * steps[partition])
+    return {partition: Range(partition, start, bounds[partition][1]) for partition, start in starts.items()}
+
+
+def _last_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> dict[int, Sequence[int]]:
+    found = {one.partition: deque[int](maxlen=min(counts[one.partition], MAX_OFFSET)) for one in source.ranges}
+
+    def collect(fetched: Fetched) -> None:
+        found[fetched.partition].extend(fetched.columns.offsets)
+
+    reader = backend.reader([source], follow=False, wait=None)
+    try:
+        while True:
+            reader.take(collect, None)
+    except StopIteration:
+        return dict(found)
+
+
+def resolve_range(
+    topic: TopicState, partitions: Sequence[int], start: Position, until: Until, topics: Topics
+) -> list[Range]:
+    """The offsets to read of each partition, as of now; raises `ConfigError`, `OffsetOutOfRangeError`."""
+    bounds = topics.bounds(topic, partitions)
+    starts = _offsets(topics, topic, bounds, start, "start")
+    ends = {} if until is None else _offsets(topics, topic, bounds, "latest" if until == "end" else until, "until")
+    for partition, offset in starts.items():
+        first, end = bounds[partition]
+        if not first <= offset <= end:
+            topic.refuse_stale(partition, offset)
+            raise OffsetOutOfRangeError(
+                f"start={offset} is outside of topic {topic.name!r}, partition {partition}, which has "
+                f"offsets {first} to {end}: "
+                "start within them, or from 'earliest' or 'latest'"
+            )
+    default_end = None if until is None else bounds
+    return [
+        Range(partition, offset, ends.get(partition, default_end[partition][1] if default_end else None))
+        for partition, offset in starts.items()
+    ]
+
+
+def _offsets(
+    topics: Topics, topic: TopicState, bounds: Mapping[int, tuple[int, int]], position: Any, name: str
+) -> dict[int, int]:
+    """A position as offsets, for the partitions that it applies to."""
+    if position == "earliest":
+        return {partition: first for partition, (first, _) in bounds.items()}
+    if position == "latest":
+        return {partition: end for partition, (_, end) in bounds.items()}
+    if isinstance(position, datetime | timedelta):
+        return topics.offsets_for_time(topic, list(bounds), _timestamp(position, name))
+    if isinstance(position, Mapping):
+        for partition in position:
+            topic.log_id(partition)  # raises UnknownPartitionError
+        return {partition: _offset(offset, name) for partition, offset in position.items() if partition in bounds}
+    if len(bounds) != 1 and type(position) is int:
+        raise ConfigError(
+            f"{name}={position!r} is an offset, and topic {topic.name!r} has {topic.partition_count} partitions: "
+            f"name one, or give {{partition: offset}}"
+        )
+    return {partition: _offset(position, name) for partition in bounds}
+
+
+def _offset(offset: Any, name: str) -> int:
+    if type(offset) is not int or not 0 <= offset <= MAX_OFFSET:
+        raise ConfigError(
+            f"{name}={offset!r} is not valid: give 'earliest', 'latest', an offset, a mapping of partition to offset, "
+            "an aware datetime, or a timedelta before now"
+        )
+    return offset
+
+
+def _timestamp(position: datetime | timedelta, name: str) -> int:
+    if isinstance(position, timedelta):
+        return clock.now_ms() - int(position.total_seconds() * 1000)
+    if position.tzinfo is None:
+        raise ConfigError(f"{name}={position!r} has no time zone: give an aware datetime, such as datetime.now(UTC)")
+    return -((EPOCH - position) // timedelta(milliseconds=1))

@@ -1,0 +1,310 @@
+"""The backend on an engine in this process.
+
+Groups and maintenance take as long to import as everything else, so methods import them on first use.
+"""
+
+# ruff: noqa: PLC0415
+
+import base64
+import copy
+import os
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kafkalite.backend import Backend, Fetched, Member, MemberConfig, Progress, Reader, Source, Writer
+from kafkalite.local.cleaning import keep_clean
+from kafkalite.local.read import log_reader, table
+from kafkalite.local.read.reader import LocalReader
+from kafkalite.local.writer import LocalWriter
+from kafkalite.model import Acl, GroupInfo, TopicPartition
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.engine import Engine, open_engine
+from kafkalite.storage.schedule import cleaner_of
+from kafkalite.system import clock, disk, permissions
+from kafkalite.system.member_file import HEARTBEAT
+from kafkalite.system.wakeup import Wait
+
+if TYPE_CHECKING:
+    from kafkalite.local.transactions.transactional_id import Identity
+    from kafkalite.storage.maintenance.stats import PartitionStats, PartitionWatch, Stats
+
+
+def open_local(
+    target: str | None, settings: Mapping[str, Any], *, create: bool = True, read_only: bool = False
+) -> "LocalBackend":
+    """Open the store at a path. With None, create a private one that is deleted when it is closed."""
+    path = _private_directory() if target is None else target
+    others = {name: value for name, value in settings.items() if name != "durability"}
+    engine = open_engine(
+        path, create=create, read_only=read_only, durability=settings.get("durability"), settings=others
+    )
+    try:
+        if not read_only:
+            keep_clean(engine)
+    except BaseException:
+        engine.close()
+        raise
+    return LocalBackend(engine, read_only=read_only, is_private=target is None)
+
+
+def _private_directory() -> Path:
+    import tempfile
+
+    shared_memory = Path("/dev/shm")  # noqa: S108  (a private directory is created in it)
+    base = shared_memory if shared_memory.is_dir() and disk.may_write(shared_memory) else None
+    return Path(tempfile.mkdtemp(prefix="kafkalite-", dir=base))
+
+
+class LocalBackend:
+    """A `Backend` that owns one reference to an engine. All handles on one store in a process share the engine."""
+
+    is_remote = False
+
+    def __init__(self, engine: Engine, *, read_only: bool = False, is_private: bool = False) -> None:
+        self.identity = self._engine = engine
+        self.topics = LocalTopics(engine)
+        self.admin = LocalAdmin(engine)
+        self._read_only = read_only
+        self.is_private = is_private
+        self._pid = disk.process_id()
+        self._identities: dict[str, Identity] = {}
+        """This handle's claims of transactional ids. Each is kept until another producer claims the id."""
+
+    @property
+    def location(self) -> str:
+        return str(self._engine.place.path)
+
+    @property
+    def is_open(self) -> bool:
+        return self._engine.is_open
+
+    @property
+    def incarnation(self) -> int:
+        return self._engine.incarnation
+
+    def use(self) -> None:
+        self._engine.use()
+
+    def close(self) -> None:
+        try:
+            self._engine.close()
+        finally:
+            if self.is_private and self._pid == disk.process_id():
+                import shutil
+
+                shutil.rmtree(self.location, ignore_errors=True)
+
+    def opener(self) -> Callable[[], Backend]:
+        path = (self._engine.here() if self._engine.is_open else self._engine.place).path
+        target = str(path) if path.suffix else f"{path}{os.sep}"
+        return partial(open_local, target, {}, create=False, read_only=self._read_only)
+
+    def after_fork(self, reset: Callable[[], None]) -> None:
+        self._engine.after_fork(reset)
+
+    def is_interrupted(self) -> bool:
+        return self._engine.is_interrupted()
+
+    def engine(self, operation: str) -> Engine:
+        return self._engine
+
+    def copy_permissions(self, source: Backend) -> None:
+        if isinstance(source, LocalBackend) and not (source.is_private or self.is_private):
+            place = self._engine.place
+            permissions.correct(place.path, source.engine("copy_permissions()").here().access())
+            place.correct_access(place.access())
+
+    def writer(self, settings: Mapping[str, Any]) -> Writer:
+        identity = None
+        if (name := settings["transactional_id"]) is not None:
+            from kafkalite.local.transactions.transactional_id import identity_of
+
+            identity = identity_of(self._engine, name, self._identities)
+        return LocalWriter(self._engine, settings, identity)
+
+    def reader(self, sources: Sequence[Source], *, follow: bool, wait: Wait | None) -> Reader:
+        bounded = [table.bounded(self._engine, source) for source in sources]
+        return LocalReader(self._engine, bounded, follow=follow, wait=wait)
+
+    def table_reader(self, source: Source) -> Reader:
+        return table.latest_of_all(self._engine, source)
+
+    def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
+        return table.get(self._engine, source, key, partition_of)
+
+    def member(self, config: MemberConfig) -> Member[Any]:
+        from kafkalite.local.groups.consumer import LocalMember
+
+        return LocalMember(self._engine, config)
+
+
+class LocalTopics:
+    """The `Topics` of an engine."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+
+    def names(self) -> list[str]:
+        return self._engine.topic_names()
+
+    def get(self, name: str) -> TopicState:
+        return self._engine.topic(name)
+
+    def current(self, topic: TopicState) -> TopicState:
+        return self._engine.current(topic)
+
+    recent = current
+
+    def validate(self, settings: Mapping[str, Any]) -> None:
+        """A store supports every setting."""
+
+    def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
+        return self._engine.create_topic(name, partitions, settings)
+
+    def choose_partitions(self, topic: TopicState, partitions: int) -> None:
+        self._engine.choose_partitions(topic, partitions)
+
+    def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
+        alter = partial(self._engine.alter_topic, topic, settings, partitions)
+        if settings.get("key_index") and not self.current(topic).settings["key_index"]:
+            from kafkalite.formats.serde import resolve, resolve_key
+            from kafkalite.storage.encoder import TopicEncoder
+            from kafkalite.storage.maintenance.key_rows import build
+
+            encoder = TopicEncoder(topic, resolve_key(None), resolve(None), self.current)
+            build(self._engine, topic, encoder.partition_of, lambda also: alter(also=also))
+        else:
+            alter()
+
+    def repartition(self, topic: TopicState, partitions: int, progress: Progress | None) -> None:
+        from kafkalite.local.transactions.transaction_log import abort_abandoned
+        from kafkalite.storage.maintenance.repartition import repartition
+
+        repartition(self._engine, topic, partitions, progress, abort_abandoned)
+        cleaner_of(self._engine).free_space()
+
+    def delete(self, name: str) -> None:
+        from kafkalite.local.groups.admin import forget_topic
+
+        topic_id = self.get(name).topic_id
+        self._engine.delete_topic(name, lambda snapshot: forget_topic(snapshot, name, topic_id))
+        cleaner_of(self._engine).free_space()
+
+    def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
+        from kafkalite.storage.maintenance.log_start import remove_before
+
+        remove_before(self._engine, {topic.log_id(partition): offset for partition, offset in before.items()}, topic)
+        cleaner_of(self._engine).free_space()
+
+    def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
+        return log_reader.bounds(self._engine, topic, partitions)
+
+    def stable_bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
+        return log_reader.stable_bounds(self._engine, topic, partitions)
+
+    def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
+        return {number: log_reader.offset_at(self._engine, topic, number, timestamp_ms) for number in partitions}
+
+
+class LocalAdmin:
+    """The `Admin` of an engine."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._watch: PartitionWatch | None = None
+
+    def cluster_id(self) -> str:
+        return base64.urlsafe_b64encode(self._engine.journal.store_id).decode().rstrip("=")
+
+    def settings(self, *, may_block: bool = True) -> dict[str, Any]:
+        return self._engine.settings()
+
+    def alter(self, settings: Mapping[str, Any]) -> None:
+        self._engine.alter(settings)
+        keep_clean(self._engine)
+
+    def flush(self, timeout: float | None) -> None:
+        self._engine.flush(timeout)
+
+    def stats(self) -> "Stats":
+        from kafkalite.storage.maintenance.stats import gather
+
+        return gather(self._engine)
+
+    def partition_stats(self) -> "list[PartitionStats]":
+        from kafkalite.storage.maintenance.stats import PartitionWatch
+
+        watch = copy.copy(self._watch) or PartitionWatch(self._engine)  # a copy, so threads need no lock
+        partitions = watch.look()
+        self._watch = watch
+        return partitions
+
+    def ping(self) -> None:
+        self._engine.refuse_replaced()
+
+    # Groups
+
+    def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]:
+        from kafkalite.local.groups.admin import describe_group, list_groups
+
+        return [describe_group(self._engine, one) for one in group_ids] if group_ids else list_groups(self._engine)
+
+    def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+        from kafkalite.local.groups.admin import alter_offsets
+
+        alter_offsets(self._engine, group_id, offsets)
+
+    def delete_group(self, group_id: str) -> None:
+        from kafkalite.local.groups.admin import delete_group
+
+        delete_group(self._engine, group_id)
+
+    def renew_members(self, member_ids: Collection[str]) -> None:
+        for member_id in member_ids:
+            file = self._engine.member_files.find(member_id)
+            if file is not None and file.words[HEARTBEAT]:
+                file.words[HEARTBEAT] = clock.boot_ms()
+
+    def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
+        from kafkalite.local.groups.admin import remove_dead
+
+        remove_dead(self._engine)  # the store knows which processes have exited
+
+    # Users and ACLs
+
+    def users(self) -> list[str]:
+        from kafkalite.storage.users import user_names
+
+        return user_names(self._engine)
+
+    def add_user(self, name: str, password: str) -> None:
+        from kafkalite.storage.users import add_user
+
+        add_user(self._engine, name, password)
+
+    def delete_user(self, name: str) -> None:
+        from kafkalite.storage.users import delete_user
+
+        delete_user(self._engine, name)
+
+    def acls(self) -> list[Acl]:
+        from kafkalite.storage.acls import acls_of
+
+        return acls_of(self._engine)
+
+    def add_acls(self, acls: Sequence[Acl]) -> None:
+        from kafkalite.storage.acls import add_acls
+
+        add_acls(self._engine, acls)
+
+    def delete_acls(self, acls: Sequence[Acl]) -> None:
+        from kafkalite.storage.acls import delete_acls
+
+        delete_acls(self._engine, frozenset(acls).__contains__)
+
+    def clear_acls(self) -> None:
+        from kafkalite.storage.acls import clear_acls
+
+        clear_acls(self._engine)

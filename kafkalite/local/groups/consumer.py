@@ -1,0 +1,290 @@
+"""`LocalMember`: a member of a consumer group in a process that has the store open.
+
+It combines the `Membership`, which runs the group protocol, with the `Assignment`, which reads the partitions. The key
+of a partition is its log id.
+
+The member's file has a position for each partition: all records before it are confirmed. In the partition that is being
+delivered, that is the offset of the in-flight record. These positions are committed
+
+- by the background thread, every `auto_commit_interval_ms` and when the member starts to wait for records,
+- by the member, at the end of a loop and when it leaves,
+- by the process that takes a partition from the member, or removes the member after it was killed, in the same step.
+
+When the group changes, the background thread interrupts the delivery. The member applies the change in the next `sync`.
+"""
+
+import contextlib
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from operator import setitem
+
+from kafkalite.backend import Fetched, MemberConfig
+from kafkalite.errors import FencedMemberError, OffsetOutOfRangeError
+from kafkalite.local.groups.assignment import Assignment
+from kafkalite.local.groups.heartbeat import members_of_store
+from kafkalite.local.groups.member import Membership
+from kafkalite.local.groups.step import fence
+from kafkalite.local.read import log_reader
+from kafkalite.log import log
+from kafkalite.model import TopicPartition
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.internal import KeyedRecord
+from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system.clock import Deadline
+
+
+class LocalMember:
+    """A `Member` on an engine. If the group removes it, it joins again with a new `membership`."""
+
+    def __init__(self, engine: Engine, config: MemberConfig) -> None:
+        self.group_id = config.group_id
+        self.has_forfeited = False
+        self._engine = engine
+        self._config = config
+        self._listener = config.listener
+        self._auto_commits: bool = config.settings["enable_auto_commit"]
+        self._assignment = Assignment(engine, config.subscription, config.settings)
+        self._join()
+
+    def _join(self) -> None:
+        subscription = self._config.subscription
+        is_passive = self._auto_commits and not self._listener.has_callbacks
+        members_of_store(self._engine).expel_dead()
+        membership = Membership(self._engine, self.group_id, self._config.settings, is_passive=is_passive)
+        try:
+            membership.join(tuple(sorted(subscription.serdes)), subscription.patterns)
+        except BaseException:
+            membership.end()
+            raise
+        membership.interrupts(self._listener.interrupt)
+        members_of_store(self._engine).add(membership)
+        self.membership = membership
+        self._is_synced = False
+
+    def leave(self, *, is_final: bool) -> None:
+        members_of_store(self._engine).remove(self.membership)
+        self.membership.leave(is_final=is_final)
+
+    @property
+    def member_id(self) -> str:
+        return self.membership.member_id
+
+    @property
+    def epoch(self) -> int:
+        return self.membership.epoch
+
+    @property
+    def owned(self) -> Mapping[int, tuple[TopicState, int]]:
+        return self.membership.owned
+
+    @property
+    def positions(self) -> Mapping[int, int]:
+        return self._assignment.positions
+
+    @property
+    def paused(self) -> set[int]:
+        return self._assignment.paused
+
+    # Rebalancing
+
+    def sync(self) -> None:
+        membership = self.membership
+        if self._is_synced and not membership.has_changed():
+            return
+        try:
+            self._apply(membership)
+        except BaseException:  # it may be applied in part, so the next call starts over
+            self._is_synced = False
+            raise
+
+    def _apply(self, membership: Membership) -> None:
+        epochs = dict.fromkeys(membership.owned, membership.applied_epoch)  # at which each position was current
+        while True:
+            try:
+                assigned, revoked = membership.sync()
+            except FencedMemberError:
+                self._rejoin()
+                return
+            if revoked:
+                self._release(membership, revoked)
+                continue
+            gained = assigned - membership.owned.keys()
+            if not gained:
+                break
+            epochs |= dict.fromkeys(gained, membership.epoch)
+            with contextlib.suppress(FencedMemberError):  # some were taken away already: the next round notices
+                self._assignment.begin(membership, membership.take(gained))
+            self._listener.on_assigned(self._names(gained))
+        if self._auto_commits:  # only then can a partition move to another member and back unnoticed
+            if kept := [log_id for log_id, epoch in epochs.items() if epoch != membership.epoch]:
+                self._assignment.catch_up(membership, kept)
+            membership.file.keep(self._assignment.positions)
+        membership.applied()
+        self._is_synced = True
+
+    def _release(self, membership: Membership, revoked: frozenset[int]) -> None:
+        names = self._names(revoked)
+        if self._listener.has_on_revoked and names:
+            if self._auto_commits:
+                offsets = self.uncommitted(self.positions)
+                with contextlib.suppress(FencedMemberError):
+                    membership.commit({log_id: offset for log_id, offset in offsets.items() if log_id in revoked})
+            self._listener.on_revoked(names)
+        self.has_forfeited |= not revoked.isdisjoint(self.uncommitted(self.positions))
+        self._assignment.drop(revoked)
+        membership.release(revoked)
+
+    def _rejoin(self) -> None:
+        """Join again after the group has removed this member."""
+        lost = self._names(self.positions)
+        self.has_forfeited |= self.membership.is_held
+        log().warning(
+            "group %r has removed this member, which joins again; its unconfirmed records are repeated. If one record "
+            "takes longer than max_poll_interval_ms=%d, raise that setting",
+            self.group_id, self._config.settings["max_poll_interval_ms"],
+        )  # fmt: skip
+        members_of_store(self._engine).remove(self.membership)
+        self._assignment = Assignment(self._engine, self._config.subscription, self._config.settings)
+        self.membership.end()
+        self._listener.on_lost(lost)
+        self._join()
+        self.sync()
+
+    def _names(self, log_ids: Iterable[int]) -> list[TopicPartition]:
+        found = [self.owned[log_id] for log_id in log_ids if log_id in self.owned]
+        return sorted(TopicPartition(topic.name, number) for topic, number in found)
+
+    # Reading
+
+    def end_offsets(self) -> dict[int, int]:
+        self._engine.use()
+        if self._engine.positions().catalogue != self.membership.catalogue:
+            self._is_synced = False  # topics were created or deleted: apply that before the next read
+        ends: dict[int, int] = {}
+        for name in self._config.subscription.names(self._engine.topic_names):
+            topic = self._engine.topic(name)
+            found = log_reader.bounds(self._engine, topic, range(topic.partition_count))
+            ends.update((topic.log_ids[number], end) for number, (_, end) in found.items())
+        return ends
+
+    def ready(self, ends: Mapping[int, int] | None) -> int | None:
+        self.membership.works()  # the next record may have the last one's offset, and so show no progress
+        while True:
+            try:
+                return self._assignment.ready(ends)
+            except OffsetOutOfRangeError:
+                for lost in self._assignment.lost():
+                    with contextlib.suppress(FencedMemberError):
+                        self._assignment.reset(self.membership, lost)
+
+    def wait(self, ends: dict[int, int] | None, deadline: Deadline) -> bool:
+        membership = self.membership
+        if ends is not None and self._assignment.extend(ends):
+            return True
+        has_partitions = bool(membership.owned) or membership.is_settled
+        if (ends is not None and has_partitions and self._assignment.is_at(ends)) or deadline.passed():
+            return not self.commit_confirmed() and membership.has_changed()  # no change: a callback is polling
+        log_ids = self._assignment.readable(ends)
+
+        def is_ready() -> bool:
+            try:
+                has_news = self._listener.is_stopping() or membership.has_changed()
+                return has_news or any(map(self._assignment.has_next, log_ids))
+            except OffsetOutOfRangeError:  # `ready` handles it
+                return True
+
+        membership.waits()  # a `wait` that raises leaves the sleeping to its caller, so the member stays waiting
+        if self._config.wait is not None:
+            self._config.wait([*log_ids, membership.place], is_ready, deadline)
+            return True
+        try:
+            self._engine.wakeup.wait([*log_ids, membership.place], is_ready, deadline)
+        finally:
+            membership.works()
+        return True
+
+    def wake(self) -> None:
+        self._engine.wakeup.poke([self.membership.place])
+
+    def take(self, partition: int, max_records: int | None, ends: Mapping[int, int] | None) -> Fetched | None:
+        membership, assignment = self.membership, self._assignment
+        columns = assignment.next_columns(partition, max_records)
+        if columns is None:
+            membership.file.move(partition, assignment.positions[partition])  # past control batches
+            return None
+        membership.file.begin(partition, columns.offsets[0])
+        fence()
+        if membership.has_changed() or self._listener.is_stopping():
+            membership.file.end()
+            assignment.go_to(partition, assignment.positions[partition])
+            return None
+        return assignment.readers[partition].wrap(columns)
+
+    def shorten(self, partition: int, fetched: Fetched, count: int) -> Fetched:
+        return fetched._replace(columns=self._assignment.shortened(partition, fetched.columns, count))
+
+    def tracker(self, partition: int) -> Callable[[int], None]:
+        file = self.membership.file  # a memory map, so the offset outlives this process
+        return partial(setitem, file.words, file.at)
+
+    def settle(self, partition: int, position: int, *, is_consumed: bool) -> None:
+        if is_consumed:
+            self._assignment.positions[partition] = position
+        else:
+            self._assignment.go_to(partition, position)
+        self.membership.file.move(partition, position)
+        self.membership.file.end()
+
+    def seek(self, partition: int, offset: int) -> None:
+        self._assignment.go_to(partition, offset)
+        self.membership.moved(partition, offset)
+        if self._auto_commits:  # immediately: `catch_up` would take the group's offset if that is ahead
+            with contextlib.suppress(FencedMemberError):  # it is another member's by now: the next `sync` notices
+                self.membership.commit({partition: offset})
+
+    # Offsets
+
+    def uncommitted(self, offsets: Mapping[int, int]) -> dict[int, int]:
+        return {log_id: at for log_id, at in offsets.items() if not self.membership.has_committed(log_id, at)}
+
+    def commit(self, offsets: Mapping[int, int], metadata: Mapping[int, str], *, is_explicit: bool) -> None:
+        self.membership.commit(offsets, metadata, is_handed_out=not is_explicit, is_given=is_explicit)
+
+    def commit_confirmed(self) -> bool:
+        return not self._auto_commits or self.membership.commit_confirmed()
+
+    def offset_records(self, snapshot: Snapshot, offsets: Mapping[int, int]) -> list[KeyedRecord]:
+        """Return the records that commit offsets together with other records. Raises `FencedMemberError`."""
+        try:
+            return self.membership.offset_records(snapshot, offsets)
+        except FencedMemberError:
+            self._is_synced = False
+            raise
+
+    def record_commit(self, offsets: Mapping[int, int]) -> None:
+        self.membership.noted(offsets)
+
+    def hold(self, is_held: bool) -> None:
+        self.membership.is_held = is_held
+
+    def rewind(self) -> None:
+        self.membership.file.end()
+        for log_id in list(self.positions):
+            offset = self.membership.sought.get(log_id)
+            if offset is None:
+                offset = self.committed(log_id)
+            if offset is not None:
+                self._assignment.go_to(log_id, offset)
+
+    def committed(self, partition: int) -> int | None:
+        return self.membership.committed(*self.owned[partition])
+
+    def bounds(self, partition: int) -> tuple[int, int]:
+        return self._assignment.bounds(partition)
+
+    def lag(self, partition: int, position: int) -> int:
+        return self._assignment.lag(partition, position)
+
+    def members(self) -> dict[str, list[TopicPartition]]:
+        return self.membership.everybody()

@@ -1,0 +1,159 @@
+"""The reader of topics without a group: partitions take turns, one batch at a time.
+
+A reader that follows whole topics also follows partitions that are added to them. Each lookup in the index notices a
+change of the catalog, and with it the new number of partitions.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeVar
+
+from kafkalite.backend import Fetched, Source
+from kafkalite.errors import ForkedError, KafkaliteError
+from kafkalite.formats.records.envelope import LOG_APPEND_TIME
+from kafkalite.formats.records.native import Columns, with_key
+from kafkalite.local.read import log_reader
+from kafkalite.local.read.log_reader import FetchedBatch, LogReader
+from kafkalite.storage.engine import Engine
+from kafkalite.system.clock import Deadline
+from kafkalite.system.wakeup import Wait
+
+T = TypeVar("T")
+
+_new: Final[Callable[..., Any]] = tuple.__new__
+
+
+class PartitionReader:
+    """Reads one partition up to `end`, or follows it if that is None."""
+
+    __slots__ = ("end", "fetched", "has_rest", "log", "source", "start")
+
+    def __init__(self, engine: Engine, source: Source, partition: int, start: int, end: int | None = None) -> None:
+        self.source = source
+        self.start = start
+        self.end = end
+        self.log = LogReader(engine, source.topic, partition, start, end)
+        self.fetched: FetchedBatch | None = None
+        """The batch that was read last."""
+        self.has_rest = False
+        """Whether a group has delivered only a part of that batch."""
+
+    def is_finished(self) -> bool:
+        """Return whether everything before the end was read."""
+        return self.end is not None and self.log.offset >= self.end
+
+    def wrap(self, columns: Columns) -> Fetched:
+        """Return records of the last batch as the API takes them."""
+        assert self.fetched is not None
+        envelope = self.fetched.envelope
+        is_log_append_time = envelope.attributes & LOG_APPEND_TIME != 0
+        found: Fetched = _new(
+            Fetched, (self.source, self.log.partition, columns, envelope.leader_epoch, is_log_append_time)
+        )
+        return found
+
+
+class LocalReader:
+    """A `Reader` on an engine. With `select`, it returns only the records that this picks from each batch."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        sources: Sequence[Source],
+        *,
+        follow: bool = False,
+        wait: Wait | None = None,
+        select: Callable[[PartitionReader, Columns], Columns] | None = None,
+    ) -> None:
+        self._engine = engine
+        self._incarnation = engine.incarnation
+        self._follow = follow
+        self._wait = wait
+        self._select = select
+        self._readers = [PartitionReader(engine, source, *wanted) for source in sources for wanted in source.ranges]
+        self._growing = [(source, len(source.ranges)) for source in sources if source.grows]
+        """Topics that are followed as a whole, each with the number of partitions that are already followed."""
+        self._turn = 0
+        self._taken: tuple[PartitionReader, int] | None = None
+        """The partition whose batch was taken last, and the offset at which it was taken."""
+
+    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+        self._taken = None
+        try:
+            return decode(self._next(timeout))
+        except (KafkaliteError, StopIteration):
+            raise
+        except BaseException:
+            self._put_back()
+            raise
+
+    def _put_back(self) -> None:
+        if self._taken is not None:
+            reader, offset = self._taken
+            reader.log.seek(offset)
+
+    def _next(self, timeout: float | None) -> Fetched:
+        deadline = None if timeout is None else Deadline(timeout)
+        while True:
+            if self._incarnation != self._engine.incarnation:
+                raise ForkedError("this iterator belongs to the parent process: read again in the child")
+            if not self._engine.is_open:
+                self._engine.use()
+            reader = self._next_reader(deadline)
+            at = max(reader.start, reader.log.offset)
+            self._taken = reader, at
+            reader.fetched = fetched = reader.log.next_batch()
+            if fetched is None or fetched.envelope.is_control:
+                continue
+            columns = log_reader.between(fetched.columns, at, reader.end)
+            if reader.source.only_key is not None:
+                columns = with_key(columns, reader.source.only_key)
+            if self._select is not None:
+                columns = self._select(reader, columns)
+            found = reader.wrap(columns)
+            reader.fetched = None  # with thousands of partitions, their last batches would take much memory
+            if columns.values:
+                return found
+
+    def _next_reader(self, deadline: Deadline | None) -> PartitionReader:
+        """Return the next partition that has a batch. Raises StopIteration at the end, or at the deadline."""
+        while True:
+            if self._growing and self._has_grown():
+                self._grow()
+            for _ in range(len(self._readers)):
+                reader = self._readers[self._turn % len(self._readers)]
+                if reader.is_finished() or (not reader.log.has_next() and not self._follow):
+                    self._readers.remove(reader)
+                elif reader.log.has_next():
+                    self._turn += 1
+                    return reader
+                else:
+                    self._turn += 1
+            if self._growing and self._has_grown():
+                continue
+            if not self._readers or (deadline is not None and deadline.passed()):
+                raise StopIteration
+            wait = self._wait or self._engine.wakeup.wait
+            wait([reader.log.log_id for reader in self._readers], self._has_more, deadline or Deadline(None))
+
+    def _has_grown(self) -> bool:
+        """Return whether the last lookup found partitions that are not followed yet."""
+        return any(count < source.topic.partition_count for source, count in self._growing)
+
+    def _grow(self) -> None:
+        """Follow new partitions from their beginning. Raises `UnknownTopicError` if a topic was repartitioned."""
+        for reader in self._readers:
+            reader.log.refuse_repartitioned()
+        for number, (source, known) in enumerate(self._growing):
+            count = source.topic.partition_count
+            self._readers += [PartitionReader(self._engine, source, partition, 0) for partition in range(known, count)]
+            self._growing[number] = (source, count)
+
+    def _has_more(self) -> bool:
+        """Return whether there is a batch to read, or a new partition to follow.
+
+        Raises `StoreGoneError` if there will never be one: the store was deleted, or replaced by a backup.
+        """
+        if any(reader.log.has_next() for reader in self._readers) or self._has_grown():
+            return True
+        self._engine.journal.segments.root.look()
+        return False

@@ -1,0 +1,63 @@
+"""`LocalWriter`: commits directly to the engine."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from kafkalite.backend import Commit, GroupOffsets
+from kafkalite.formats.records import compression
+from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.storage.commit import Append
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.key_index import Expectation
+from kafkalite.storage.snapshot import Snapshot
+
+if TYPE_CHECKING:
+    from kafkalite.local.transactions.transactional_id import Identity
+
+
+class LocalWriter:
+    """A `Writer` on an engine. Transactions need the groups, so their modules are imported on first use."""
+
+    def __init__(self, engine: Engine, settings: Mapping[str, Any], identity: "Identity | None") -> None:
+        self.codec: int = compression.CODECS[settings["compression_type"]]
+        self._engine = engine
+        self._identity = identity
+        self._max_block: float = settings["max_block_ms"] / 1000
+
+    def max_commit_bytes(self) -> int:
+        return int(self._engine.settings()["max_commit_bytes"])
+
+    def validate(self, timestamps_ms: Collection[int], headers: Iterable[HeaderTuple], is_conditional: bool) -> None:
+        """A store can represent every valid record."""
+
+    def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
+        for commit in commits:
+            if commit.expectations:
+                commit.decide = partial(_if_expected, commit.expectations, commit.appends)
+        self._engine.commit_all(commits, timeout)
+
+    def claim(self, timeout: float) -> None:
+        if self._identity is not None:
+            self._identity.claim(timeout)
+
+    def check_offsets(self, offsets: GroupOffsets) -> None:
+        from kafkalite.local.transactions.offsets import sent_offset_records  # noqa: PLC0415
+
+        self._engine.read(lambda snapshot: sent_offset_records(self._engine, snapshot, offsets))
+
+    def commit_transaction(self, commit: Commit, timeout: float) -> None:
+        from kafkalite.local.transactions.commit import TransactionCommit  # noqa: PLC0415
+
+        TransactionCommit(self._engine, commit, self._identity, self._max_block).run(timeout)
+
+    def close(self) -> None:
+        """There is no connection to release."""
+
+
+def _if_expected(
+    expectations: Sequence[Expectation], appends: Sequence[Append], snapshot: Snapshot
+) -> Sequence[Append]:
+    for expectation in expectations:
+        expectation.check(snapshot)
+    return appends

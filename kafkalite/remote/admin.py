@@ -1,0 +1,237 @@
+"""Groups, users and ACLs of any Kafka cluster, through its admin API."""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, get_args
+
+from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
+from confluent_kafka import admin as kafka
+
+from kafkalite import model
+from kafkalite.backend import Topics
+from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
+from kafkalite.model import Acl, GroupInfo, GroupMember, GroupPartition
+from kafkalite.remote.cluster import Cluster
+from kafkalite.remote.failure import failure, unsupported
+from kafkalite.remote.reader import Place
+from kafkalite.storage.acls import sorted_acls
+from kafkalite.storage.offsets import group_not_found
+from kafkalite.storage.users import ITERATIONS
+
+if TYPE_CHECKING:
+    from kafkalite.storage.maintenance.stats import PartitionStats, Stats
+
+NO_EPOCH: Final = -1
+"""Clients are not told a group's epoch."""
+
+
+SCRAM_MECHANISMS: Final = (kafka.ScramMechanism.SCRAM_SHA_256, kafka.ScramMechanism.SCRAM_SHA_512)
+RESOURCE_TYPES: Final = {
+    "TOPIC": kafka.ResourceType.TOPIC,
+    "GROUP": kafka.ResourceType.GROUP,
+    "CLUSTER": kafka.ResourceType.BROKER,
+    "TRANSACTIONAL_ID": kafka.ResourceType.TRANSACTIONAL_ID,
+}
+
+
+class KafkaAdmin:
+    """The `Admin` of a Kafka cluster."""
+
+    def __init__(self, cluster: Cluster, topics: Topics) -> None:
+        self._cluster = cluster
+        self._topics = topics
+
+    def cluster_id(self) -> str:
+        return self._cluster.cluster_id
+
+    def settings(self, *, may_block: bool = True) -> dict[str, Any]:
+        raise unsupported("store settings", "see topic.settings, and use the cluster's own tools for the others")
+
+    def alter(self, settings: Mapping[str, Any]) -> None:
+        raise unsupported("store settings", "use topic.alter(), and the cluster's own tools for the others")
+
+    def flush(self, timeout: float | None) -> None:
+        raise unsupported("flush()", "all in-sync replicas have every acknowledged record, so omit the call")
+
+    def stats(self) -> "Stats":
+        raise unsupported("stats()", "use store.groups(), topic.end_offsets() and the cluster's own metrics")
+
+    def partition_stats(self) -> "list[PartitionStats]":
+        raise unsupported("partition_stats()", "use topic.beginning_offsets() and topic.end_offsets()")
+
+    def ping(self) -> None:
+        self._topics.names()
+
+    # Groups
+
+    def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]:
+        cluster = self._cluster
+        known = self._refuse_unknown(group_ids)
+        names = group_ids or sorted(known)
+        if not names:
+            return []
+        found = cluster.ask("describing groups", "describe_consumer_groups", list(set(names)))
+        return [_info(cluster, self._topics, found[name]) for name in names]
+
+    def _refuse_unknown(self, group_ids: Sequence[str]) -> set[str]:
+        """Raise `GroupNotFoundError` unless these groups exist. Return all groups."""
+        known = self._cluster.retried(lambda seconds: _names(self._cluster, seconds))
+        for group_id in group_ids:
+            if group_id not in known:
+                raise group_not_found(group_id)
+        return known
+
+    def alter_offsets(self, group_id: str, offsets: Mapping[model.TopicPartition, int]) -> None:
+        """Set the committed offsets of a group without members; raises `GroupNotEmptyError`."""
+        if not offsets:
+            return
+        places = [TopicPartition(*place, offset) for place, offset in offsets.items()]
+        wanted = ConsumerGroupTopicPartitions(group_id, places)
+        what = f"altering offsets of group {group_id!r}"
+        try:
+            (found,) = self._cluster.ask(what, "alter_consumer_group_offsets", [wanted]).values()
+        except FencedMemberError as error:  # the number that Kafka has for it
+            raise GroupNotEmptyError(f"{self._cluster.name}: group {group_id!r} has members: end them first") from error
+        for place in found.topic_partitions:
+            if place.error is not None:
+                raise failure(
+                    place.error, f"{self._cluster.name}: {what}, topic {place.topic!r}, partition {place.partition}"
+                )
+
+    def delete_group(self, group_id: str) -> None:
+        """Delete a group; raises `GroupNotFoundError`, `GroupNotEmptyError`."""
+        self._refuse_unknown([group_id])
+        what, attempts = f"deleting group {group_id!r}", 0
+
+        def delete(seconds: float) -> None:
+            nonlocal attempts
+            attempts += 1
+            try:
+                self._cluster.ask_once(what, "delete_consumer_groups", [group_id], request_timeout=seconds)
+            except GroupNotFoundError:
+                if attempts == 1:  # otherwise an attempt that timed out may have deleted it
+                    raise
+
+        self._cluster.retried(delete)
+
+    def renew_members(self, member_ids: Collection[str]) -> None:
+        """The client library sends heartbeats from a thread that does not need the interpreter."""
+
+    def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
+        """The cluster removes them when their sessions time out."""
+
+    # Users
+
+    def users(self) -> list[str]:
+        return sorted(self._credentials())
+
+    def _credentials(self) -> dict[str, Any]:
+        admin = self._cluster.admin  # kept until the response arrives
+        future: Any = admin.describe_user_scram_credentials()
+        return dict(self._cluster.outcome(future, "listing users"))
+
+    def add_user(self, name: str, password: str) -> None:
+        for mechanism in SCRAM_MECHANISMS:  # Kafka accepts one change for each user in a request
+            info = kafka.ScramCredentialInfo(mechanism, ITERATIONS)
+            self._alter_user(name, kafka.UserScramCredentialUpsertion(name, info, password.encode()))
+        self._cluster.await_change(lambda: name in self._credentials(), f"user {name!r}")
+
+    def delete_user(self, name: str) -> None:
+        found = self._credentials().get(name)
+        if found is None:
+            raise ConfigError(f"there is no user {name!r} in {self._cluster.name}: store.users() lists the names")
+        for info in found.scram_credential_infos:
+            self._alter_user(name, kafka.UserScramCredentialDeletion(name, info.mechanism))
+        self._cluster.await_change(lambda: name not in self._credentials(), f"user {name!r}")
+
+    def _alter_user(self, name: str, change: object) -> None:
+        self._cluster.ask_once(f"changing user {name!r}", "alter_user_scram_credentials", [change])
+
+    # ACLs
+
+    def acls(self) -> list[Acl]:
+        anything: Any = (kafka.ResourceType.ANY, None, kafka.ResourcePatternType.ANY, None, None)
+        wanted = kafka.AclBindingFilter(*anything, kafka.AclOperation.ANY, kafka.AclPermissionType.ANY)  # type: ignore[call-arg]
+        admin = self._cluster.admin  # as above
+        found = [_acl(one) for one in self._cluster.outcome(admin.describe_acls(wanted), "listing ACLs")]
+        return sorted_acls(acl for acl in found if acl is not None)
+
+    def add_acls(self, acls: Sequence[Acl]) -> None:
+        if acls:
+            self._cluster.ask("adding ACLs", "create_acls", [kafka.AclBinding(*_fields(acl)) for acl in set(acls)])
+            self._cluster.await_change(lambda: set(acls) <= set(self.acls()), "the ACLs")
+
+    def delete_acls(self, acls: Sequence[Acl]) -> None:
+        if acls:
+            wanted = [kafka.AclBindingFilter(*_fields(acl)) for acl in set(acls)]
+            self._cluster.ask("deleting ACLs", "delete_acls", wanted)
+            self._cluster.await_change(lambda: set(acls).isdisjoint(self.acls()), "the ACLs")
+
+    def clear_acls(self) -> None:
+        raise unsupported("clear_acls()", "its broker configuration decides whether ACLs apply; use delete_acls()")
+
+
+def _fields(acl: Acl) -> tuple[Any, ...]:
+    """Return an ACL as the arguments of confluent-kafka's bindings and filters."""
+    if acl.operation not in kafka.AclOperation.__members__:
+        raise unsupported(f"{acl.operation} in its client library", "use kafka-acls.sh for this ACL")
+    return (
+        RESOURCE_TYPES[acl.resource_type], acl.resource_name, kafka.ResourcePatternType[acl.pattern_type],
+        acl.principal, acl.host, kafka.AclOperation[acl.operation], kafka.AclPermissionType[acl.permission],
+    )  # fmt: skip
+
+
+def _acl(binding: Any) -> Acl | None:
+    """Return a binding as an ACL, or None if it is for a resource or an operation that `Acl` cannot name."""
+    kinds: list[Any] = [name for name, kind in RESOURCE_TYPES.items() if kind == binding.restype]
+    if not kinds or binding.operation.name not in get_args(model.AclOperation):
+        return None
+    return Acl(
+        binding.principal, binding.operation.name, kinds[0], binding.name, binding.resource_pattern_type.name,
+        binding.host, binding.permission_type.name,
+    )  # fmt: skip
+
+
+def _names(cluster: Cluster, seconds: float) -> set[str]:
+    """The groups of all brokers. If one does not answer, some may be missing: that is an error."""
+    listed: Any = cluster.outcome(cluster.admin.list_consumer_groups(request_timeout=seconds), "listing groups")
+    if listed.errors:
+        raise failure(listed.errors[0], f"{cluster.name}: listing groups")
+    return {one.group_id for one in listed.valid}
+
+
+def _info(cluster: Cluster, topics: Topics, group: Any) -> GroupInfo:
+    members = tuple(_member(one) for one in group.members)
+    owners = {tuple(place): one.member_id for one in members for place in one.partitions}
+    asked = [ConsumerGroupTopicPartitions(group.group_id)]
+    (found,) = cluster.ask(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", asked).values()
+    offsets = {(one.topic, one.partition): one for one in found.topic_partitions if one.offset >= 0}
+    partitions = []
+    for name in sorted({place[0] for place in (*owners, *offsets)}):
+        partitions += _partitions(topics, name, owners, offsets)
+    state, kind = group.state.name.capitalize(), group.type.name.capitalize()
+    return GroupInfo(
+        group.group_id, state, NO_EPOCH, group.partition_assignor, members, tuple(partitions),
+        "Consumer" if kind == "Consumer" else "Classic",
+    )  # fmt: skip
+
+
+def _member(member: Any) -> GroupMember:
+    places = tuple(sorted(model.TopicPartition(one.topic, one.partition) for one in member.assignment.topic_partitions))
+    return GroupMember(
+        member.member_id, member.client_id, member.host, member.group_instance_id, NO_EPOCH, places, places
+    )
+
+
+def _partitions(topics: Topics, name: str, owners: dict[Any, str], offsets: dict[Place, Any]) -> list[GroupPartition]:
+    """A topic's partitions; none if it was deleted."""
+    try:
+        topic = topics.get(name)
+    except UnknownTopicError:
+        return []
+    found = []
+    for number, (start, end) in topics.stable_bounds(topic, range(topic.partition_count)).items():
+        commit = offsets.get((name, number))
+        at, metadata = (None, "") if commit is None else (commit.offset, commit.metadata or "")
+        lag = None if at is None else max(0, end - at)
+        found.append(GroupPartition(name, number, owners.get((name, number)), at, end, lag, None, start, metadata))
+    return found

@@ -1,0 +1,209 @@
+"""The topics of any Kafka cluster, through its admin API.
+
+A topic's state is a `TopicState` like a store's, so records and settings are validated in the same way. Its `epoch` is
+the time of the lookup, in seconds.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCollection, TopicPartition
+from confluent_kafka.admin import (
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewPartitions,
+    NewTopic,
+    OffsetSpec,
+    ResourceType,
+)
+
+from kafkalite import config
+from kafkalite.backend import Progress
+from kafkalite.config import SETTINGS
+from kafkalite.errors import ConfigError, KafkaTimeoutError, StorePermissionError, UnknownTopicError
+from kafkalite.model import INTERNAL_TOPICS
+from kafkalite.remote.cluster import CALL_SECONDS, Cluster, topic_id_of
+from kafkalite.remote.failure import failure, unsupported
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.system import clock
+
+METADATA_SECONDS: Final = 300
+"""The age at which a producer looks for new partitions of a topic: Kafka's `metadata.max.age.ms`."""
+
+
+class KafkaTopics:
+    """The `Topics` of a Kafka cluster."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def names(self) -> list[str]:
+        """All topics but Kafka's internal ones, sorted."""
+        try:
+            found = self._cluster.admin.list_topics(timeout=CALL_SECONDS).topics
+        except KafkaException as error:
+            raise failure(error, f"{self._cluster.name}: listing topics") from error
+        return sorted(found.keys() - set(INTERNAL_TOPICS))
+
+    def get(self, name: str) -> TopicState:
+        """A topic's current state; raises `UnknownTopicError`."""
+        resource = ConfigResource(ResourceType.TOPIC, name)
+        try:
+            found = self._cluster.ask(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
+        except UnknownTopicError as error:
+            raise UnknownTopicError(
+                f"there is no topic {name!r} in {self._cluster.name}: create it with store.topic({name!r})"
+            ) from error
+        try:
+            (entries,) = self._cluster.ask(f"settings of topic {name!r}", "describe_configs", [resource]).values()
+        except StorePermissionError:  # this user may write and read all the same
+            entries = {}
+        value = {
+            "id": topic_id_of(found),
+            "created_ms": 0,
+            "logs": [[0, len(found.partitions)]],
+            "settings": _known_settings({entry.name: entry.value for entry in entries.values()}),
+        }
+        return TopicState(name, value, int(clock.monotonic()))
+
+    def current(self, topic: TopicState) -> TopicState:
+        """Update a topic's state; raises `UnknownTopicError`, also for another topic of that name, as a store does."""
+        now = self.get(topic.name)
+        if now.topic_id != topic.topic_id:
+            raise UnknownTopicError(
+                f"topic {topic.name!r} was deleted and created anew: get it again with store.topic()"
+            )
+        topic.extents, topic.log_ids, topic.epoch = now.extents, now.log_ids, now.epoch
+        topic.settings, topic.is_compacted = now.settings, now.is_compacted
+        return topic
+
+    def recent(self, topic: TopicState) -> TopicState:
+        return self.current(topic) if clock.monotonic() - topic.epoch > METADATA_SECONDS else topic
+
+    def validate(self, settings: Mapping[str, Any]) -> None:
+        if settings.get("key_index"):
+            raise unsupported("key_index=", "use topic.items(), or keep the topic in a kafkalite store or server")
+
+    def repartition(self, topic: TopicState, partitions: int, progress: Progress | None) -> None:
+        raise unsupported("repartition()", "create a topic with more partitions, and copy the records into it")
+
+    def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
+        """Create a topic, or return the one that another program has just created.
+
+        As in a store it has one partition, and keeps its records for ever, unless the caller says otherwise.
+        """
+        written = _written({"retention_ms": SETTINGS["topic"]["retention_ms"].default} | dict(settings))
+        new = NewTopic(name, num_partitions=partitions or 1, replication_factor=-1, config=written)
+        admin = self._cluster.admin  # held until the answer is there
+        (answer,) = admin.create_topics([new]).values()
+        error = answer.exception(CALL_SECONDS)
+        if error is not None and _code(error) != KafkaError.TOPIC_ALREADY_EXISTS:
+            self._cluster.outcome(answer, f"creating topic {name!r}")
+        return self._cluster.until(lambda: self.get(name), UnknownTopicError)
+
+    def choose_partitions(self, topic: TopicState, partitions: int) -> None:
+        """Do nothing: a cluster's topic has its partitions when it is created."""
+
+    def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
+        """Change settings, and raise the number of partitions; raises as an engine's."""
+        if partitions is not None:
+            self._cluster.outcomes(
+                self._cluster.admin.create_partitions([NewPartitions(topic.name, partitions)]),
+                f"altering {topic.name!r}",
+            )
+        if _written(settings):
+            entries = [
+                ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+                for name, value in _written(settings).items()
+            ]
+            resource = ConfigResource(ResourceType.TOPIC, topic.name, incremental_configs=entries)
+            self._cluster.outcomes(
+                self._cluster.admin.incremental_alter_configs([resource]), f"altering topic {topic.name!r}"
+            )
+        wanted = partitions or 0
+
+        def altered() -> None:
+            now = self.current(topic)
+            if now.partition_count < wanted or any(now.settings[name] != value for name, value in settings.items()):
+                raise KafkaTimeoutError(
+                    f"{self._cluster.name}: topic {topic.name!r} does not show its new settings yet"
+                )
+
+        self._cluster.until(altered, KafkaTimeoutError)
+
+    def delete(self, name: str) -> None:
+        """Delete a topic; raises `UnknownTopicError`."""
+        self._cluster.outcomes(self._cluster.admin.delete_topics([name]), f"deleting topic {name!r}")
+
+        def gone() -> None:
+            if name in self.names():
+                raise KafkaTimeoutError(f"{self._cluster.name}: topic {name!r} is still there")
+
+        self._cluster.until(gone, KafkaTimeoutError)
+
+    def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
+        """Remove the records before an offset, by partition."""
+        places = [TopicPartition(topic.name, partition, offset) for partition, offset in before.items()]
+        self._cluster.outcomes(self._cluster.admin.delete_records(places), f"deleting records of topic {topic.name!r}")
+
+    def _offsets(
+        self,
+        topic: TopicState,
+        partitions: Iterable[int],
+        wanted: OffsetSpec,
+        isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
+    ) -> dict[int, int]:
+        asked = {TopicPartition(topic.name, topic.log_id(number)): wanted for number in partitions}
+        if not asked:
+            return {}
+        what = f"offsets of topic {topic.name!r}"
+        found = self._cluster.ask(what, "list_offsets", asked, isolation_level=isolation)
+        return {place.partition: one.offset for place, one in found.items()}
+
+    def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
+        return self._bounds(topic, partitions, IsolationLevel.READ_UNCOMMITTED)
+
+    def stable_bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
+        return self._bounds(topic, partitions, IsolationLevel.READ_COMMITTED)
+
+    def _bounds(
+        self, topic: TopicState, partitions: Sequence[int], level: IsolationLevel
+    ) -> dict[int, tuple[int, int]]:
+        ends = self._offsets(topic, partitions, OffsetSpec.latest(), level)
+        starts = self._offsets(topic, partitions, OffsetSpec.earliest())
+        return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
+
+    def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
+        """For each partition the offset of the first record since then; its end when there is none."""
+        ends = self._offsets(topic, partitions, OffsetSpec.latest())
+        found = self._offsets(topic, partitions, OffsetSpec.for_timestamp(max(0, timestamp_ms)))
+        return {number: offset if offset >= 0 else ends[number] for number, offset in found.items()}
+
+
+def _code(error: BaseException) -> int | None:
+    return error.args[0].code() if isinstance(error, KafkaException) else None
+
+
+def _written(settings: Mapping[str, Any]) -> dict[str, str]:
+    """Settings of a topic as the cluster takes them."""
+    return {name.replace("_", "."): config.as_text(value) for name, value in settings.items() if name != "key_index"}
+
+
+def _known_settings(entries: Mapping[str, str | None]) -> dict[str, Any]:
+    """A cluster's settings of a topic, those that a store has too. A codec that no store has stays text."""
+    found: dict[str, Any] = {}
+    for name, row in SETTINGS["topic"].items():
+        text = entries.get(dotted := name.replace("_", "."))
+        if text is None:
+            continue
+        try:
+            found[name] = row.check(config.from_text(dotted, text))
+        except ConfigError:
+            found[name] = text
+            if row.type is int:  # a store has narrower limits
+                least, greatest = row.valid
+                found[name] = min(max(int(text), least), greatest)
+    if found.get("cleanup_policy") == "":  # Kafka's word for keeping everything
+        found |= {"cleanup_policy": "delete", "retention_ms": -1, "retention_bytes": -1}
+    return found
