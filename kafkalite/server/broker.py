@@ -12,6 +12,7 @@ from kafkalite.errors import ConfigError
 from kafkalite.formats.schemas.apis.api_versions import ApiVersion
 from kafkalite.server.authorizer import Authorizer
 from kafkalite.server.brokers import Cluster
+from kafkalite.server.commits import Commits
 from kafkalite.server.coordinator import Coordinator
 from kafkalite.server.error_code import NOT_COORDINATOR, RefusalError
 from kafkalite.server.leader_epoch import NOT_LEADING
@@ -42,6 +43,7 @@ class Broker:
         self.logs = PartitionLogs(self.engine, None if cluster is None else cluster.on_damage)
         self.transactions = self.logs.transactions
         self.produce_queue = BatchQueue(self.logs.append_requests, self.threads, APPENDS)
+        self.commit_queue = BatchQueue(Commits(self.engine).apply, self.threads, APPENDS)
         is_leading = cluster is None or cluster.is_leading
         self.coordinator = Coordinator(self.engine, self.threads, settings, self.transactions, is_leading=is_leading)
         self.share_groups = ShareGroups(self.engine, self.threads, self.logs, settings)

@@ -376,7 +376,7 @@ def _outcome(call: Callable[..., T], *arguments: object) -> T | KafkaliteError:
 
 def check_all(batches: Sequence[Produced]) -> list[Produced]:
     """Check the records of one request's batches. This is the costly part of an append, and any thread can do it."""
-    budget = _budget(sum(len(one.batch) for one in batches))
+    budget = request_budget(sum(len(one.batch) for one in batches))
     return [one._replace(checked=_outcome(_check, one, budget)) for one in batches]
 
 
@@ -387,7 +387,8 @@ def check_quickly(batches: Sequence[Produced]) -> list[Produced] | None:
     return None if any(isinstance(one.checked, RecordTooLargeError) for one in found) else found
 
 
-def _budget(size: int) -> Budget:
+def request_budget(size: int) -> Budget:
+    """Return the work allowed for validating a request whose batches have `size` bytes."""
     return Budget(
         min(BASE_ENTRIES + ENTRIES_PER_BYTE * size, MAX_ENTRIES),
         min(BASE_DECOMPRESSED_BYTES + DECOMPRESSED_PER_BYTE * size, MAX_DECOMPRESSED_BYTES),
@@ -408,7 +409,7 @@ def _check(produced: Produced, budget: Budget, max_bytes: int = MAX_DECOMPRESSED
 
 
 def _seal(produced: Produced) -> SealedBatch:
-    topic, checked = produced.topic, produced.checked or _check(produced, _budget(len(produced.batch)))
+    topic, checked = produced.topic, produced.checked or _check(produced, request_budget(len(produced.batch)))
     if isinstance(checked, KafkaliteError):
         raise checked
     sealed, (have_keys, max_timestamp) = checked

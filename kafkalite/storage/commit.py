@@ -364,7 +364,7 @@ class Committer:
                     if isinstance(operation, Relocation):
                         add = self._add_copies
                 if operation.is_moved:
-                    operation.appends = [part for append in operation.appends for part in _moved(append)]
+                    operation.appends = [part for append in operation.appends for part in moved(append)]
                 size = frame.HEADER_SIZE  # of an END frame
                 for append in operation.appends:
                     size += frame.MOST_OVERHEAD + len(append[1][3])
@@ -542,7 +542,7 @@ def _end_of(transaction: lmdb.Transaction, log_id: int, topic: TopicState | None
     return index.log_end(transaction, log_id)
 
 
-def _moved(append: Append) -> list[Append]:
+def moved(append: Append) -> list[Append]:
     """Split a batch for a log that its topic no longer has into batches for the topic's present logs."""
     log_id, batch, topic, expected = append
     if topic is None or topic.has_log(log_id):

@@ -80,6 +80,10 @@ class Snapshot:
         rows = index.rows(self.lmdb_transaction, index.LOG_KEY.pack(index.PRODUCER, log_id))
         return {index.PRODUCER_KEY.unpack(key)[2]: ProducerState.decode(value) for key, value in rows}
 
+    def producer(self, log_id: int, producer_id: int) -> ProducerState | None:
+        """The state of one idempotent producer in a log; None if the log has no recent batch of it."""
+        return index.producer_state(self.lmdb_transaction, log_id, producer_id)
+
     # The key index
 
     def key_offset(self, log_id: int, key: bytes) -> int:

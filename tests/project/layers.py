@@ -126,6 +126,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "socket": {
         "system.wakeup": "processes wake each other with datagrams",
+        "remote.connection": "sends the extension APIs",
         "server": "clients connect to it",
         "replication": "hosts connect to each other",
         "console": "browsers connect to it",

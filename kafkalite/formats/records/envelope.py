@@ -179,6 +179,20 @@ def parse(batch: bytes | memoryview) -> Envelope:
     return envelope
 
 
+def with_producer(batch: SealedBatch, producer_id: int, producer_epoch: int, base_sequence: int) -> SealedBatch:
+    """Return the batch as one of this producer. The payload is not copied."""
+    attributes, last_delta, base_timestamp, max_timestamp, *_ = FIELDS.unpack(batch.fields)
+    return seal(
+        batch.payload, batch.count, base_timestamp, max_timestamp, attributes, last_delta,
+        producer_id, producer_epoch, base_sequence, magic=batch.magic,
+    )  # fmt: skip
+
+
+def to_bytes(batch: SealedBatch, base_offset: int = 0, leader_epoch: int = 0) -> bytes:
+    """Return the whole batch, as `verify` takes it."""
+    return b"".join((batch.prefix(base_offset, leader_epoch), batch.fields, batch.payload))
+
+
 def codec_of(batch: SealedBatch) -> int:
     """Kafka's number of the payload's compression."""
     return batch.fields[1] & CODEC_BITS

@@ -13,6 +13,7 @@ from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.apis import APIS
 from kafkalite.formats.schemas.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
 from kafkalite.formats.schemas.apis.add_partitions_to_txn import ADD_PARTITIONS_TO_TXN
+from kafkalite.formats.schemas.apis.commit import COMMIT
 from kafkalite.formats.schemas.apis.consumer_group_describe import CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest
 from kafkalite.formats.schemas.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
 from kafkalite.formats.schemas.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
@@ -116,6 +117,8 @@ def test_a_request_is_refused_without_its_rights_and_only_then(
     assert found & refusals or key in LEAVES_OUT
     assert found <= refusals | {0}
     store.add_acls(*(granted(operation, kind) for kind, operation in ENDPOINTS[key].rights.items()))
+    if api is COMMIT:  # for its expectation and its offset
+        store.add_acls(granted("READ", "TOPIC"))
     assert not codes(client.call(api, request, version)) & refusals
     store.clear_acls()
     assert not codes(client.call(api, request, version)) & refusals

@@ -162,6 +162,10 @@ COSTLIEST: Final = {
         "topics.partitions", lambda n: {"partition_index": n % MOST_PARTITIONS}, {"group_id": "s"}
     ),
     "DeleteShareGroupOffsets": Row("topics", lambda _: {}, {"group_id": "s"}),
+    "Commit": Row("commits.batches", lambda _: {}),
+    "Lookup": Row(fields={"record_key": bytes(2_000_000)}),
+    "Stats": Row(),
+    "Admin": Row("group_ids", lambda n: f"group-{n}", {"action": 6}),
 }
 BY_NAME: Final = {APIS[key].request.__name__.removesuffix("Request"): APIS[key] for key in ENDPOINTS}
 

@@ -21,6 +21,7 @@ from kio.serial import entity_reader, entity_writer
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.apis import APIS
 from kafkalite.formats.schemas.apis.api_versions import ApiVersionsResponse
+from kafkalite.formats.schemas.extension import FIRST_KEY
 from kafkalite.formats.schemas.fields import Array, Struct, fields_of
 from kafkalite.formats.schemas.message import decode, encode
 from tests.kit.messages import generated
@@ -32,7 +33,8 @@ KAFKA_PYTHON = {
 }
 
 
-MESSAGES = [pytest.param(api, kind, id=kind.__name__) for api in APIS.values() for kind in (api.request, api.response)]
+KAFKA_APIS = [api for api in APIS.values() if api.key < FIRST_KEY]
+MESSAGES = [pytest.param(api, kind, id=kind.__name__) for api in KAFKA_APIS for kind in (api.request, api.response)]
 every_message = pytest.mark.parametrize(("api", "kind"), MESSAGES)
 which_versions = pytest.mark.parametrize("which", ["few", pytest.param("all", marks=pytest.mark.full)])
 

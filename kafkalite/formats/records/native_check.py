@@ -1,0 +1,114 @@
+"""Validation of a native batch from the network. `native.decode` trusts the types in a payload; this does not."""
+
+from collections.abc import Sequence
+from itertools import chain, repeat
+from types import NoneType
+from typing import Any, Final, NamedTuple, NoReturn
+
+import msgpack
+
+from kafkalite.errors import InvalidRecordError, RecordTooLargeError
+from kafkalite.formats.records import compression, envelope
+from kafkalite.formats.records.envelope import HEADER_SIZE, LOG_APPEND_TIME, MAGIC_NATIVE, MAX_BATCH_RECORDS, Envelope
+from kafkalite.formats.records.kafka_v2 import Budget
+
+MAX_TIMESTAMP: Final = 2**63 - 1
+ITEMS_PER_ENTRY: Final = 4
+"""A record has up to four columns, and counts as one entry of a `Budget`."""
+_RAW: Final = {bytes, NoneType}
+
+
+class CheckedBatch(NamedTuple):
+    """A batch that every reader can decode, and what was derived from its records."""
+
+    envelope: Envelope
+    payload: memoryview
+    keys: Sequence[bytes | None]
+    max_timestamp: int
+    oversized: int
+    """The size of the largest record if that exceeds the limit, or else 0."""
+
+
+def check(batch: bytes | memoryview, max_record_bytes: int, budget: Budget) -> CheckedBatch:
+    """Validate a whole batch.
+
+    Raises:
+        CorruptRecordError: The bytes are damaged.
+        InvalidRecordError: A client may not send this batch.
+        RecordTooLargeError: The budget is used up.
+    """
+    header, payload = envelope.verify(batch), memoryview(batch)[HEADER_SIZE:]
+    if header.magic != MAGIC_NATIVE or header.attributes & ~LOG_APPEND_TIME not in (compression.NONE, compression.ZSTD):
+        _refuse(f"has magic {header.magic} and attributes {header.attributes:#x}")
+    if not 1 <= header.count == header.last_offset_delta + 1:
+        _refuse(f"has {header.count} records, numbered 0 to {header.last_offset_delta}")
+    data = _decompressed(header.codec, payload, budget)
+    values, keys, deltas, headers = _columns(data, header.count, budget)
+    pairs = _header_pairs(headers or ())
+    if not {*map(type, values), *map(type, keys or ()), *(type(value) for _, value in pairs)} <= _RAW:
+        _refuse("has keys, values or header values that are not bytes")
+    if not {*map(type, deltas or ())} <= {int}:
+        _refuse("has timestamps that are not integers")
+    first, last = (header.base_timestamp + bound(deltas or (0,)) for bound in (min, max))
+    if not 0 <= first <= last <= MAX_TIMESTAMP or header.base_timestamp < 0:
+        _refuse(f"has timestamps from {first} to {last}")
+    largest = 0
+    if len(data) > max_record_bytes:
+        largest = max(map(_record_size, values, keys or repeat(None), headers or repeat(None)))
+    return CheckedBatch(header, payload, keys or (None,), last, largest if largest > max_record_bytes else 0)
+
+
+def _decompressed(codec: int, payload: memoryview, budget: Budget) -> bytes | memoryview:
+    if not codec:
+        return payload
+    allowed, budget.decompressed_bytes = budget.decompressed_bytes, 0  # a failure may cost all of it
+    data = compression.decompress(codec, payload, allowed)
+    budget.decompressed_bytes = allowed - len(data)
+    return data
+
+
+def _columns(data: bytes | memoryview, count: int, budget: Budget) -> Sequence[Any]:
+    """Return values, keys, timestamp deltas and headers. Each has `count` items; all but the values may be None."""
+
+    def charge(array: tuple[Any, ...]) -> tuple[Any, ...]:
+        budget.entries -= 1 + len(array) // ITEMS_PER_ENTRY
+        if budget.entries < 0:
+            raise RecordTooLargeError("a request holds too many records and headers for its size: commit fewer at once")
+        return array
+
+    try:
+        unpacker = msgpack.Unpacker(max_buffer_size=len(data))
+        unpacker.feed(data)
+        unpacker.skip()  # without allocating, so that an array cannot announce items that it lacks
+        columns = msgpack.unpackb(
+            data, use_list=False, list_hook=charge, object_hook=lambda _: _refuse("has a map"),
+            ext_hook=lambda *_: _refuse("has an extension type"), max_array_len=MAX_BATCH_RECORDS, max_map_len=0,
+            max_ext_len=0,
+        )  # fmt: skip
+    except (RecordTooLargeError, InvalidRecordError):
+        raise
+    except (ValueError, msgpack.exceptions.UnpackException) as error:
+        _refuse(f"is not valid MessagePack ({type(error).__name__})")
+    match columns:
+        case (tuple(), _, _, _, None) if all(
+            one is None or (type(one) is tuple and len(one) == count) for one in columns
+        ):
+            return list(columns[:-1])
+    return _refuse(f"does not have columns of {count} records with consecutive offsets")
+
+
+def _header_pairs(headers: Sequence[Any]) -> list[tuple[str, Any]]:
+    if {*map(type, headers)} <= {tuple, NoneType}:
+        pairs = list(chain.from_iterable(filter(None, headers)))
+        if all(type(pair) is tuple and len(pair) == 2 and type(pair[0]) is str for pair in pairs):
+            return pairs
+    return _refuse("has headers that are not pairs of a name and a value")
+
+
+def _record_size(value: bytes | None, key: bytes | None, headers: Sequence[tuple[str, bytes | None]] | None) -> int:
+    size = len(value or b"") + len(key or b"")
+    return size + sum(len(name) + len(raw or b"") for name, raw in headers) if headers else size
+
+
+def _refuse(problem: str) -> NoReturn:
+    raise InvalidRecordError(f"a client sent a native batch that {problem}")

@@ -1,0 +1,140 @@
+"""Admin, an extension: the operations on topics, groups and the store that Kafka's admin APIs cannot express."""
+
+from collections.abc import Sequence
+from enum import IntEnum
+from typing import Final
+
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.extension import FIRST_KEY, Failure
+from kafkalite.formats.schemas.fields import NO_UUID, Boolean, Int8, Int32, Int64, String, Struct, Uuid
+
+MAX_ITEMS: Final = 10_000
+"""Settings, groups and offsets of one request."""
+
+
+class Action(IntEnum):
+    """What a request does. Actions on a topic return its new state."""
+
+    DESCRIBE_TOPIC = 0
+    """Without DESCRIBE_CONFIGS on the topic, returns only the settings that a client needs to append and read."""
+    DESCRIBE_TOPIC_SETTINGS = 1
+    """Returns all settings, or fails."""
+    CREATE_TOPIC = 2
+    CHOOSE_PARTITIONS = 3
+    ALTER_TOPIC = 4
+    REPARTITION = 5
+    DESCRIBE_GROUPS = 6
+    ALTER_OFFSETS = 7
+    DELETE_GROUP = 8
+    DESCRIBE_STORE = 9
+    ALTER_STORE = 10
+    FLUSH = 11
+    CLEAR_ACLS = 12
+
+
+class Setting(Struct):
+    """A setting by its name in Python, with its value as text."""
+
+    name: String
+    value: String
+
+
+class PartitionOffset(Struct):
+    """An offset of a partition."""
+
+    topic: String
+    partition: Int32
+    offset: Int64
+
+
+class AdminRequest(Struct):
+    """An action and its arguments. `name` is that of a topic, or of a group. A `topic_id` must be the topic's."""
+
+    action: Int8
+    name: String = ""
+    topic_id: Uuid = NO_UUID
+    partitions: Int32 = -1
+    settings: Sequence[Setting] = ()
+    group_ids: Sequence[String] = ()
+    offsets: Sequence[PartitionOffset] = ()
+
+
+class Extent(Struct):
+    """Consecutive log ids."""
+
+    first: Int64
+    count: Int32
+
+
+class Layout(Struct):
+    """The logs of a topic's partitions, in order."""
+
+    extents: Sequence[Extent]
+
+
+class TopicDescription(Struct):
+    """A topic's record in the catalog. `former` has the layouts before each repartition."""
+
+    topic_id: Uuid
+    created_ms: Int64
+    is_unchosen: Boolean
+    layout: Layout
+    former: Sequence[Layout]
+    base: Sequence[Int64]
+
+
+class PartitionName(Struct):
+    """A partition."""
+
+    topic: String
+    partition: Int32
+
+
+class MemberDescription(Struct):
+    """The fields of `GroupMember`."""
+
+    member_id: String
+    client_id: String
+    host: String
+    instance_id: String | None
+    epoch: Int32
+    partitions: Sequence[PartitionName]
+    target: Sequence[PartitionName]
+
+
+class PartitionProgress(Struct):
+    """The fields of `GroupPartition`, with -1 for None."""
+
+    topic: String
+    partition: Int32
+    owner: String | None
+    committed: Int64
+    end: Int64
+    lag: Int64
+    in_flight: Int64
+    start: Int64
+
+
+class GroupDescription(Struct):
+    """The fields of `GroupInfo`."""
+
+    group_id: String
+    state: String
+    epoch: Int32
+    assignor: String
+    members: Sequence[MemberDescription]
+    partitions: Sequence[PartitionProgress]
+    type: String
+
+
+class AdminResponse(Struct):
+    """What the action returns. `settings` are the topic's or the store's."""
+
+    throttle_time_ms: Int32 = 0
+    failure: Failure | None = None
+    topic: TopicDescription | None = None
+    settings: Sequence[Setting] = ()
+    groups: Sequence[GroupDescription] = ()
+
+
+ADMIN = Api(FIRST_KEY + 3, AdminRequest, AdminResponse, first=0, last=0, flexible=0)

@@ -1,0 +1,41 @@
+"""Stats, an extension: the statistics of a store, as `Store.stats` returns them."""
+
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.extension import FIRST_KEY, Failure
+from kafkalite.formats.schemas.fields import Boolean, Float64, Int8, Int32, Int64, Struct
+
+
+class StatsRequest(Struct):
+    """A request that has no arguments yet."""
+
+    reserved: Int8 = 0
+
+
+class StoreStats(Struct):
+    """The fields of the public `Stats`."""
+
+    topics: Int64
+    partitions: Int64
+    segments: Int64
+    journal_bytes: Int64
+    index_bytes: Int64
+    era: Int64
+    unpublished_bytes: Int64
+    commits: Int64
+    batches: Int64
+    records: Int64
+    appended_bytes: Int64
+    flushes: Int64
+    flush_seconds: Float64
+    is_cleaning: Boolean
+
+
+class StatsResponse(Struct):
+    """The statistics, or a failure."""
+
+    throttle_time_ms: Int32 = 0
+    failure: Failure | None = None
+    stats: StoreStats | None = None
+
+
+STATS = Api(FIRST_KEY + 2, StatsRequest, StatsResponse, first=0, last=0, flexible=0)

@@ -1,0 +1,332 @@
+"""The `Writer` for kafkalite servers, on the Commit API (`formats.schemas.apis.commit`).
+
+Each commit borrows a producer id, with that id's next epoch, and keeps both until its outcome is known. So an id has
+one commit in flight, and the server's receipt for that commit is never displaced. The id of a commit whose outcome
+stays unknown is never used for another one.
+"""
+
+import contextlib
+import weakref
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from kafkalite.backend import Commit, GroupOffsets, MemberOffsets
+from kafkalite.errors import (
+    ConfigError,
+    FencedMemberError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    NotEnoughReplicasError,
+    NotLeaderError,
+    OffsetConflictError,
+    OutcomeUnknownError,
+    RecordTooLargeError,
+    UnknownPartitionError,
+)
+from kafkalite.formats.records import compression, envelope
+from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.formats.schemas.apis.commit import (
+    COMMIT,
+    MAX_COMMITS,
+    MAX_ITEMS,
+    NO_OFFSET,
+    CommitBatch,
+    CommitData,
+    CommitGroup,
+    CommitOffset,
+    CommitRequest,
+    CommitResult,
+    KeyExpectation,
+    Status,
+    TransactionalClaim,
+)
+from kafkalite.formats.schemas.encoder import MAX_STRING_SIZE
+from kafkalite.formats.schemas.extension import error_of
+from kafkalite.formats.schemas.message import encode
+from kafkalite.remote import extensions
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, Leader, Retries
+from kafkalite.storage.commit import Append, moved, new_producer_id
+from kafkalite.system import disk
+from kafkalite.system.clock import Deadline
+
+MAX_EPOCH: Final = 2**15 - 1
+MAX_OFFSET: Final = 2**63 - 1
+REQUEST_OVERHEAD: Final = 512
+"""Bytes reserved for a request's header."""
+TARGET_REQUEST_BYTES: Final = 16 * 1024 * 1024
+"""Several commits share a request up to this size."""
+
+
+class _Flight:
+    """A commit whose outcome is not known yet, as it is sent."""
+
+    def __init__(self, data: CommitData) -> None:
+        self.data = data
+        self.size = sum(map(len, encode(data, 0, is_flexible=True)))
+        offsets = sum(len(group.offsets) for group in data.groups)
+        self.items = 1 + len(data.batches) + len(data.expectations) + len(data.groups) + offsets
+        self.leader_epoch = -1
+        """The latest leader that may have stored it. An earlier one cannot know the outcome."""
+        self.pid = disk.process_id()
+
+
+class _Claim(Commit):
+    """A commit that claims the transactional id."""
+
+    granted: TransactionalClaim | None = None
+
+
+class CommitWriter:
+    """Commits to a kafkalite server; see `backend.Writer`. `settings` are a producer's."""
+
+    def __init__(self, connection: Connection, settings: Mapping[str, Any]) -> None:
+        self._connection = connection
+        self.codec: int = compression.CODECS[settings["compression_type"]]
+        self._transactional_id: str | None = settings["transactional_id"]
+        self._claims: dict[int, TransactionalClaim] = {}
+        self._free: dict[int, list[tuple[int, int]]] = {}
+        """Producer ids with their next epochs. Like `_claims` by process id: a forked child needs its own."""
+        self._flights: weakref.WeakKeyDictionary[Commit, _Flight] = weakref.WeakKeyDictionary()
+
+    def max_commit_bytes(self) -> int:
+        """Return the maximum size of one commit. This blocks only if no request has been sent yet."""
+        retries = Retries(self._connection, DEFAULT_TIMEOUT)
+        while (leader := self._connection.leader) is None:
+            with retries, self._connection.link(retries.deadline):
+                continue
+            retries.wait()
+        return min(leader.max_commit_bytes, leader.max_request_bytes - REQUEST_OVERHEAD)
+
+    def validate(self, timestamps_ms: Collection[int], headers: Iterable[HeaderTuple], is_conditional: bool) -> None:
+        """Accept everything: the server stores whatever a local store does."""
+
+    def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
+        """Commit in order, and retry until each outcome is known or `timeout` seconds have passed."""
+        self._run(commits, timeout, None)
+
+    def claim(self, timeout: float) -> None:
+        """Claim the transactional id, if there is one and this process has not claimed it yet."""
+        pid = disk.process_id()
+        if self._transactional_id is None or pid in self._claims:
+            return
+        commit = _Claim()
+        self._run([commit], timeout, TransactionalClaim(transactional_id=self._transactional_id))
+        if commit.error is not None:
+            raise commit.error
+        if commit.granted is not None:
+            self._claims[pid] = commit.granted
+
+    def check_offsets(self, offsets: GroupOffsets) -> None:
+        """Raise what a commit of these offsets would raise now."""
+        data = CommitData(producer_id=0, producer_epoch=0, validate_only=True, groups=[_group(offsets)])
+        for result in self._connection.call(COMMIT, CommitRequest(commits=[data])).results:
+            if result.failure is not None:
+                raise error_of(result.failure)
+
+    def commit_transaction(self, commit: Commit, timeout: float) -> None:
+        """Commit a transaction, under the transactional id if there is one."""
+        self.claim(timeout)
+        self._run([commit], timeout, self._claims.get(disk.process_id()))
+        if commit.error is not None:
+            raise commit.error
+
+    def close(self) -> None:
+        """Do nothing: the connection belongs to the store."""
+
+    def _run(self, commits: Sequence[Commit], timeout: float | None, claim: TransactionalClaim | None) -> None:
+        retries = Retries(self._connection, timeout)
+        try:
+            while pending := [one for one in commits if not one.is_done]:
+                with retries:
+                    retries.error = self._send(pending, claim, retries.deadline)
+                if retries.error is not None:
+                    try:
+                        retries.wait()
+                    except KafkaTimeoutError:
+                        if isinstance(retries.error, NotEnoughReplicasError):
+                            raise retries.error from None
+                        raise
+        except BaseException as error:
+            flights = filter(None, map(self._flights.get, commits))
+            if not any(one.data.attempt for one in flights) and not any(
+                one.is_done and not one.error for one in commits
+            ):
+                raise
+            if not isinstance(error, KafkaliteError):
+                raise error from self._unknown("the call was interrupted")
+            raise self._unknown(error) from error
+
+    def _send(
+        self, pending: Sequence[Commit], claim: TransactionalClaim | None, deadline: Deadline
+    ) -> KafkaliteError | None:
+        """Send one request with the first commits. Return an error if some must be sent again after a backoff."""
+        with self._connection.link(deadline) as link:
+            chosen = list(self._fitting(pending, claim, link.leader))
+            if not chosen:
+                return None
+            if any(flight.leader_epoch > link.leader.epoch for _, flight in chosen):
+                raise NotLeaderError(f"the broker at {link.address} has been deposed")
+            request = CommitRequest(commits=[CommitData(**vars(flight.data)) for _, flight in chosen])
+            for _, flight in chosen:  # in doubt until the response says otherwise
+                flight.data.attempt += 1
+                flight.leader_epoch = link.leader.epoch
+            response = link.call(COMMIT, request, deadline)
+            if response.failure is not None:
+                for _, flight in chosen:
+                    flight.data.attempt -= 1
+                raise error_of(response.failure)
+            if len(response.results) != len(chosen):
+                raise ConnectionError(f"the broker returned {len(response.results)} results for {len(chosen)} commits")
+            errors = [self._settle(*one, result) for one, result in zip(chosen, response.results, strict=True)]
+            for error in errors:
+                if isinstance(error, NotLeaderError):
+                    raise error
+        self._reroute([(commit, error) for (commit, _), error in zip(chosen, errors, strict=True)])
+        return next((error for error in errors if error is not None and not _is_stale(error)), None)
+
+    def _fitting(
+        self, pending: Sequence[Commit], claim: TransactionalClaim | None, leader: Leader
+    ) -> Iterator[tuple[Commit, _Flight]]:
+        """Yield the first commits that fit into one request. Those that can never be sent fail."""
+        limit = leader.max_request_bytes - REQUEST_OVERHEAD
+        size = items = 0
+        for commit in pending[:MAX_COMMITS]:
+            try:
+                flight = self._flight(commit, claim)
+            except KafkaliteError as error:
+                commit.error, commit.is_done = error, True
+                continue
+            if flight.size > limit or flight.items > MAX_ITEMS:
+                self._fail(commit, flight, RecordTooLargeError(
+                    f"a commit of {flight.size} bytes, with {flight.items} batches and offsets, exceeds the server's "
+                    f"socket_request_max_bytes={leader.max_request_bytes} or its limit of {MAX_ITEMS} items: split it"
+                ))  # fmt: skip
+                continue
+            if size and (size + flight.size > min(limit, TARGET_REQUEST_BYTES) or items + flight.items > MAX_ITEMS):
+                return
+            size, items = size + flight.size, items + flight.items
+            yield commit, flight
+
+    def _flight(self, commit: Commit, claim: TransactionalClaim | None) -> _Flight:
+        flight = self._flights.get(commit)
+        if flight is not None:
+            return flight
+        if any(one.topic is not None and not one.topic.has_log(one.log_id) for one in commit.appends):
+            commit.appends, commit.is_moved = [part for one in commit.appends for part in moved(one)], True
+        groups = [_group(one) for one in commit.group_offsets]
+        if commit.member_offsets is not None and commit.member_offsets.offsets:
+            groups.append(_member_group(commit.member_offsets))
+        expectations = [
+            KeyExpectation(
+                name=topic.name, topic_id=topic.topic_id, log_id=log_id, record_key=key, offset=min(offset, MAX_OFFSET)
+            )
+            for topic, log_id, key, offset in commit.expectations
+        ]
+        try:
+            producer_id, epoch = self._free.setdefault(disk.process_id(), []).pop()
+        except IndexError:
+            producer_id, epoch = new_producer_id(), 0
+        data = CommitData(
+            producer_id=producer_id, producer_epoch=epoch, batches=[_batch(one) for one in commit.appends],
+            expectations=expectations, groups=groups, claim=claim,
+        )  # fmt: skip
+        flight = self._flights[commit] = _Flight(data)
+        return flight
+
+    def _settle(self, commit: Commit, flight: _Flight, result: CommitResult) -> KafkaliteError | None:
+        """Record an attempt's result. Return its error if the commit is still pending."""
+        if result.failure is None:
+            commit.offsets = result.base_offsets
+            commit.appends = [
+                one
+                if stamp in (-1, one.batch.max_timestamp)
+                else one._replace(batch=one.batch._replace(max_timestamp=stamp))
+                for one, stamp in zip(commit.appends, result.timestamps_ms, strict=True)
+            ]
+            if isinstance(commit, _Claim):
+                commit.granted = result.claim
+            commit.error, commit.is_done = None, True
+            self._release(commit, flight)
+            return None
+        error = error_of(result.failure)
+        if result.status == Status.UNKNOWN:
+            return error if isinstance(error, NotLeaderError) else self._unknown(error)
+        flight.data.attempt = 0 if result.status == Status.REFUSED else flight.data.attempt - 1
+        if isinstance(error, NotLeaderError | NotEnoughReplicasError) or (error.retriable and flight.data.attempt):
+            return error
+        if _is_stale(error) and not flight.data.attempt:
+            self._release(commit, flight)
+            return error
+        self._fail(commit, flight, error)
+        return None
+
+    def _reroute(self, outcomes: Sequence[tuple[Commit, KafkaliteError | None]]) -> None:
+        """Refresh topics whose layout may have changed. A stale commit stays pending only if it can be rerouted."""
+        suspects = [
+            commit
+            for commit, error in outcomes
+            if _is_stale(error) or (isinstance(commit.error, OffsetConflictError) and commit.error.actual < 0)
+        ]
+        for topic in {one.topic for commit in suspects for one in commit.appends if one.topic is not None}:
+            with contextlib.suppress(KafkaliteError):
+                extensions.refresh(self._connection, topic)
+        for commit, error in outcomes:
+            if _is_stale(error) and all(one.topic is None or one.topic.has_log(one.log_id) for one in commit.appends):
+                commit.error, commit.is_done = error, True
+
+    def _fail(self, commit: Commit, flight: _Flight, error: KafkaliteError) -> None:
+        commit.error, commit.is_done = self._unknown(error) if flight.data.attempt else error, True
+        if not flight.data.attempt:
+            self._release(commit, flight)
+
+    def _release(self, commit: Commit, flight: _Flight) -> None:
+        del self._flights[commit]
+        if flight.data.producer_epoch < MAX_EPOCH:
+            self._free.setdefault(flight.pid, []).append((flight.data.producer_id, flight.data.producer_epoch + 1))
+
+    def _unknown(self, reason: object) -> OutcomeUnknownError:
+        return OutcomeUnknownError(
+            f"it is unknown whether {self._connection.bootstrap} stored the commit ({reason}): read the topic before "
+            "you send the records again"
+        )
+
+
+def _is_stale(error: KafkaliteError | None) -> bool:
+    return isinstance(error, UnknownPartitionError)
+
+
+def _batch(append: Append) -> CommitBatch:
+    log_id, batch, topic, expected = append
+    assert topic is not None, "a client appends only to topics"
+    if expected is not None and not 0 <= expected <= MAX_OFFSET:
+        expected = MAX_OFFSET  # no partition ends there, so the commit still conflicts
+    return CommitBatch(
+        name=topic.name, topic_id=topic.topic_id, log_id=log_id, partition_count=topic.partition_count,
+        expected_end_offset=NO_OFFSET if expected is None else expected, records=envelope.to_bytes(batch),
+    )  # fmt: skip
+
+
+def _group(sent: GroupOffsets) -> CommitGroup:
+    if any(len(text.encode(errors="replace")) > MAX_STRING_SIZE for text in sent.metadata.values()):
+        raise ConfigError(f"the metadata of an offset is too long: use at most {MAX_STRING_SIZE} bytes")
+    offsets = [
+        CommitOffset(
+            name=place.topic, topic_id=sent.topics[place.topic].topic_id, partition=place.partition, offset=offset,
+            metadata=sent.metadata.get(place, ""),
+        )
+        for place, offset in sent.offsets.items()
+    ]  # fmt: skip
+    group_id, member_id, epoch = sent.group
+    return CommitGroup(group_id=group_id, member_id=member_id, member_epoch=epoch, offsets=offsets)
+
+
+def _member_group(own: MemberOffsets) -> CommitGroup:
+    member, offsets = own.member, []
+    for key, offset in own.offsets.items():
+        if key not in member.owned:
+            raise FencedMemberError(
+                f"a partition of group {member.group_id!r} is no longer this member's: nothing was committed"
+            )
+        topic, partition = member.owned[key]
+        offsets.append(CommitOffset(name=topic.name, topic_id=topic.topic_id, partition=partition, offset=offset))
+    return CommitGroup(group_id=member.group_id, member_id=member.member_id, is_owner=True, offsets=offsets)

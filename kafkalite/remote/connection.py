@@ -1,0 +1,372 @@
+"""A blocking connection to a cluster's leader, for the requests that confluent-kafka cannot send.
+
+One broker of a kafkalite cluster leads all partitions, and Metadata names it as the controller, so nothing is routed.
+A `Link` is one socket with one request in flight. A `Connection` keeps idle links, so that threads do not wait for each
+other. It holds no lock, and a forked child opens its own links.
+"""
+
+import contextlib
+import select
+import socket
+import ssl
+from collections.abc import Iterator, Mapping
+from itertools import count
+from struct import Struct as Layout
+from typing import Any, Final, NamedTuple
+
+from kafkalite.errors import (
+    AuthenticationError,
+    ClosedError,
+    ConfigError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    NotLeaderError,
+    OutcomeUnknownError,
+    UnsupportedError,
+)
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.formats.schemas.apis.commit import COMMIT, CommitRequest
+from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
+from kafkalite.formats.schemas.apis.sasl_authenticate import SASL_AUTHENTICATE, SaslAuthenticateRequest
+from kafkalite.formats.schemas.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
+from kafkalite.formats.schemas.extension import error_of
+from kafkalite.formats.schemas.fields import Struct
+from kafkalite.formats.schemas.message import decode, encode
+from kafkalite.formats.schemas.request_header import RequestHeader
+from kafkalite.remote import sasl
+from kafkalite.system import clock, disk
+from kafkalite.system.clock import Deadline
+
+Address = tuple[str, int]
+
+DEFAULT_TIMEOUT: Final = 60.0
+"""Seconds that a call may take: Kafka's `default.api.timeout.ms`."""
+MIN_TIMEOUT: Final = 1.0
+"""Seconds that even a call with a timeout of 0 gets: it needs a round trip."""
+SETUP_TIMEOUT: Final = 5.0
+"""Seconds for connecting to one broker and authenticating, before the next one is tried."""
+SILENCE_TIMEOUT: Final = 15.0
+"""Seconds without a byte before a broker counts as failed. A quota may make it pause for 10."""
+MIN_BACKOFF: Final = 0.01
+MAX_BACKOFF: Final = 0.25
+MAX_IDLE_LINKS: Final = 16
+MAX_RESPONSE_BYTES: Final = 1 << 30
+RECEIVE_BYTES: Final = 1 << 20
+SESSION_SHARE: Final = 0.75
+"""A link is replaced after this share of its login's lifetime (KIP-368)."""
+METADATA_VERSION: Final = 4
+_SIZE: Final = Layout(">i")
+
+
+class Leader(NamedTuple):
+    """What a kafkalite leader reports when a link is opened."""
+
+    epoch: int = -1
+    max_commit_bytes: int = 0
+    max_request_bytes: int = 0
+
+
+class Link:
+    """One socket to a broker, for one thread at a time. After an `OSError`, it can only be closed."""
+
+    def __init__(self, address: Address, connected: socket.socket, client_id: str) -> None:
+        self.address = address
+        self.leader = Leader()
+        self.expiry = Deadline(None)
+        self._socket = connected
+        self._client_id = client_id
+        self._correlation_id = 0
+
+    def call(
+        self, api: Api, request: Struct, deadline: Deadline, version: int = 0, silence: float = SILENCE_TIMEOUT
+    ) -> Any:
+        """Send a request and return its response. Raises `OSError` if either is lost or late."""
+        self._correlation_id = (self._correlation_id + 1) % 2**31
+        is_flexible = version >= api.flexible
+        header = RequestHeader(
+            api_key=api.key, api_version=version, correlation_id=self._correlation_id, client_id=self._client_id
+        )
+        chunks = [*encode(header, 0, is_flexible=is_flexible), *encode(request, version, is_flexible=is_flexible)]
+        unsent = memoryview(b"".join([_SIZE.pack(sum(map(len, chunks))), *chunks]))
+        while unsent:
+            self._socket.settimeout(_seconds(deadline, silence))
+            unsent = unsent[self._socket.send(unsent[:RECEIVE_BYTES]) :]
+        (size,) = _SIZE.unpack(self._receive(_SIZE.size, deadline, silence))
+        if not _SIZE.size <= size <= MAX_RESPONSE_BYTES:
+            raise ConnectionError(f"the broker announced a response of {size} bytes: check security_protocol")
+        frame = self._receive(size, deadline, silence)
+        prefix = _SIZE.pack(self._correlation_id) + (b"\0" if is_flexible and api is not API_VERSIONS else b"")
+        try:
+            if not frame.startswith(prefix):
+                raise ValueError("it has an unexpected header")
+            return decode(api.response, frame, len(prefix), version, is_flexible=is_flexible)[0]
+        except ValueError as error:
+            raise ConnectionError(f"the broker's {api.response.__name__} cannot be read: {error}") from error
+
+    def is_usable(self) -> bool:
+        """Whether an idle link is still logged in, and the broker has not closed it."""
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN)
+        return not self.expiry.passed() and not poll.poll(0)
+
+    def interrupt(self) -> None:
+        """Make the call that another thread is in fail."""
+        with contextlib.suppress(OSError):
+            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # `SSLSocket`'s own would drop its TLS state
+
+    def close(self) -> None:
+        """Close the socket. This sends nothing if the parent process still has it open."""
+        self._socket.close()
+
+    def _receive(self, size: int, deadline: Deadline, silence: float) -> bytes:
+        parts = []
+        while size:
+            self._socket.settimeout(_seconds(deadline, silence))
+            parts.append(self._socket.recv(min(size, RECEIVE_BYTES)))
+            if not parts[-1]:
+                raise ConnectionError("the broker closed the connection")
+            size -= len(parts[-1])
+        return b"".join(parts)
+
+
+class Connection:
+    """The connection to a cluster. Threads may share it, and it works in a forked child. Creating one does not block.
+
+    Args:
+        bootstrap: Brokers as `host:port`, separated by commas.
+        settings: All settings of the scope "cluster".
+    """
+
+    def __init__(self, bootstrap: str, settings: Mapping[str, Any]) -> None:
+        self.bootstrap = bootstrap
+        self.leader: Leader | None = None
+        """What the leader reported most recently."""
+        self._settings = settings
+        hosts = [one.rpartition(":") for one in bootstrap.split(",")]
+        self._seeds: list[Address] = [(host.strip("[]"), int(port)) for host, _, port in hosts]
+        self._brokers = self._seeds
+        self._turns = count()
+        self._tls = _tls_context(settings) if "SSL" in settings["security_protocol"] else None
+        self._is_closed = False
+        self._idle: list[tuple[int, Link]] = []
+        self._busy: dict[Link, int] = {}
+        """As in `_idle`, each link comes with the id of the process that opened it."""
+
+    def versions(self, timeout: float | None = DEFAULT_TIMEOUT) -> dict[int, range]:
+        """Return the versions of each API, by key, from any broker of kafkalite or Apache Kafka.
+
+        Raises:
+            AuthenticationError: The credentials are wrong, or the broker's certificate is not trusted.
+            KafkaTimeoutError: No broker responded within `timeout` seconds.
+        """
+        retries = Retries(self, timeout)
+        while True:
+            with retries, contextlib.closing(self._open(self._next_broker(), retries.deadline)) as link:
+                found = link.call(API_VERSIONS, ApiVersionsRequest(), retries.deadline, silence=SETUP_TIMEOUT)
+                return {one.api_key: range(one.min_version, one.max_version + 1) for one in found.api_keys}
+            retries.wait()
+
+    def call(
+        self,
+        api: Api,
+        request: Struct,
+        timeout: float | None = DEFAULT_TIMEOUT,
+        *,
+        is_idempotent: bool = True,
+        silence: float = SILENCE_TIMEOUT,
+    ) -> Any:
+        """Send a request of an extension API to the leader. Return the response, or raise its failure.
+
+        Raises:
+            KafkaTimeoutError: No leader responded within `timeout` seconds.
+            OutcomeUnknownError: The request is not idempotent, and its response was lost.
+        """
+        retries = Retries(self, timeout)
+        while True:
+            is_in_doubt = False
+            with retries, self.link(retries.deadline) as link:
+                is_in_doubt = not is_idempotent
+                response = link.call(api, request, retries.deadline, silence=silence)
+                is_in_doubt = False
+                failure = None if response.failure is None else error_of(response.failure)
+                if isinstance(failure, NotLeaderError):
+                    raise failure
+                retries.error = None
+            if retries.error is None:
+                if failure is not None:
+                    raise failure
+                return response
+            if is_in_doubt:
+                raise OutcomeUnknownError(
+                    f"the connection to {self.bootstrap} failed during a change ({retries.error}): check whether the "
+                    "change was made before you repeat it"
+                )
+            retries.wait()
+
+    @contextlib.contextmanager
+    def link(self, deadline: Deadline) -> Iterator[Link]:
+        """Lend a link to the leader. An exception in the block closes it. Raises `OSError`, `NotLeaderError`."""
+        self.check_open()
+        pid = disk.process_id()
+        link = self._idle_link(pid) or self._open_leader(deadline)
+        try:
+            self._busy[link] = pid
+            self.check_open()
+            yield link
+        except BaseException:
+            link.close()
+            raise
+        finally:
+            self._busy.pop(link, None)
+        self._idle.append((pid, link))
+        self._trim(0 if self._is_closed else MAX_IDLE_LINKS)
+
+    def check_open(self) -> None:
+        """Raise `ClosedError` after `close`."""
+        if self._is_closed:
+            raise ClosedError(f"the connection to {self.bootstrap} is closed: open it again with kafkalite.connect()")
+
+    def close(self) -> None:
+        """Close all links. Calls in other threads fail."""
+        self._is_closed = True
+        self._trim(0)
+        for link, pid in self._busy.copy().items():
+            if pid == disk.process_id():
+                link.interrupt()
+
+    def _trim(self, kept: int) -> None:
+        with contextlib.suppress(IndexError):  # another thread took the last one
+            while len(self._idle) > kept:
+                self._idle.pop(0)[1].close()
+
+    def _idle_link(self, pid: int) -> Link | None:
+        with contextlib.suppress(IndexError):
+            while True:
+                owner, link = self._idle.pop()
+                if owner == pid and link.is_usable() and self.leader and link.leader.epoch == self.leader.epoch:
+                    return link
+                link.close()
+        return None
+
+    def _next_broker(self) -> Address:
+        brokers = self._brokers
+        return brokers[next(self._turns) % len(brokers)]
+
+    def _open_leader(self, deadline: Deadline) -> Link:
+        link = self._open(self._next_broker(), deadline)
+        try:
+            request = MetadataRequest(topics=(), allow_auto_topic_creation=False)
+            metadata = link.call(METADATA, request, deadline, METADATA_VERSION, SETUP_TIMEOUT)
+            addresses = {one.node_id: (one.host, one.port) for one in metadata.brokers}
+            self._brokers = list(dict.fromkeys([*self._seeds, *addresses.values()]))
+            if metadata.controller_id not in addresses:
+                raise NotLeaderError("the cluster has no leader")
+            if addresses[metadata.controller_id] != link.address:
+                link.close()
+                link = self._open(addresses[metadata.controller_id], deadline)
+            versions = link.call(API_VERSIONS, ApiVersionsRequest(), deadline, silence=SETUP_TIMEOUT)
+            if not any(one.api_key == COMMIT.key for one in versions.api_keys):
+                raise UnsupportedError(f"{self.bootstrap} is not a kafkalite server, which this operation requires")
+            found = link.call(COMMIT, CommitRequest(commits=()), deadline)
+            if found.failure is not None:
+                raise error_of(found.failure)
+        except BaseException:
+            link.close()
+            raise
+        self.leader = link.leader = Leader(found.leader_epoch, found.max_commit_bytes, found.max_request_bytes)
+        return link
+
+    def _open(self, address: Address, deadline: Deadline) -> Link:
+        """Connect to a broker and authenticate."""
+        deadline = Deadline(_seconds(deadline, SETUP_TIMEOUT))
+        with contextlib.ExitStack() as on_error:
+            connected = on_error.enter_context(socket.create_connection(address, _seconds(deadline, SETUP_TIMEOUT)))
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            if self._tls is not None:
+                try:
+                    connected = on_error.enter_context(self._tls.wrap_socket(connected, server_hostname=address[0]))
+                except ssl.SSLCertVerificationError as error:
+                    raise AuthenticationError(
+                        f"the certificate of {address[0]}:{address[1]} is not trusted ({error.verify_message}): check "
+                        "ssl_ca_location and the host name"
+                    ) from error
+            link = Link(address, connected, self._settings["client_id"])
+            if "SASL" in self._settings["security_protocol"]:
+                self._authenticate(link, deadline)
+            on_error.pop_all()
+        return link
+
+    def _authenticate(self, link: Link, deadline: Deadline) -> None:
+        mechanism, name, password = (self._settings[f"sasl_{one}"] for one in ("mechanism", "username", "password"))
+        if name is None or password is None:
+            raise ConfigError("SASL requires sasl_username and sasl_password: set both")
+        offered = link.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism), deadline, 1)
+        if offered.error_code:
+            raise AuthenticationError(
+                f"{self.bootstrap} does not offer {mechanism}: set sasl_mechanism to one of {list(offered.mechanisms)}"
+            )
+
+        def exchange(message: bytes) -> bytes:
+            response = link.call(SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=message), deadline, 1)
+            if response.error_code:
+                raise AuthenticationError(f"{self.bootstrap} refused the login of {name!r}: {response.error_message}")
+            if response.session_lifetime_ms:
+                link.expiry = Deadline(SESSION_SHARE * response.session_lifetime_ms / 1000)
+            return bytes(response.auth_bytes)
+
+        sasl.log_in(mechanism, name, password, exchange)
+
+
+class Retries:
+    """The attempts of one call. As a context manager, it suppresses the errors that another attempt may not have."""
+
+    def __init__(self, connection: Connection, timeout: float | None) -> None:
+        self.deadline = Deadline(None if timeout is None else max(timeout, MIN_TIMEOUT))
+        self.error: BaseException | None = None
+        self._connection = connection
+        self._backoff = 0.0
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        is_network_error = isinstance(error, OSError) and not isinstance(error, KafkaliteError)
+        if is_network_error or isinstance(error, NotLeaderError):
+            self.error = error
+            return True
+        return False
+
+    def wait(self) -> None:
+        """Back off before the next attempt. Raises `KafkaTimeoutError` at the deadline, and `ClosedError`."""
+        clock.sleep(min(self._backoff, self.deadline.left()))
+        self._backoff = min(MAX_BACKOFF, 2 * self._backoff or MIN_BACKOFF)
+        self._connection.check_open()
+        if self.deadline.passed():
+            raise KafkaTimeoutError(
+                f"{self._connection.bootstrap} did not respond in time ({self.error}): check the address, "
+                "security_protocol and the credentials, and that the cluster has a leader"
+            )
+
+
+def _seconds(deadline: Deadline, limit: float) -> float:
+    left = deadline.left()
+    if not left:
+        raise TimeoutError("timed out")
+    return min(left, limit)
+
+
+def _tls_context(settings: Mapping[str, Any]) -> ssl.SSLContext:
+    try:
+        context = ssl.create_default_context(cafile=settings["ssl_ca_location"])
+        if settings["ssl_certificate_location"] is not None:
+            password = settings["ssl_key_password"] or ""  # with None, OpenSSL would prompt for one
+            context.load_cert_chain(settings["ssl_certificate_location"], settings["ssl_key_location"], password)
+    except OSError as error:
+        raise ConfigError(
+            f"a TLS file cannot be loaded ({error}): check ssl_ca_location, ssl_certificate_location, "
+            "ssl_key_location and ssl_key_password"
+        ) from error
+    context.check_hostname = settings["ssl_endpoint_identification_algorithm"] != "none"
+    return context

@@ -1,0 +1,43 @@
+"""The client's side of SASL: PLAIN (RFC 4616) and SCRAM (RFC 5802). As in Kafka, passwords are not normalized."""
+
+import hashlib
+import hmac
+import secrets
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from typing import Final
+
+from kafkalite.errors import AuthenticationError
+
+HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
+MIN_ITERATIONS: Final = 4096
+MAX_ITERATIONS: Final = 1_000_000
+
+
+def log_in(mechanism: str, name: str, password: str, exchange: Callable[[bytes], bytes]) -> None:
+    """Authenticate. `exchange` sends a message and returns the broker's. Raises `AuthenticationError`."""
+    if mechanism == "PLAIN":
+        exchange(f"\0{name}\0{password}".encode())
+        return
+    algorithm, nonce = HASHES[mechanism], secrets.token_hex(16).encode()
+    first = b"n=%s,r=%s" % (name.replace("=", "=3D").replace(",", "=2C").encode(), nonce)
+    challenge = exchange(b"n,," + first)
+    try:
+        fields = {one[:1]: one[2:] for one in challenge.split(b",")}
+        joint_nonce, salt, iterations = fields[b"r"], b64decode(fields[b"s"]), int(fields[b"i"])
+    except (KeyError, ValueError) as error:
+        raise AuthenticationError("the broker's SCRAM challenge is malformed: check the address") from error
+    if not joint_nonce.startswith(nonce) or not MIN_ITERATIONS <= iterations <= MAX_ITERATIONS:
+        raise AuthenticationError(
+            f"the broker's SCRAM challenge has a wrong nonce, or an unsafe iteration count ({iterations}): check the "
+            "address"
+        )
+    salted = hashlib.pbkdf2_hmac(algorithm, password.encode(), salt, iterations)
+    client_key, server_key = (hmac.digest(salted, label, algorithm) for label in (b"Client Key", b"Server Key"))
+    final = b"c=biws,r=" + joint_nonce
+    transcript = b",".join((first, challenge, final))
+    signature = hmac.digest(hashlib.new(algorithm, client_key).digest(), transcript, algorithm)
+    proof = bytes(one ^ other for one, other in zip(client_key, signature, strict=True))
+    verifier = exchange(final + b",p=" + b64encode(proof)).split(b",")[0]
+    if not hmac.compare_digest(verifier, b"v=" + b64encode(hmac.digest(server_key, transcript, algorithm))):
+        raise AuthenticationError("the broker could not prove that it knows the password: check the address")

@@ -1,0 +1,236 @@
+"""Admin, version 0. Each action needs the permissions of the closest Kafka API, and calls the store's public method."""
+
+import contextlib
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache, partial
+from typing import Any, Final
+
+from kafkalite import config
+from kafkalite.aio.threads import CHORES, READS, SCANS
+from kafkalite.errors import (
+    ClosedError,
+    ConfigError,
+    GroupNotFoundError,
+    UnknownTopicError,
+    UnsupportedError,
+)
+from kafkalite.formats.schemas.apis.admin import (
+    ADMIN,
+    MAX_ITEMS,
+    Action,
+    AdminRequest,
+    AdminResponse,
+    Extent,
+    GroupDescription,
+    Layout,
+    MemberDescription,
+    PartitionName,
+    PartitionProgress,
+    Setting,
+    TopicDescription,
+)
+from kafkalite.formats.schemas.extension import Failure
+from kafkalite.local.groups.admin import group_ids
+from kafkalite.model import GroupInfo, TopicPartition
+from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.extensions import authorized_topic, on_leader
+from kafkalite.server.limits import Limits
+from kafkalite.server.topics import PartitionBudget, check_count
+from kafkalite.storage.catalogue import UNFINISHED, TopicState, check_name
+from kafkalite.storage.quotas import CONSUMER
+
+CLIENT_SETTINGS: Final = (
+    "cleanup_policy",
+    "compression_type",
+    "key_index",
+    "max_message_bytes",
+    "message_timestamp_type",
+)
+"""The settings that a client needs to append and read. It could infer them from the server's behavior anyway."""
+
+
+async def admin(request: AdminRequest, call: Call) -> AdminResponse:
+    """Run one action."""
+    action, pool = _ACTIONS.get(request.action, (_refuse, READS))
+    response = await on_leader(call, lambda: action(request, call) or AdminResponse(), pool)
+    return AdminResponse(failure=response) if isinstance(response, Failure) else response
+
+
+def _refuse(request: AdminRequest, _call: Call) -> None:
+    raise UnsupportedError(f"this server does not have the action {request.action} of the Admin API: upgrade it")
+
+
+def _settings(scope: config.Scope, request: AdminRequest) -> dict[str, Any]:
+    return config.given(scope, {one.name: one.value for one in request.settings})
+
+
+def _as_text(settings: Mapping[str, Any], names: Iterable[str]) -> list[Setting]:
+    return [Setting(name=name, value=config.as_text(settings[name])) for name in names]
+
+
+# Topics
+
+
+def _describe_topic(request: AdminRequest, call: Call) -> AdminResponse:
+    if request.action == Action.DESCRIBE_TOPIC_SETTINGS:
+        return _described(authorized_topic(call, request.name, request.topic_id, "DESCRIBE_CONFIGS"), call)
+    return _described(authorized_topic(call, request.name, request.topic_id), call)
+
+
+def _described(topic: TopicState, call: Call) -> AdminResponse:
+    def layout(extents: Sequence[Sequence[int]]) -> Layout:
+        return Layout(extents=[Extent(first=first, count=count) for first, count in extents])
+
+    description = TopicDescription(
+        topic_id=topic.topic_id, created_ms=topic.created_ms, is_unchosen=topic.is_unchosen,
+        layout=layout(topic.extents), former=[layout(one) for one in topic.former], base=topic.base,
+    )  # fmt: skip
+    names = topic.settings if call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS") else CLIENT_SETTINGS
+    return AdminResponse(topic=description, settings=_as_text(topic.settings, names))
+
+
+def _create_topic(request: AdminRequest, call: Call) -> AdminResponse:
+    call.check_creation(request.name)
+    check_name(request.name)
+    if request.name.startswith(UNFINISHED):
+        raise ConfigError(f"topic names that start with {UNFINISHED!r} are reserved: choose another name")
+    with contextlib.suppress(UnknownTopicError):
+        call.broker.topics.find(request.name)
+        return _describe_topic(request, call)
+    partitions = None if request.partitions == -1 else check_count(request.partitions)
+    PartitionBudget(call.broker.topics).take(partitions or 1)
+    return _described(call.broker.engine.create_topic(request.name, partitions, _settings("topic", request)), call)
+
+
+def _choose_partitions(request: AdminRequest, call: Call) -> AdminResponse:
+    topic = authorized_topic(call, request.name, request.topic_id)
+    if topic.is_unchosen:  # this completes the topic's creation
+        if not call.allows("TOPIC", topic.name, "ALTER"):
+            call.check_creation(topic.name)
+        PartitionBudget(call.broker.topics).take(check_count(request.partitions) - 1)
+        call.broker.engine.choose_partitions(topic, request.partitions)
+    return _described(topic, call)
+
+
+def _alter_topic(request: AdminRequest, call: Call) -> AdminResponse:
+    partitions = None if request.partitions == -1 else request.partitions
+    topic = authorized_topic(call, request.name, request.topic_id, "ALTER_CONFIGS" if partitions is None else "ALTER")
+    if request.settings:
+        call.check("TOPIC", topic.name, "ALTER_CONFIGS")
+    if partitions is not None:
+        PartitionBudget(call.broker.topics).take(topic.missing(check_count(partitions)))
+    call.broker.store.topic(topic.name, create=False).alter(partitions=partitions, **_settings("topic", request))
+    return _described(call.broker.engine.current(topic), call)
+
+
+def _repartition(request: AdminRequest, call: Call) -> AdminResponse:
+    def stop_if_disconnected(_copied: int, _total: int) -> None:
+        if call.stream.is_over:
+            raise ClosedError("the connection was closed during the repartition: call it again to resume")
+
+    topic = authorized_topic(call, request.name, request.topic_id, "ALTER")
+    PartitionBudget(call.broker.topics).take(max(0, check_count(request.partitions) - topic.partition_count))
+    call.broker.store.topic(topic.name, create=False).repartition(request.partitions, progress=stop_if_disconnected)
+    return _described(call.broker.engine.current(topic), call)
+
+
+# Groups
+
+
+def _describe_groups(request: AdminRequest, call: Call) -> AdminResponse:
+    """The named groups, or all that the client may describe. Topics that it may not describe are left out."""
+    store, groups = call.broker.store, []
+    for group_id in request.group_ids:
+        call.check("GROUP", group_id)
+    if request.group_ids:
+        groups = store.groups(*dict.fromkeys(request.group_ids))
+    else:
+        for group_id in group_ids(call.broker.engine):
+            with contextlib.suppress(GroupNotFoundError):  # deleted meanwhile
+                groups += store.groups(group_id) if call.allows("GROUP", group_id) else []
+    is_visible = cache(partial(call.allows, "TOPIC"))
+    return AdminResponse(groups=[_group(one, is_visible) for one in groups])
+
+
+def _group(info: GroupInfo, is_visible: Callable[[str], bool]) -> GroupDescription:
+    def names(places: Iterable[TopicPartition]) -> list[PartitionName]:
+        return [PartitionName(topic=topic, partition=number) for topic, number in places if is_visible(topic)]
+
+    members = [
+        MemberDescription(**one._asdict() | {"partitions": names(one.partitions), "target": names(one.target)})
+        for one in info.members
+    ]
+    partitions = [
+        PartitionProgress(
+            **one._asdict() | {name: -1 for name in ("committed", "lag", "in_flight") if getattr(one, name) is None}
+        )
+        for one in info.partitions
+        if is_visible(one.topic)
+    ]
+    return GroupDescription(**info._asdict() | {"members": members, "partitions": partitions})
+
+
+def _alter_offsets(request: AdminRequest, call: Call) -> None:
+    call.check("GROUP", request.name, "READ")
+    for name in {one.topic for one in request.offsets}:
+        call.check("TOPIC", name, "READ")
+    offsets = {TopicPartition(one.topic, one.partition): one.offset for one in request.offsets}
+    call.broker.store.alter_offsets(request.name, offsets)
+
+
+def _delete_group(request: AdminRequest, call: Call) -> None:
+    call.check("GROUP", request.name, "DELETE")
+    call.broker.store.delete_group(request.name)
+
+
+# The store
+
+
+def _describe_store(_request: AdminRequest, call: Call) -> AdminResponse:
+    call.check("CLUSTER")
+    settings = call.broker.engine.settings()
+    return AdminResponse(settings=_as_text(settings, settings))
+
+
+def _alter_store(request: AdminRequest, call: Call) -> None:
+    call.check("CLUSTER", operation="ALTER_CONFIGS")
+    call.broker.store.alter(**_settings("store", request))
+
+
+def _flush(_request: AdminRequest, call: Call) -> None:
+    if not call.broker.authorizer.rules().allows_some(call.client, "WRITE", "TOPIC"):
+        call.check("CLUSTER", operation="IDEMPOTENT_WRITE")
+    call.broker.engine.flush()
+
+
+def _clear_acls(_request: AdminRequest, call: Call) -> None:
+    call.check("CLUSTER", operation="ALTER")
+    call.broker.store.clear_acls()
+
+
+_ACTIONS: Final[Mapping[int, tuple[Callable[[AdminRequest, Call], AdminResponse | None], str]]] = {
+    Action.DESCRIBE_TOPIC: (_describe_topic, READS),
+    Action.DESCRIBE_TOPIC_SETTINGS: (_describe_topic, READS),
+    Action.CREATE_TOPIC: (_create_topic, CHORES),
+    Action.CHOOSE_PARTITIONS: (_choose_partitions, CHORES),
+    Action.ALTER_TOPIC: (_alter_topic, CHORES),
+    Action.REPARTITION: (_repartition, CHORES),
+    Action.DESCRIBE_GROUPS: (_describe_groups, SCANS),
+    Action.ALTER_OFFSETS: (_alter_offsets, CHORES),
+    Action.DELETE_GROUP: (_delete_group, CHORES),
+    Action.DESCRIBE_STORE: (_describe_store, READS),
+    Action.ALTER_STORE: (_alter_store, CHORES),
+    Action.FLUSH: (_flush, CHORES),
+    Action.CLEAR_ACLS: (_clear_acls, CHORES),
+}
+"""Each action's function, and the thread pool in which it runs."""
+
+ENDPOINT = Endpoint(
+    ADMIN,
+    admin,
+    versions=(0, 0),
+    rights={"TOPIC": "DESCRIBE", "GROUP": "DESCRIBE", "CLUSTER": "DESCRIBE_CONFIGS"},
+    limits=Limits(CHORES, max_items=MAX_ITEMS),
+    quota=CONSUMER,
+)

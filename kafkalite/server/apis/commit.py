@@ -1,0 +1,194 @@
+"""Commit, version 0: authorize and validate each commit, then queue it (`server.commits`).
+
+Batches need WRITE on their topic. Offsets need READ on their group and topic, as in TxnOffsetCommit. An expectation
+needs READ on its topic, because a conflict reveals whether a key exists.
+"""
+
+from collections.abc import Callable
+from functools import cache, partial
+
+from kafkalite.aio.threads import READS, SCANS
+from kafkalite.errors import ConfigError, InvalidRequestError, KafkaliteError, UnknownPartitionError
+from kafkalite.formats.records import envelope, native_check
+from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, PREFIX_SIZE
+from kafkalite.formats.records.kafka_v2 import Budget
+from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.formats.schemas.apis.commit import (
+    COMMIT,
+    MAX_COMMITS,
+    MAX_ITEMS,
+    NO_OFFSET,
+    CommitBatch,
+    CommitData,
+    CommitRequest,
+    CommitResponse,
+    CommitResult,
+    Status,
+)
+from kafkalite.formats.schemas.encoder import MAX_STRING_SIZE
+from kafkalite.formats.schemas.extension import Failure
+from kafkalite.formats.schemas.internal_records import check_group_id
+from kafkalite.local.groups.member import check_offsets
+from kafkalite.local.read import log_reader
+from kafkalite.local.transactions.transactional_id import check_transactional_id
+from kafkalite.model import AclOperation
+from kafkalite.server.apis.produce import LARGE_COMPRESSED_BYTES
+from kafkalite.server.call import Call
+from kafkalite.server.commits import Offsets, PendingCommit, Target
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.extensions import authorized_topic, failure_of, on_leader
+from kafkalite.server.limits import Limits
+from kafkalite.server.partition_log import request_budget
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.commit import Append
+from kafkalite.storage.encoder import missing_key, too_large
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.key_index import Expectation
+from kafkalite.storage.quotas import PRODUCER
+from kafkalite.system import clock
+
+FindTopic = Callable[[str, bytes, AclOperation], TopicState]
+
+
+async def commit(request: CommitRequest, call: Call) -> CommitResponse:
+    """Each commit has its own outcome."""
+    broker, at = call.broker, PREFIX_SIZE + 1  # the low byte of the attributes
+    batches = [batch.records for one in request.commits for batch in one.batches]
+    size = sum(map(len, batches))
+    compressed = sum(len(one) for one in batches if len(one) > at and one[at] & CODEC_BITS)
+    pool = SCANS if compressed > LARGE_COMPRESSED_BYTES else call.pool
+    commits = await on_leader(call, lambda: _prepare_all(request, call, request_budget(size)), pool)
+    if isinstance(commits, Failure):
+        return CommitResponse(failure=commits)
+    if queued := [one for one in commits if one.error is None and not one.data.validate_only]:
+        await broker.commit_queue.submit(queued, size)
+    if any(one.is_repeat for one in commits):
+        results = await call.run(lambda: [_result(one, call) for one in commits])
+    else:
+        results = [_result(one, call) for one in commits]
+    return CommitResponse(
+        leader_epoch=broker.leader_epoch,
+        max_commit_bytes=0 if commits else (await call.run(broker.engine.settings))["max_commit_bytes"],
+        max_request_bytes=broker.settings["socket_request_max_bytes"],
+        results=results,
+    )
+
+
+def _prepare_all(request: CommitRequest, call: Call, budget: Budget) -> list[PendingCommit]:
+    if len(request.commits) > MAX_COMMITS:
+        raise InvalidRequestError(f"a request has {len(request.commits)} commits: send at most {MAX_COMMITS}")
+    find = cache(partial(authorized_topic, call))
+    return [_prepare(one, call, find, budget) for one in request.commits]
+
+
+def _prepare(data: CommitData, call: Call, find: FindTopic, budget: Budget) -> PendingCommit:
+    engine = call.broker.engine
+    pending = PendingCommit(engine, data, call.client.principal)
+    try:
+        _resolve(pending, call, find)
+    except KafkaliteError as error:
+        pending.error = error
+        return pending
+    try:
+        pending.appends = [
+            _append(batch, target.topic, budget) for batch, target in zip(data.batches, pending.targets, strict=True)
+        ]
+    except KafkaliteError as error:  # the topic's settings may have changed since an earlier attempt was stored
+        error.__context__ = error.__cause__ = None  # their frames may hold a decompressed batch
+        pending.refusal = error.with_traceback(None)
+    if data.validate_only:
+        try:
+            engine.read(pending.validate)
+            pending.status = Status.STORED
+        except KafkaliteError as error:
+            pending.status, pending.error = Status.REFUSED, error
+    return pending
+
+
+def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
+    """Authorize the client, look up the topics, and refuse what no attempt could have stored."""
+    data = pending.data
+    topics = [find(one.name, one.topic_id, "WRITE") for one in data.batches]
+    pending.expectations = [
+        Expectation(find(one.name, one.topic_id, "READ"), one.log_id, one.record_key, one.offset)
+        for one in data.expectations
+    ]
+    for group in data.groups:
+        call.check("GROUP", group.group_id)
+        check_group_id(group.group_id)
+        check_offsets(one.offset for one in group.offsets)
+        if any(len(one.metadata.encode()) > MAX_STRING_SIZE for one in group.offsets):
+            raise ConfigError(f"the metadata of an offset is too long: use at most {MAX_STRING_SIZE} bytes")
+    pending.offsets = [
+        Offsets(group, [find(one.name, one.topic_id, "READ") for one in group.offsets]) for group in data.groups
+    ]
+    if data.claim is not None:
+        call.check("TRANSACTIONAL_ID", data.claim.transactional_id)
+        check_transactional_id(data.claim.transactional_id)
+        if data.claim.producer_id < 0 and (data.batches or data.groups):
+            raise InvalidRequestError("a commit that claims a transactional id cannot have batches or offsets")
+    if min(data.producer_id, data.producer_epoch, data.attempt) < 0:
+        raise InvalidRequestError("a commit's producer id, epoch and attempt must not be negative")
+    for topic, log_id in {(topic, one.log_id) for topic, one in zip(topics, data.batches, strict=True)}:
+        if not topic.has_log(log_id):
+            topic.former_partition(log_id)  # raises unless the log was ever this topic's
+    pending.targets = [
+        Target(topic, one.log_id, envelope.parse(one.records).count)
+        for topic, one in zip(topics, data.batches, strict=True)
+    ]
+
+
+def _append(batch: CommitBatch, topic: TopicState, budget: Budget) -> Append:
+    """Validate a batch against the topic's current state. Header fields that the store relies on are derived."""
+    header, payload, keys, max_timestamp, oversized = native_check.check(
+        batch.records, topic.settings["max_message_bytes"], budget
+    )
+    if oversized:
+        raise too_large(topic, oversized)
+    if topic.is_compacted and None in keys:
+        raise missing_key(topic)
+    log_ids = topic.log_ids
+    if topic.settings["key_index"] and batch.partition_count != len(log_ids) and batch.log_id in log_ids:
+        partitions = KeyPartitions(len(log_ids))
+        if any(key is not None and log_ids[partitions[key]] != batch.log_id for key in set(keys)):
+            raise UnknownPartitionError(
+                f"topic {topic.name!r} has {len(log_ids)} partitions now, and these keys were routed among "
+                f"{batch.partition_count}: nothing was stored, append the records again"
+            )
+    attributes = header.codec
+    if topic.settings["message_timestamp_type"] == "LogAppendTime":
+        attributes, max_timestamp = attributes | LOG_APPEND_TIME, clock.now_ms()
+    sealed = envelope.seal(payload, header.count, header.base_timestamp, max_timestamp, attributes)
+    expected = None if batch.expected_end_offset == NO_OFFSET else batch.expected_end_offset
+    return Append(batch.log_id, sealed, topic, expected)
+
+
+def _result(pending: PendingCommit, call: Call) -> CommitResult:
+    if pending.error is not None:
+        return CommitResult(status=pending.status, failure=failure_of(pending.error, call))
+    if pending.is_repeat:
+        places = zip(pending.targets, pending.base_offsets, strict=True)
+        timestamps = [_stored_timestamp(call.broker.engine, target.log_id, offset) for target, offset in places]
+    else:
+        timestamps = [one.batch.max_timestamp for one in pending.appends]
+    return CommitResult(
+        status=pending.status, base_offsets=pending.base_offsets, timestamps_ms=timestamps, claim=pending.claim
+    )
+
+
+def _stored_timestamp(engine: Engine, log_id: int, offset: int) -> int:
+    """Return the maximum timestamp of the batch at an offset, or -1 if it has been removed."""
+    row = engine.read(lambda snapshot: next(snapshot.batches(log_id, offset), None))
+    batch = None if row is None else log_reader.read_batch(engine, log_id, row)
+    header = None if batch is None else envelope.parse(batch)
+    return header.max_timestamp if header is not None and header.base_offset == offset else -1
+
+
+ENDPOINT = Endpoint(
+    COMMIT,
+    commit,
+    versions=(0, 0),
+    rights={"TOPIC": "WRITE", "GROUP": "READ", "TRANSACTIONAL_ID": "WRITE"},
+    limits=Limits(READS, max_items=MAX_ITEMS, max_bytes=None),
+    quota=PRODUCER,
+)

@@ -1,0 +1,57 @@
+"""What the handlers of kafkalite's own APIs share: errors as a `Failure`, and topics by name and id."""
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from kafkalite.errors import (
+    ConfigError,
+    KafkaliteError,
+    NotLeaderError,
+    OffsetConflictError,
+    StorePermissionError,
+    UnknownTopicError,
+)
+from kafkalite.formats.schemas.extension import Failure
+from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.model import AclOperation
+from kafkalite.server.call import Call
+from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.rights import REFUSALS
+from kafkalite.storage.catalogue import TopicState
+
+R = TypeVar("R")
+
+MAX_MESSAGE_LENGTH: Final = 2000
+"""Characters of an error message, which may quote a key."""
+
+
+async def on_leader(call: Call, work: Callable[[], R], pool: str | None = None) -> R | Failure:
+    """Run `work` in a thread if this broker is the leader, and return its result or its error."""
+    try:
+        if not call.broker.is_coordinator:
+            raise NotLeaderError("this broker does not lead the cluster: request the metadata again")
+        return await call.broker.threads.call(work, pool or call.pool)
+    except KafkaliteError as error:
+        return failure_of(error, call)
+
+
+def failure_of(error: KafkaliteError, call: Call) -> Failure:
+    """Describe an error to a client, without the store's path."""
+    kind = type(error)
+    if isinstance(error, RefusalError):
+        kind = StorePermissionError if error.kafka_code in REFUSALS.values() else ConfigError
+    message = str(error).replace(str(call.broker.engine.place.path), "<store>")[:MAX_MESSAGE_LENGTH]
+    expected, actual = (error.expected, error.actual) if isinstance(error, OffsetConflictError) else (-1, -1)
+    return Failure(
+        error_code=code_of(error), error_class=kind.__name__, expected=expected, actual=actual,
+        error_message=message.encode(errors="replace").decode(),
+    )  # fmt: skip
+
+
+def authorized_topic(call: Call, name: str, topic_id: bytes, operation: AclOperation | None = None) -> TopicState:
+    """Return a topic if the client is authorized, and if it still has the id that the client knows."""
+    call.check("TOPIC", name, operation)
+    topic = call.broker.topics.find(name)
+    if topic_id not in (NO_UUID, topic.topic_id):
+        raise UnknownTopicError(f"topic {name!r} was deleted and created again: get it again with store.topic()")
+    return topic

@@ -1,0 +1,374 @@
+"""The extension APIs, from the client to a served store. Expected values come from the same store's local API."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import msgpack
+import pytest
+import trustme
+
+import kafkalite
+from kafkalite import Acl, GroupMetadata, TopicPartition, config
+from kafkalite.backend import Commit, GroupOffsets, MemberOffsets, Source
+from kafkalite.formats.records import compression, envelope, native
+from kafkalite.formats.records.envelope import SealedBatch
+from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.formats.serde import resolve
+from kafkalite.remote import connection as connection_module
+from kafkalite.remote import extensions
+from kafkalite.remote.commit import CommitWriter
+from kafkalite.remote.connection import Connection
+from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.commit import Append
+from kafkalite.storage.key_index import Expectation
+from tests.conftest import OpenStore
+from tests.kit.proxy import Cut, Proxy
+
+pytest.importorskip("crc32c", reason="the server needs the wire extra")
+
+TIMEOUT = 60.0
+CUTS = [Cut("request"), Cut("request", 0.5), Cut("request", 1.0), Cut("response"), Cut("response", 0.5)]
+T0 = TopicPartition("t", 0)
+
+
+def connected(bootstrap: str, **settings: Any) -> "contextlib.closing[Connection]":
+    return contextlib.closing(Connection(bootstrap, config.resolved("cluster", settings)))
+
+
+def writer_of(connection: Connection, **settings: Any) -> CommitWriter:
+    return CommitWriter(connection, config.resolved("producer", settings))
+
+
+@pytest.fixture
+def store(open_store: OpenStore) -> kafkalite.Store:
+    store = open_store(":memory:")
+    store.topic("t", partitions=1, key_index=True)
+    return store
+
+
+@pytest.fixture
+def proxy(store: kafkalite.Store) -> Iterator[Proxy]:
+    with Proxy() as proxy, kafkalite.serve(store, port=0, advertised_listeners=proxy.bootstrap) as server:
+        proxy.target = (server.host, server.port)
+        yield proxy
+
+
+@pytest.fixture
+def connection(proxy: Proxy) -> Iterator[Connection]:
+    with connected(proxy.bootstrap) as connection:
+        yield connection
+
+
+@pytest.fixture
+def writer(connection: Connection) -> CommitWriter:
+    return writer_of(connection)
+
+
+@pytest.fixture
+def topic(connection: Connection) -> TopicState:
+    return extensions.topic(connection, "t")
+
+
+def append(topic: TopicState, *values: bytes | None, key: bytes = b"k", end: int | None = None) -> Append:
+    batch = native.encode(values, keys=[key] * len(values), base_timestamp=1000)
+    return Append(topic.log_id(KeyPartitions(topic.partition_count)[key]), batch, topic, end)
+
+
+def conditional(topic: TopicState, value: bytes, offset: int) -> Commit:
+    commit = Commit([append(topic, value)])
+    commit.expectations = [Expectation(topic, commit.appends[0].log_id, b"k", offset)]
+    return commit
+
+
+def values(store: kafkalite.Store) -> list[bytes | None]:
+    return [record.value for record in store.topic("t").read()]
+
+
+@pytest.mark.parametrize("cut", CUTS, ids=lambda cut: f"{cut.where}-{cut.share}")
+def test_a_cut_connection_ends_in_the_first_outcomes(
+    store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState, cut: Cut
+) -> None:
+    """More commits to one log, and more batches in one commit, than the index remembers for a producer."""
+    commits = [conditional(topic, b"%d" % number, number - 1) for number in range(7)]
+    commits += [conditional(topic, b"late", 2), Commit([append(topic, b"a", b"b", end=7 + 2 * n) for n in range(7)])]
+    proxy.cuts += [cut, cut]
+    writer.commit_all(commits, TIMEOUT)
+    assert not proxy.cuts
+    assert [list(one.offsets) for one in commits] == [*([n] for n in range(7)), [], list(range(7, 21, 2))]
+    with pytest.raises(kafkalite.OffsetConflictError) as local:
+        store.topic("t").append(b"late", key=b"k", expected_key_offset=2)
+    assert isinstance(commits[7].error, kafkalite.OffsetConflictError)
+    assert commits[7].error.expected == local.value.expected
+    assert commits[7].error.actual in (6, local.value.actual)
+    assert values(store) == [b"%d" % n for n in range(7)] + [b"a", b"b"] * 7
+
+
+def test_a_receipt_comes_before_fencing_and_settings(
+    store: kafkalite.Store, proxy: Proxy, connection: Connection, topic: TopicState
+) -> None:
+    def take_over() -> None:
+        store.producer(transactional_id="x").close()
+        store.topic("t").alter(max_message_bytes=1)
+
+    writer = writer_of(connection, transactional_id="x")
+    writer.claim(TIMEOUT)
+    proxy.cuts.append(Cut("response", then=take_over))
+    writer.commit_transaction(Commit([append(topic, b"first")]), TIMEOUT)
+    with pytest.raises(kafkalite.ProducerFencedError):
+        writer.commit_transaction(Commit([append(topic, b"")]), TIMEOUT)
+    assert values(store) == [b"first"]
+
+
+def test_offsets_alone_are_committed_once_and_only_by_their_owner(
+    store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState
+) -> None:
+    store.topic("t").append_many([b"1", b"2"], keys=[b"k", b"k"])
+    other = extensions.create_topic(writer._connection, "other", 1, {})
+    with store.consumer_group("g", ["t"], enable_auto_commit=False) as group:
+        group.poll(timeout=TIMEOUT)
+        member: Any = SimpleNamespace(group_id="g", member_id=group.member_id, owned={0: (topic, 0), 1: (other, 0)})
+
+        def commit(offsets: dict[int, int]) -> None:
+            one = Commit()
+            one.member_offsets = MemberOffsets(member, offsets)
+            writer.commit_transaction(one, TIMEOUT)
+
+        with pytest.raises(kafkalite.FencedMemberError, match="other-0"):
+            commit({0: 2, 1: 0})
+        with pytest.raises(kafkalite.StaleMemberEpochError):
+            writer.check_offsets(GroupOffsets(GroupMetadata("g", group.member_id, 99), {T0: 2}, {}, {"t": topic}))
+        proxy.cuts.append(Cut("response", then=group.close))
+        commit({0: 1})
+    with pytest.raises(kafkalite.FencedMemberError, match="no longer a member"):
+        commit({0: 2})
+    writer.check_offsets(GroupOffsets(GroupMetadata("g"), {T0: 2}, {}, {"t": topic}))
+    assert store.groups("g")[0].partitions[0].committed == 1
+    store.compact()
+    assert store.check().ok
+
+
+def test_a_delayed_attempt_is_ignored_after_a_reported_failure(
+    store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState
+) -> None:
+    proxy.cuts.append(Cut("hold"))
+    with pytest.raises(kafkalite.OffsetConflictError) as conflict:
+        writer.commit_transaction(Commit([append(topic, b"refused", end=1)]), TIMEOUT)
+    assert (conflict.value.expected, conflict.value.actual) == (1, 0)
+    store.topic("t").append(b"other", key=b"k")
+    proxy.release()
+    assert values(store) == [b"other"]
+
+
+def test_an_unknown_outcome_can_be_resolved_later(
+    store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def time_out(retries: connection_module.Retries) -> None:
+        raise kafkalite.KafkaTimeoutError("the deadline has passed")
+
+    commit = Commit([append(topic, b"first", end=0)])
+    proxy.cuts.append(Cut("response"))
+    with monkeypatch.context() as patch:
+        patch.setattr(connection_module.Retries, "wait", time_out)
+        with pytest.raises(kafkalite.OutcomeUnknownError):
+            writer.commit_all([commit], TIMEOUT)
+        proxy.is_refusing = True
+        with pytest.raises(kafkalite.KafkaTimeoutError):
+            writer.commit_all([Commit([append(topic, b"never sent")])], TIMEOUT)
+        proxy.is_refusing = False
+    writer.commit_transaction(Commit([append(topic, b"second")]), TIMEOUT)
+    writer.commit_all([commit], TIMEOUT)
+    assert (commit.error, list(commit.offsets)) == (None, [0])
+    assert values(store) == [b"first", b"second"]
+
+
+def test_a_retry_that_cannot_be_verified_is_not_reported_as_a_failure(
+    store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState
+) -> None:
+    proxy.cuts.append(Cut("response", then=lambda: store.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))))
+    with pytest.raises(kafkalite.OutcomeUnknownError):
+        writer.commit_transaction(Commit([append(topic, b"stored")]), TIMEOUT)
+    with pytest.raises(kafkalite.StorePermissionError):
+        writer.commit_transaction(Commit([append(topic, b"refused")]), TIMEOUT)
+    assert values(store) == [b"stored"]
+
+
+def test_the_append_time_is_the_stored_one(
+    store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState
+) -> None:
+    store.topic("t").alter(message_timestamp_type="LogAppendTime")
+    commits = [Commit([append(topic, b"1")]), Commit([append(topic, b"2")])]
+    writer.commit_transaction(commits[0], TIMEOUT)
+    proxy.cuts.append(Cut("response"))
+    writer.commit_transaction(commits[1], TIMEOUT)
+    stored = [record.timestamp_ms for record in store.topic("t").read()]
+    assert [one.appends[0].batch.max_timestamp for one in commits] == stored != [1000, 1000]
+
+
+def test_keys_routed_with_a_stale_count_never_land_in_the_wrong_partition(
+    store: kafkalite.Store, writer: CommitWriter, topic: TopicState
+) -> None:
+    keys = [b"%d" % number for number in range(8)]
+    store.topic("t").alter(partitions=2)
+    with pytest.raises(kafkalite.UnknownPartitionError):
+        writer.commit_transaction(Commit([append(topic, b"0", key=key) for key in keys]), TIMEOUT)
+    writer.commit_transaction(Commit([append(topic, b"1", key=key) for key in keys]), TIMEOUT)
+    early, late = ([Commit([append(topic, value, key=key) for key in keys])] for value in (b"2", b"3"))
+    store.topic("t").repartition(5)
+    writer.commit_all(early, TIMEOUT)
+    writer.commit_all(late, TIMEOUT)
+    assert early[0].is_moved
+    for key in keys:
+        assert [record.value for record in store.topic("t").read(key=key)] == [b"1", b"2", b"3"]
+    assert topic.base == list(store.topic("t")._state.base)
+
+
+def payload(*columns: Any, count: int = 1, attributes: int = 0) -> SealedBatch:
+    return envelope.seal(msgpack.packb(columns), count, 5, 5, attributes)
+
+
+@pytest.mark.parametrize(
+    "batch",
+    [
+        payload(["text"], None, None, None, None),
+        payload([b""], [1], None, None, None),
+        payload([b""], None, [1.5], None, None),
+        payload([b""], None, [-6], None, None),
+        payload([b""], None, [2**63], None, None),
+        payload([b""], None, None, [[[b"name", b""]]], None),
+        payload([b""], None, None, [[["name", {}]]], None),
+        payload([b""], None, None, [5], None),
+        payload([b""], None, None, None, [3]),
+        payload([b""], None, None, None),
+        payload([b""], None, None, None, None, count=2),
+        payload([], None, None, None, None, count=0),
+        payload([b""], None, None, None, None, attributes=envelope.CONTROL),
+        payload([b""], None, None, None, None, attributes=envelope.TRANSACTIONAL),
+        envelope.seal(b"\xdd\x00\x01\x00\x00" * 1000, 1, 5, 5),
+        envelope.seal(b"", 1, 5, 5),
+    ],
+    ids=lambda batch: batch.digest,
+)
+def test_an_invalid_batch_is_refused(
+    store: kafkalite.Store, writer: CommitWriter, topic: TopicState, batch: SealedBatch
+) -> None:
+    commits = [Commit([append(topic, b"a"), Append(topic.log_id(0), batch, topic)]), Commit([append(topic, b"b")])]
+    writer.commit_all(commits, TIMEOUT)
+    assert isinstance(commits[0].error, kafkalite.InvalidRecordError)
+    assert values(store) == [b"b"]
+
+
+def test_batches_are_checked_against_the_topic(store: kafkalite.Store, writer: CommitWriter, topic: TopicState) -> None:
+    store.topic("t").alter(cleanup_policy="compact", max_message_bytes=10)
+    log_id = topic.log_id(0)
+    bomb = native.encode([b""], headers=[(("", None),) * 100_000], base_timestamp=0, codec=compression.ZSTD)
+    for error, appends in [
+        (kafkalite.RecordTooLargeError, [append(topic, bytes(10))]),
+        (kafkalite.InvalidRecordError, [Append(log_id, native.encode([b""], base_timestamp=0), topic)]),
+        (kafkalite.RecordTooLargeError, [Append(log_id, bomb, topic)] * 3),
+    ]:
+        if appends[0].batch is bomb:
+            store.topic("t").alter(cleanup_policy="delete")
+        with pytest.raises(error):
+            writer.commit_transaction(Commit(appends), TIMEOUT)
+    writer.commit_transaction(Commit([append(topic, *[bytes(9)] * 20)]), TIMEOUT)
+    topic.update({"logs": [[0, 1]], "settings": {}})  # the catalog's log
+    with pytest.raises(kafkalite.UnknownPartitionError):
+        writer.commit_transaction(Commit([append(topic, b"")]), TIMEOUT)
+    store.delete_topic("t")
+    store.topic("t")
+    with pytest.raises(kafkalite.UnknownTopicError):
+        writer.commit_transaction(Commit([append(topic, b"")]), TIMEOUT)
+
+
+def test_lookup_returns_what_the_store_does(store: kafkalite.Store, connection: Connection, topic: TopicState) -> None:
+    local = store.topic("t")
+    local.alter(partitions=3)
+    local.append_many([b"1", b"2", b"3", None], keys=[b"a", b"a", b"b", b"b"], headers=[{"h": b"v"}] * 4)
+    source = Source(topic, resolve(None), resolve(None))
+    for key in (b"a", b"b", b"c"):
+        found = extensions.get(connection, source, key, lambda key: KeyPartitions(topic.partition_count)[key])
+        assert (found and ("t", found.partition, *(column[0] for column in found.columns))) == local.get(key)
+        offsets = [record.offset + 1 for record in local.read(key=key)]
+        assert extensions.key_end_offset(connection, topic, KeyPartitions(3)[key], key) == max(offsets, default=None)
+    local.alter(key_index=False)
+    with pytest.raises(kafkalite.TopicSettingsError):
+        extensions.get(connection, source, b"a", lambda _: 0)
+
+
+def test_administration_matches_the_store(store: kafkalite.Store, connection: Connection) -> None:
+    topic = extensions.create_topic(connection, "new", None, {"retention_ms": 5, "min_cleanable_dirty_ratio": 0.25})
+    extensions.choose_partitions(connection, topic, 2)
+    extensions.choose_partitions(connection, topic, 7)
+    extensions.alter_topic(connection, topic, {"retention_ms": -1, "key_index": True}, 3)
+    assert (topic.partition_count, topic.settings) == (3, store.topic("new").settings)
+    store.topic("new").append(b"1", key=b"k")
+    extensions.repartition(connection, topic, 4)
+    with pytest.raises(kafkalite.OffsetOutOfRangeError):
+        topic.refuse_stale(0, 0)
+    store.topic("t").append(b"1")
+    with store.share_group("queue", "t") as queue, store.consumer_group("g", ["t"]) as group:
+        queue.poll(timeout=TIMEOUT)
+        group.poll(timeout=TIMEOUT)
+        assert extensions.groups(connection, ()) == store.groups()
+        with pytest.raises(kafkalite.GroupNotEmptyError):
+            extensions.delete_group(connection, "queue")
+    extensions.alter_offsets(connection, "queue", {T0: 0})
+    assert store.groups("queue")[0].lag == 1
+    extensions.delete_group(connection, "queue")
+    with pytest.raises(kafkalite.GroupNotFoundError):
+        extensions.groups(connection, ["queue"])
+    extensions.alter_store(connection, {"flush_interval_ms": 7})
+    extensions.flush(connection, TIMEOUT)
+    assert extensions.store_settings(connection) == store.settings
+    assert store.settings["flush_interval_ms"] == 7
+    assert extensions.stats(connection).partitions == store.stats().partitions == 5
+
+
+def test_each_action_needs_its_permission(store: kafkalite.Store, connection: Connection, topic: TopicState) -> None:
+    store.topic("t").alter(retention_ms=5)
+    store.alter_offsets("g", {T0: 0})
+    store.add_acls(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", "t"))
+    assert extensions.refresh(connection, topic).settings == dict(store.topic("t").settings) | {"retention_ms": -1}
+    assert extensions.groups(connection, ()) == []
+    calls: list[tuple[Callable[..., object], tuple[Any, ...]]] = [
+        (lambda connection: extensions.refresh(connection, topic, all_settings=True), ()),
+        (extensions.topic, ("other",)),
+        (extensions.create_topic, ("other", None, {})),
+        (extensions.alter_topic, (topic, {"retention_ms": 1}, None)),
+        (extensions.alter_topic, (topic, {}, 2)),
+        (extensions.repartition, (topic, 2)),
+        (extensions.key_end_offset, (topic, 0, b"k")),
+        (extensions.groups, (["g"],)),
+        (extensions.alter_offsets, ("g", {T0: 0})),
+        (extensions.delete_group, ("g",)),
+        (extensions.store_settings, ()),
+        (extensions.alter_store, ({"flush_interval_ms": 7},)),
+        (extensions.flush, (TIMEOUT,)),
+        (extensions.clear_acls, ()),
+        (extensions.stats, ()),
+    ]
+    for function, arguments in calls:
+        with pytest.raises(kafkalite.StorePermissionError):
+            function(connection, *arguments)
+    store.add_acls(Acl("User:ANONYMOUS", "ALTER", "CLUSTER", "kafka-cluster"))
+    extensions.clear_acls(connection)
+    assert store.acls() == []
+
+
+def test_tls_and_each_login_mechanism(store: kafkalite.Store, tmp_path: Path) -> None:
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(str(tmp_path / "cert.pem"))
+    store.add_user("alice", "secret")
+    login = {"security_protocol": "SASL_SSL", "sasl_username": "alice", "sasl_password": "secret"}
+    trusting = login | {"ssl_ca_location": str(tmp_path / "ca.pem")}
+    with kafkalite.serve(store, port=0, tls_cert=tmp_path / "cert.pem") as server:
+        for mechanism in ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"):
+            with connected(server.bootstrap, **trusting, sasl_mechanism=mechanism) as connection:
+                assert extensions.stats(connection).topics == 1
+        for wrong in (login, trusting | {"sasl_password": "wrong"}):
+            with connected(server.bootstrap, **wrong) as connection, pytest.raises(kafkalite.AuthenticationError):
+                connection.versions()

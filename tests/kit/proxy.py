@@ -1,0 +1,91 @@
+"""A TCP proxy that cuts a connection at a chosen byte of one API's request or response."""
+
+import contextlib
+import socket
+import threading
+from collections import deque
+from collections.abc import Callable
+from typing import Literal, NamedTuple, Self
+
+from kafkalite.formats.schemas.apis.commit import COMMIT
+
+HANDSHAKE_BYTES = 64
+"""A shorter Commit request has no commits."""
+
+
+class Cut(NamedTuple):
+    """Pass on this share of a Commit request or response, call `then`, and close the client's connection.
+
+    With "hold", the request is kept back until `Proxy.release`.
+    """
+
+    where: Literal["request", "response", "hold"]
+    share: float = 0.0
+    then: Callable[[], object] = bool
+
+
+def _frame(source: socket.socket) -> bytes:
+    size = source.recv(4, socket.MSG_WAITALL)
+    if len(size) < 4:
+        raise ConnectionError
+    return size + source.recv(int.from_bytes(size), socket.MSG_WAITALL)
+
+
+class Proxy:
+    """Forwards to `target`. Each entry of `cuts` applies to one Commit request."""
+
+    def __init__(self) -> None:
+        self.cuts: deque[Cut] = deque()
+        self.target = ("", 0)
+        self.is_refusing = False
+        self._held: list[tuple[socket.socket, bytes]] = []
+        self._listening = socket.create_server(("127.0.0.1", 0))
+        self.bootstrap = f"127.0.0.1:{self._listening.getsockname()[1]}"
+        self._threads = [threading.Thread(target=self._accept, daemon=True)]
+        self._threads[0].start()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._listening.shutdown(socket.SHUT_RDWR)
+        for thread in self._threads:
+            thread.join()
+        self._listening.close()
+
+    def release(self) -> None:
+        """Deliver the requests that were held, and wait for the server's responses."""
+        while self._held:
+            server, request = self._held.pop()
+            with server:
+                server.sendall(request)
+                _frame(server)
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                self._threads.append(
+                    threading.Thread(target=self._relay, args=self._listening.accept()[:1], daemon=True)
+                )
+                self._threads[-1].start()
+
+    def _relay(self, client: socket.socket) -> None:
+        with contextlib.suppress(OSError), client, socket.create_connection(self.target) as server:
+            while not self.is_refusing:
+                request = _frame(client)
+                if self.cuts and int.from_bytes(request[4:6]) == COMMIT.key and len(request) > HANDSHAKE_BYTES:
+                    self._cut(self.cuts.popleft(), request, client, server)
+                    return
+                server.sendall(request)
+                client.sendall(_frame(server))
+
+    def _cut(self, cut: Cut, request: bytes, client: socket.socket, server: socket.socket) -> None:
+        if cut.where == "hold":
+            self._held.append((server.dup(), request))
+        elif cut.where == "request":
+            server.sendall(request[: int(cut.share * len(request))])
+        else:
+            server.sendall(request)
+            response = _frame(server)
+            client.sendall(response[: int(cut.share * len(response))])
+        cut.then()
