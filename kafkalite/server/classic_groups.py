@@ -1,4 +1,4 @@
-"""The classic groups that a server serves: each a state machine (`groups.classic_group`), recorded in the store.
+"""The classic groups that a server serves: each a state machine (`classic_group`), recorded in the store.
 
 The process that serves a store holds SERVER, so there is only one `ClassicGroups`. It keeps the groups that have
 members, or will have some soon. A group is recorded before the answers that depend on it are sent. If that fails, all

@@ -25,9 +25,8 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.envelope import with_producer
 from kafkalite.formats.schemas.apis.commit import CommitData, CommitGroup, Status, TransactionalClaim
-from kafkalite.local.groups.admin import Committed, offset_records
 from kafkalite.local.groups.classic_log import refuse_other_type
-from kafkalite.local.groups.group_log import load
+from kafkalite.local.groups.group_log import Committed, load, offset_records
 from kafkalite.local.groups.state_machine import GroupError
 from kafkalite.local.transactions.state_machine import Claim, Whole
 from kafkalite.local.transactions.transaction_log import step

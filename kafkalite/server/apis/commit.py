@@ -27,10 +27,9 @@ from kafkalite.formats.schemas.apis.commit import (
 )
 from kafkalite.formats.schemas.encoder import MAX_STRING_SIZE
 from kafkalite.formats.schemas.extension import Failure
-from kafkalite.formats.schemas.internal_records import check_group_id
+from kafkalite.formats.schemas.internal_records import check_group_id, check_transactional_id
 from kafkalite.local.groups.member import check_offsets
 from kafkalite.local.read import log_reader
-from kafkalite.local.transactions.transactional_id import check_transactional_id
 from kafkalite.model import AclOperation
 from kafkalite.server.apis.produce import LARGE_COMPRESSED_BYTES
 from kafkalite.server.call import Call

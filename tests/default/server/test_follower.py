@@ -10,6 +10,9 @@ from kafkalite import config
 from kafkalite.api.store import engine_of
 from kafkalite.errors import KafkaliteError, NotEnoughReplicasError, NotLeaderError, OutcomeUnknownError
 from kafkalite.formats.records.envelope import TRANSACTIONAL
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.apis.admin import ADMIN
+from kafkalite.formats.schemas.apis.commit import COMMIT
 from kafkalite.formats.schemas.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
 from kafkalite.formats.schemas.apis.incremental_alter_configs import (
     INCREMENTAL_ALTER_CONFIGS,
@@ -18,13 +21,17 @@ from kafkalite.formats.schemas.apis.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
 )
 from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.formats.schemas.apis.lookup import LOOKUP
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.formats.schemas.apis.produce import PRODUCE
+from kafkalite.formats.schemas.apis.stats import STATS
+from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.brokers import Brokers, Cluster, Envelope
 from kafkalite.server.server import Server
 from kafkalite.storage import index
 from tests.conftest import OpenStore
 from tests.default.server.kit import BY_NAME, produce_request, sent
+from tests.default.server.test_rights import request_of
 from tests.kit.wire_client import WireClient
 
 LEADER_NOT_AVAILABLE, COORDINATOR_NOT_AVAILABLE, TOPIC_AUTHORIZATION_FAILED = 5, 15, 29
@@ -125,5 +132,11 @@ def test_batches_after_one_that_could_not_be_replicated_get_the_same_error(
     committer.leadership = None  # the replicas are back
     assert send(first + 2) == error.code
     assert [send(first + number) for number in (0, 1, 1, 2)] == [0] * 4
-    with engine_of(store).reading, engine_of(store).snapshot() as transaction:
-        assert index.log_end(transaction, engine_of(store).topic("t").log_id(0))[0] == first + 3
+    with store._engine.reading, store._engine.snapshot() as transaction:
+        assert index.log_end(transaction, store._engine.topic("t").log_id(0))[0] == first + 3
+
+
+@pytest.mark.parametrize("api", [COMMIT, LOOKUP, STATS, ADMIN], ids=lambda api: api.request.__name__)
+def test_a_follower_refuses_the_extension_apis(follower: WireClient, api: Api) -> None:
+    failure = follower.call(api, request_of(api.request, 0, NO_UUID)).failure
+    assert (failure.error_code, failure.error_class) == (kafkalite.NotLeaderError.code, "NotLeaderError")

@@ -16,13 +16,16 @@ from kafkalite.formats.schemas.apis.alter_client_quotas import (
     OpData,
 )
 from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.formats.schemas.apis.commit import COMMIT, CommitBatch, CommitData, CommitRequest
 from kafkalite.formats.schemas.apis.describe_client_quotas import (
     DESCRIBE_CLIENT_QUOTAS,
     ComponentData,
     DescribeClientQuotasRequest,
 )
 from kafkalite.formats.schemas.apis.fetch import FETCH
+from kafkalite.formats.schemas.apis.lookup import LOOKUP, LookupRequest
 from kafkalite.formats.schemas.apis.produce import PRODUCE
+from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server import throttle
 from kafkalite.server.throttle import Throttle
 from kafkalite.storage.quotas import CONSUMER, PRODUCER, alter_quotas, quotas_of
@@ -204,4 +207,18 @@ def test_a_quota_that_cannot_be_kept_is_refused(
     code, said = altered(client, entity, **rates)
     assert code == INVALID_REQUEST
     assert message in str(said)
-    assert not quotas_of(engine_of(store))
+    assert not quotas_of(store._engine)
+
+
+def test_commits_and_lookups_count_against_quotas(store: kafkalite.Store, client: WireClient) -> None:
+    topic = store.topic("t", key_index=True)
+    topic.append(bytes(105_000), key=b"k")
+    alter_quotas(store._engine, ((CLIENT, "test"),), {PRODUCER: RATE, CONSUMER: RATE})
+    found = client.call(LOOKUP, LookupRequest(name="t", topic_id=NO_UUID, partition=0, record_key=b"k"))
+    assert found.throttle_time_ms >= 500
+    batch = CommitBatch(
+        name="t", topic_id=NO_UUID, log_id=topic._state.log_id(0), partition_count=1, records=found.records
+    )
+    stored = client.call(COMMIT, CommitRequest(commits=[CommitData(producer_id=1, producer_epoch=0, batches=[batch])]))
+    assert stored.throttle_time_ms >= 500
+    assert stored.results[0].base_offsets == (1,)

@@ -1,0 +1,41 @@
+"""The Commit API on a replicated store."""
+
+from typing import Any
+
+import pytest
+
+from kafkalite.formats.schemas.api import Api
+from kafkalite.formats.schemas.apis.commit import COMMIT
+from kafkalite.remote import extensions
+from kafkalite.remote.connection import Link
+from tests.default.remote.test_extensions import TIMEOUT, conditional, connected, writer_of
+from tests.kit.manual_clock import until
+from tests.system.replication.kit import Hosts, needs_etcd
+
+pytestmark = needs_etcd
+
+
+def test_a_new_leader_returns_the_first_outcome(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    hosts.start("abc")
+    until(lambda: not hosts.problems())
+    stopped: list[str] = []
+    call = Link.call
+
+    def lose_the_leader(link: Link, api: Api, request: Any, *arguments: Any, **named: Any) -> Any:
+        response = call(link, api, request, *arguments, **named)
+        if api is COMMIT and not stopped and response.results and response.results[0].failure is None:
+            stopped.extend(name for name, port in hosts.ports.items() if port == link.address[1])
+            hosts.stop(stopped[0])
+            raise ConnectionResetError
+        return response
+
+    monkeypatch.setattr(Link, "call", lose_the_leader)
+    with connected(f"127.0.0.1:{hosts.ports['b']}") as connection:
+        topic = extensions.create_topic(connection, "t", 1, {"key_index": True})
+        commits = [conditional(topic, b"%d" % number, number - 1) for number in range(8)]
+        writer = writer_of(connection)
+        writer.commit_all(commits[:7], TIMEOUT)
+        writer.commit_all(commits[7:], TIMEOUT)
+    assert [(one.error, list(one.offsets)) for one in commits] == [(None, [number]) for number in range(8)]
+    for name in {*"abc"} - {stopped[0]}:
+        until(lambda name=name: hosts.values(name) == [b"%d" % number for number in range(8)])  # type: ignore[misc]
