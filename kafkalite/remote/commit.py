@@ -177,6 +177,7 @@ class CommitWriter:
                 raise error_of(response.failure)
             if len(response.results) != len(chosen):
                 raise ConnectionError(f"the broker returned {len(response.results)} results for {len(chosen)} commits")
+            self._connection.leader = link.leader._replace(max_commit_bytes=response.max_commit_bytes)
             errors = [self._settle(*one, result) for one, result in zip(chosen, response.results, strict=True)]
             for error in errors:
                 if isinstance(error, NotLeaderError):

@@ -5,7 +5,7 @@ how the server notices keys that were routed before a repartition.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, Literal, cast
 
 from kafkalite import config
 from kafkalite.backend import Fetched, Source
@@ -150,15 +150,25 @@ def _group(group: GroupDescription) -> GroupInfo:
     def places(names: Sequence[PartitionName]) -> tuple[TopicPartition, ...]:
         return tuple(TopicPartition(one.topic, one.partition) for one in names)
 
+    def optional(value: int) -> int | None:
+        return None if value < 0 else value
+
     members = tuple(
-        GroupMember(**vars(one) | {"partitions": places(one.partitions), "target": places(one.target)})
+        GroupMember(
+            one.member_id, one.client_id, one.host, one.instance_id, one.epoch, places(one.partitions),
+            places(one.target),
+        )
         for one in group.members
-    )
+    )  # fmt: skip
     partitions = tuple(
-        GroupPartition(**{name: None if value == -1 else value for name, value in vars(one).items()})
+        GroupPartition(
+            one.topic, one.partition, one.owner, optional(one.committed), one.end, optional(one.lag),
+            optional(one.in_flight), one.start,
+        )
         for one in group.partitions
-    )
-    return GroupInfo(**vars(group) | {"members": members, "partitions": partitions})
+    )  # fmt: skip
+    kind = cast("Literal['Consumer', 'Classic', 'Share']", group.type)
+    return GroupInfo(group.group_id, group.state, group.epoch, group.assignor, members, partitions, kind)
 
 
 def alter_offsets(connection: Connection, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
@@ -185,6 +195,7 @@ def store_settings(connection: Connection) -> dict[str, Any]:
 def alter_store(connection: Connection, settings: Mapping[str, Any]) -> None:
     """Change the store's settings."""
     _call(connection, Action.ALTER_STORE, settings=_text(settings))
+    connection.leader = None  # its limits may have changed
 
 
 def flush(connection: Connection, timeout: float | None) -> None:

@@ -157,18 +157,28 @@ def _group(info: GroupInfo, is_visible: Callable[[str], bool]) -> GroupDescripti
     def names(places: Iterable[TopicPartition]) -> list[PartitionName]:
         return [PartitionName(topic=topic, partition=number) for topic, number in places if is_visible(topic)]
 
+    def number(value: int | None) -> int:
+        return -1 if value is None else value
+
     members = [
-        MemberDescription(**one._asdict() | {"partitions": names(one.partitions), "target": names(one.target)})
+        MemberDescription(
+            member_id=one.member_id, client_id=one.client_id, host=one.host, instance_id=one.instance_id,
+            epoch=one.epoch, partitions=names(one.partitions), target=names(one.target),
+        )
         for one in info.members
-    ]
+    ]  # fmt: skip
     partitions = [
         PartitionProgress(
-            **one._asdict() | {name: -1 for name in ("committed", "lag", "in_flight") if getattr(one, name) is None}
+            topic=one.topic, partition=one.partition, owner=one.owner, committed=number(one.committed), end=one.end,
+            lag=number(one.lag), in_flight=number(one.in_flight), start=one.start,
         )
         for one in info.partitions
         if is_visible(one.topic)
-    ]
-    return GroupDescription(**info._asdict() | {"members": members, "partitions": partitions})
+    ]  # fmt: skip
+    return GroupDescription(
+        group_id=info.group_id, state=info.state, epoch=info.epoch, assignor=info.assignor, members=members,
+        partitions=partitions, type=info.type,
+    )  # fmt: skip
 
 
 def _alter_offsets(request: AdminRequest, call: Call) -> None:

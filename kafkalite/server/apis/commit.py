@@ -65,9 +65,11 @@ async def commit(request: CommitRequest, call: Call) -> CommitResponse:
         results = await call.run(lambda: [_result(one, call) for one in commits])
     else:
         results = [_result(one, call) for one in commits]
+    # The committer's settings are those of its last commit. Reading the current ones takes a thread.
+    settings = broker.engine.committer.settings if commits else await call.run(broker.engine.settings)
     return CommitResponse(
         leader_epoch=broker.leader_epoch,
-        max_commit_bytes=0 if commits else (await call.run(broker.engine.settings))["max_commit_bytes"],
+        max_commit_bytes=settings["max_commit_bytes"],
         max_request_bytes=broker.settings["socket_request_max_bytes"],
         results=results,
     )

@@ -320,7 +320,8 @@ def test_administration_matches_the_store(store: kafkalite.Store, connection: Co
     extensions.delete_group(connection, "queue")
     with pytest.raises(kafkalite.GroupNotFoundError):
         extensions.groups(connection, ["queue"])
-    extensions.alter_store(connection, {"flush_interval_ms": 7})
+    extensions.alter_store(connection, {"flush_interval_ms": 7, "max_commit_bytes": 2_000_000})
+    assert writer_of(connection).max_commit_bytes() == 2_000_000
     extensions.flush(connection, TIMEOUT)
     assert extensions.store_settings(connection) == store.settings
     assert store.settings["flush_interval_ms"] == 7
