@@ -1,6 +1,6 @@
 """Checks of committed offsets, which the API, the backends and the server share."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from kafkalite.errors import ConfigError, GroupNotFoundError, OffsetOutOfRangeError
 from kafkalite.model import TopicPartition
@@ -22,15 +22,20 @@ def check_partition(partition: object) -> TopicPartition:
     return TopicPartition(*partition)
 
 
+def check_offset_values(offsets: Iterable[int]) -> None:
+    """Raise `ConfigError` unless these offsets can be committed."""
+    for offset in offsets:
+        if type(offset) is not int or not 0 <= offset < 2**63:
+            raise ConfigError(f"the offset {offset!r} is not valid: commit that of the next record, 0 or more")
+
+
 def check_offsets(
     offsets: Mapping[TopicPartition, int], metadata: Mapping[TopicPartition, str] | None = None
 ) -> tuple[dict[TopicPartition, int], dict[TopicPartition, str]]:
     """Return copies of offsets to commit and of their metadata. Raises `ConfigError` if they are not valid."""
     if not isinstance(offsets, Mapping) or not isinstance(metadata, Mapping | None):
         raise ConfigError(f"offsets={offsets!r}, metadata={metadata!r} are not valid: pass mappings by TopicPartition")
-    for offset in offsets.values():
-        if type(offset) is not int or not 0 <= offset < 2**63:
-            raise ConfigError(f"the offset {offset!r} is not valid: commit that of the next record, 0 or more")
+    check_offset_values(offsets.values())
     for text in (metadata or {}).values():
         if not isinstance(text, str):
             raise ConfigError(f"the metadata {text!r} of an offset is not valid: pass a str")

@@ -28,7 +28,6 @@ from kafkalite.formats.schemas.apis.commit import (
 from kafkalite.formats.schemas.encoder import MAX_STRING_SIZE
 from kafkalite.formats.schemas.extension import Failure
 from kafkalite.formats.schemas.internal_records import check_group_id, check_transactional_id
-from kafkalite.local.groups.member import check_offsets
 from kafkalite.local.read import log_reader
 from kafkalite.model import AclOperation
 from kafkalite.server.apis.produce import LARGE_COMPRESSED_BYTES
@@ -43,6 +42,7 @@ from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import missing_key, too_large
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.key_index import Expectation
+from kafkalite.storage.offsets import check_offset_values
 from kafkalite.storage.quotas import PRODUCER
 from kafkalite.system import clock
 
@@ -117,7 +117,7 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
     for group in data.groups:
         call.check("GROUP", group.group_id)
         check_group_id(group.group_id)
-        check_offsets(one.offset for one in group.offsets)
+        check_offset_values(one.offset for one in group.offsets)
         if any(len(one.metadata.encode()) > MAX_STRING_SIZE for one in group.offsets):
             raise ConfigError(f"the metadata of an offset is too long: use at most {MAX_STRING_SIZE} bytes")
     pending.offsets = [

@@ -132,8 +132,8 @@ def test_batches_after_one_that_could_not_be_replicated_get_the_same_error(
     committer.leadership = None  # the replicas are back
     assert send(first + 2) == error.code
     assert [send(first + number) for number in (0, 1, 1, 2)] == [0] * 4
-    with store._engine.reading, store._engine.snapshot() as transaction:
-        assert index.log_end(transaction, store._engine.topic("t").log_id(0))[0] == first + 3
+    with engine_of(store).reading, engine_of(store).snapshot() as transaction:
+        assert index.log_end(transaction, engine_of(store).topic("t").log_id(0))[0] == first + 3
 
 
 @pytest.mark.parametrize("api", [COMMIT, LOOKUP, STATS, ADMIN], ids=lambda api: api.request.__name__)

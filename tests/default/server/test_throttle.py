@@ -207,13 +207,13 @@ def test_a_quota_that_cannot_be_kept_is_refused(
     code, said = altered(client, entity, **rates)
     assert code == INVALID_REQUEST
     assert message in str(said)
-    assert not quotas_of(store._engine)
+    assert not quotas_of(engine_of(store))
 
 
 def test_commits_and_lookups_count_against_quotas(store: kafkalite.Store, client: WireClient) -> None:
     topic = store.topic("t", key_index=True)
     topic.append(bytes(105_000), key=b"k")
-    alter_quotas(store._engine, ((CLIENT, "test"),), {PRODUCER: RATE, CONSUMER: RATE})
+    alter_quotas(engine_of(store), ((CLIENT, "test"),), {PRODUCER: RATE, CONSUMER: RATE})
     found = client.call(LOOKUP, LookupRequest(name="t", topic_id=NO_UUID, partition=0, record_key=b"k"))
     assert found.throttle_time_ms >= 500
     batch = CommitBatch(
