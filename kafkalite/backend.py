@@ -4,7 +4,7 @@
 serializes records, so a backend receives only valid values and bytes. What a backend cannot do, it refuses with
 `UnsupportedError` before it sends anything.
 
-A topic is a `TopicState` on both sides. In a remote backend, the log id of a partition is its number.
+A topic is a `TopicState` on both sides. On a Kafka cluster, the log id of a partition is its number.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -89,6 +89,7 @@ class MemberOffsets(NamedTuple):
     member: "Member[Any]"
     offsets: Mapping[Any, int]
     """The next offsets, by the keys of `member.owned`."""
+    metadata: Mapping[Any, str] | None = None
 
 
 class GroupOffsets(NamedTuple):
@@ -334,6 +335,9 @@ class Topics(Protocol):
 
     def recent(self, topic: TopicState) -> TopicState:
         """Like `current`, but a remote backend asks only now and then, as a Kafka producer does."""
+
+    def settings(self, topic: TopicState) -> dict[str, Any]:
+        """Return the current settings. A state may have defaults for those that the user is not authorized to see."""
 
     def validate(self, settings: Mapping[str, Any]) -> None:
         """Refuse topic settings that need a feature which this backend lacks."""

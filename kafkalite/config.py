@@ -148,6 +148,9 @@ _ROWS: Final = (
             "Whether records of undecided and aborted transactions are left out."),
     Setting("group", "partition_assignment_strategy", str | Callable, "cooperative-sticky", (),
             "How partitions are shared: `'range'`, `'roundrobin'`, `'sticky'`, `'cooperative-sticky'`, or a function."),
+    Setting("group", "group_protocol", str | None, None, (None, "consumer", "classic"),
+            "The rebalance protocol over `kafka://`. None uses `consumer` (KIP-848) if the broker offers it, which is "
+            "also the protocol of a local store."),
     Setting("group", "group_instance_id", str | None, None, (),
             "A name that this member keeps over restarts, so that its partitions wait for it (KIP-345)."),
     Setting("group", "client_id", str, "kafkalite", (),
@@ -271,6 +274,7 @@ class GroupSettings(TypedDict, total=False):
     auto_commit_interval_ms: int
     isolation_level: Literal["read_committed", "read_uncommitted"]
     partition_assignment_strategy: Any
+    group_protocol: Literal["consumer", "classic"] | None
     group_instance_id: str | None
     client_id: str
     session_timeout_ms: int

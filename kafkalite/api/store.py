@@ -193,7 +193,8 @@ class Store:
                 raise
             config_table.check_topic(wanted)
             state = topics.create(name, partitions, wanted)
-        _compare_settings(state, wanted)
+        if any(state.settings[name] != value for name, value in wanted.items()):
+            _compare_settings(name, topics.settings(state), wanted)
         if partitions is not None:
             if not self._handle.read_only:
                 topics.choose_partitions(state, partitions)
@@ -653,13 +654,12 @@ def _compare_partitions(state: TopicState, partitions: int) -> None:
         )
 
 
-def _compare_settings(state: TopicState, wanted: Mapping[str, Any]) -> None:
+def _compare_settings(topic: str, actual: Mapping[str, Any], wanted: Mapping[str, Any]) -> None:
     for name, value in wanted.items():
-        if state.settings[name] != value:
+        if actual[name] != value:
             raise TopicSettingsError(
-                f"topic {state.name!r} has {name}={state.settings[name]!r}, not {value!r}: leave it out to "
-                "take what it "
-                f"has, or change it for all with topic.alter({name}={value!r})"
+                f"topic {topic!r} has {name}={actual[name]!r}, not {value!r}: leave it out to take what it has, or "
+                f"change it for all with topic.alter({name}={value!r})"
             )
 
 

@@ -71,7 +71,8 @@ class Topic(Generic[K, V]):
     @property
     def settings(self) -> Mapping[str, Any]:
         """The topic's current settings, by Kafka's names with `_` for `.`."""
-        return dict(self._now().settings)
+        self._handle.use()
+        return self._backend.topics.settings(self._state)
 
     def alter(
         self, *, partitions: int | None = None, config: ConfigMapping | None = None, **settings: Unpack[TopicSettings]

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kafkalite.backend import Backend, Fetched, Member, MemberConfig, Progress, Reader, Source, Writer
+from kafkalite.errors import UnsupportedError
 from kafkalite.local.cleaning import keep_clean
 from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
@@ -137,6 +138,8 @@ class LocalBackend:
     def member(self, config: MemberConfig) -> Member[Any]:
         from kafkalite.local.groups.consumer import LocalMember
 
+        if config.settings["group_protocol"] == "classic":
+            raise UnsupportedError("group_protocol='classic' needs a server: omit it, or connect through kafka://")
         return LocalMember(self._engine, config)
 
 
@@ -156,6 +159,9 @@ class LocalTopics:
         return self._engine.current(topic)
 
     recent = current
+
+    def settings(self, topic: TopicState) -> dict[str, Any]:
+        return dict(self.current(topic).settings)
 
     def validate(self, settings: Mapping[str, Any]) -> None:
         """A store supports every setting."""

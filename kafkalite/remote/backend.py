@@ -1,45 +1,84 @@
-"""The backend on a Kafka connection."""
+"""The backend on a Kafka connection.
 
+confluent-kafka reads, runs consumer groups and sends Kafka's administrative requests, on any cluster. If the broker
+advertises kafkalite's extension APIs, a `Connection` of our own carries commits, key lookups and the rest.
+"""
+
+import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from kafkalite.backend import Admin, Backend, Fetched, Member, MemberConfig, Reader, Source, Topics, Writer
-from kafkalite.errors import UnsupportedError
+from kafkalite.backend import Admin, Backend, Fetched, Member, MemberConfig, Range, Reader, Source, Topics, Writer
+from kafkalite.config import defaults
+from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError, UnsupportedError
+from kafkalite.formats.schemas.apis.commit import COMMIT
+from kafkalite.formats.schemas.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT
+from kafkalite.log import log
+from kafkalite.remote import extensions
 from kafkalite.remote.admin import KafkaAdmin
-from kafkalite.remote.cluster import Cluster
+from kafkalite.remote.cluster import Cluster, hosts_of
+from kafkalite.remote.commit import Claim, CommitWriter
+from kafkalite.remote.connection import Connection
 from kafkalite.remote.failure import unsupported
 from kafkalite.remote.member import KafkaMember
 from kafkalite.remote.reader import KafkaReader, TableReader
+from kafkalite.remote.server import ServerAdmin, ServerTopics
 from kafkalite.remote.topics import KafkaTopics
 from kafkalite.remote.writer import KafkaWriter, TransactionalClients
+from kafkalite.storage import key_index
 from kafkalite.storage.engine import Engine
 from kafkalite.system.wakeup import Wait
 
 
 def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[str, Any]) -> Backend:
     """Connect to the cluster at `kafka://HOST:PORT`, with the settings of the connection."""
-    if store_settings:
-        name = next(iter(store_settings))
-        raise unsupported(f"{name}= of a store", "leave it out; settings of the connection go into config=")
     cluster = Cluster(url, settings)
     cluster.reach()
-    return RemoteBackend(cluster, partial(open_remote, url, settings, {}))
+    connection = Connection(hosts_of(url), settings)
+    try:
+        versions = connection.versions(settings["socket_connection_setup_timeout_ms"] / 1000)
+    except AuthenticationError as error:  # librdkafka was accepted: it may trust other certificates than Python does
+        log().warning("%s is treated as a plain Kafka cluster, because its APIs cannot be listed: %s", url, error)
+        versions = {}
+    cluster.is_kafkalite = COMMIT.key in versions
+    cluster.offers_consumer_protocol = 1 in versions.get(CONSUMER_GROUP_HEARTBEAT.key, ())  # 0 was early access
+    backend = RemoteBackend(
+        cluster, connection if cluster.is_kafkalite else None, partial(open_remote, url, settings, {})
+    )
+    try:
+        if cluster.is_kafkalite:
+            with contextlib.suppress(StorePermissionError):
+                backend.admin.settings()  # asyncio's `Store.settings` cannot wait for them
+        for name, value in store_settings.items():
+            if (actual := backend.admin.settings(may_block=False)[name]) != value:
+                raise StoreSettingsError(
+                    f"{name}={value!r} was passed, but the store at {url} has {actual!r}: omit it, or change it for "
+                    f"all clients with store.alter({name}={value!r})"
+                )
+    except BaseException:
+        backend.close()
+        raise
+    return backend
 
 
 class RemoteBackend:
-    """A `Backend` on a Kafka cluster."""
+    """A `Backend` on a Kafka cluster. With `server`, that is a kafkalite server or a replicated store."""
 
     is_remote = True
 
-    def __init__(self, cluster: Cluster, opener: Callable[[], Backend]) -> None:
+    def __init__(self, cluster: Cluster, server: Connection | None, opener: Callable[[], Backend]) -> None:
         self.identity = self._cluster = cluster
         self.location = cluster.name
-        self.topics: Topics = KafkaTopics(cluster)
-        self.admin: Admin = KafkaAdmin(cluster, self.topics)
+        kafka_topics = KafkaTopics(cluster)
+        self.topics: Topics = kafka_topics if server is None else ServerTopics(server, kafka_topics)
+        kafka_admin = KafkaAdmin(cluster, self.topics)
+        self.admin: Admin = kafka_admin if server is None else ServerAdmin(server, kafka_admin)
+        self._server = server
         self._opener = opener
         self._transactional: dict[str, TransactionalClients] = {}
-        """This handle's claims of transactional ids."""
+        self._claims: dict[str, Claim] = {}
+        """This handle's claims of transactional ids, on a cluster and on a server. Its producers share them."""
 
     @property
     def is_open(self) -> bool:
@@ -55,6 +94,8 @@ class RemoteBackend:
     def close(self) -> None:
         self._transactional.clear()
         self._cluster.close()
+        if self._server is not None:
+            self._server.close()
 
     def opener(self) -> Callable[[], Backend]:
         return self._opener
@@ -76,6 +117,11 @@ class RemoteBackend:
 
     def writer(self, settings: Mapping[str, Any]) -> Writer:
         name = settings["transactional_id"]
+        if self._server is not None:
+            claim = self._claims.get(name)
+            if name is not None and (claim is None or claim.is_fenced):
+                claim = self._claims[name] = Claim()
+            return CommitWriter(self._server, settings, claim)
         clients = self._transactional.get(name)
         if clients is None or clients.is_fenced():
             clients = TransactionalClients(self._cluster, settings)
@@ -84,13 +130,29 @@ class RemoteBackend:
         return KafkaWriter(self._cluster, self.topics, settings, clients)
 
     def reader(self, sources: Sequence[Source], *, follow: bool, wait: Wait | None) -> Reader:
-        return KafkaReader(self._cluster, self.topics, sources, follow=follow)
+        return KafkaReader(self._cluster, self.topics, [self._bounded(source) for source in sources], follow=follow)
+
+    def _bounded(self, source: Source) -> Source:
+        """Make a read of one key end at the key's last record, if the topic has a key index and the read has an end."""
+        if self._server is None or source.only_key is None or not source.topic.settings["key_index"]:
+            return source
+        ranges = list(source.ranges)
+        for index, (partition, start, end) in enumerate(ranges):
+            if end is not None and start < end:
+                key_end = extensions.key_end_offset(self._server, source.topic, partition, source.only_key)
+                ranges[index] = Range(partition, start, end if key_end is None else min(end, key_end))
+        return source._replace(ranges=ranges)
 
     def table_reader(self, source: Source) -> Reader:
+        if self._server is not None:
+            key_index.refuse_missing(self.topics.current(source.topic))
         return TableReader(self._cluster, self.topics, source)
 
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
+        if self._server is not None:
+            return extensions.get(self._server, source, key, partition_of)
         raise unsupported("get()", "use topic.items(), or keep the topic in a kafkalite store or server")
 
     def member(self, config: MemberConfig) -> Member[Any]:
-        return KafkaMember(self._cluster, self.topics, config)
+        writer = None if self._server is None else CommitWriter(self._server, defaults("producer"))
+        return KafkaMember(self._cluster, self.topics, config, writer)

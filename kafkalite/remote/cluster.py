@@ -101,6 +101,9 @@ class Cluster:
         self.name = target
         self.is_open = True
         self.cluster_id = ""
+        self.is_kafkalite = False
+        self.offers_consumer_protocol = False
+        """Whether groups can use `group.protocol=consumer` (KIP-848)."""
         self._settings = {
             name.replace("_", "."): value
             for name, value in settings.items()
@@ -249,6 +252,8 @@ class Cluster:
 
     def await_change(self, is_visible: Callable[[], bool], what: str) -> None:
         """Wait until a broker shows a change that the controller has accepted."""
+        if self.is_kafkalite:  # one broker does both, and new ACLs may no longer allow the lookup
+            return
 
         def check() -> None:
             if not is_visible():

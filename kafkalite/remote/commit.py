@@ -20,6 +20,7 @@ from kafkalite.errors import (
     NotLeaderError,
     OffsetConflictError,
     OutcomeUnknownError,
+    ProducerFencedError,
     RecordTooLargeError,
     UnknownPartitionError,
 )
@@ -70,20 +71,30 @@ class _Flight:
         self.pid = disk.process_id()
 
 
-class _Claim(Commit):
+class _Claiming(Commit):
     """A commit that claims the transactional id."""
 
     granted: TransactionalClaim | None = None
 
 
+class Claim:
+    """A store handle's claim of a transactional id, which its producers share until another handle claims the id."""
+
+    def __init__(self) -> None:
+        self.by_process: dict[int, TransactionalClaim] = {}
+        self.is_fenced = False
+
+
 class CommitWriter:
     """Commits to a kafkalite server; see `backend.Writer`. `settings` are a producer's."""
 
-    def __init__(self, connection: Connection, settings: Mapping[str, Any]) -> None:
+    def __init__(self, connection: Connection, settings: Mapping[str, Any], claim: Claim | None = None) -> None:
         self._connection = connection
         self.codec: int = compression.CODECS[settings["compression_type"]]
         self._transactional_id: str | None = settings["transactional_id"]
-        self._claims: dict[int, TransactionalClaim] = {}
+        self._claim = claim or Claim()
+        self._claims = self._claim.by_process
+        self._has_claimed = False
         self._free: dict[int, list[tuple[int, int]]] = {}
         """Producer ids with their next epochs. Like `_claims` by process id: a forked child needs its own."""
         self._flights: weakref.WeakKeyDictionary[Commit, _Flight] = weakref.WeakKeyDictionary()
@@ -107,14 +118,15 @@ class CommitWriter:
     def claim(self, timeout: float) -> None:
         """Claim the transactional id, if there is one and this process has not claimed it yet."""
         pid = disk.process_id()
-        if self._transactional_id is None or pid in self._claims:
+        if self._transactional_id is None or (self._has_claimed and pid in self._claims):
             return
-        commit = _Claim()
+        commit = _Claiming()
         self._run([commit], timeout, TransactionalClaim(transactional_id=self._transactional_id))
         if commit.error is not None:
             raise commit.error
         if commit.granted is not None:
             self._claims[pid] = commit.granted
+            self._has_claimed = True
 
     def check_offsets(self, offsets: GroupOffsets) -> None:
         """Raise what a commit of these offsets would raise now."""
@@ -127,6 +139,7 @@ class CommitWriter:
         """Commit a transaction, under the transactional id if there is one."""
         self.claim(timeout)
         self._run([commit], timeout, self._claims.get(disk.process_id()))
+        self._claim.is_fenced |= isinstance(commit.error, ProducerFencedError)
         if commit.error is not None:
             raise commit.error
 
@@ -244,7 +257,7 @@ class CommitWriter:
                 else one._replace(batch=one.batch._replace(max_timestamp=stamp))
                 for one, stamp in zip(commit.appends, result.timestamps_ms, strict=True)
             ]
-            if isinstance(commit, _Claim):
+            if isinstance(commit, _Claiming):
                 commit.granted = result.claim
             commit.error, commit.is_done = None, True
             self._release(commit, flight)
@@ -329,5 +342,10 @@ def _member_group(own: MemberOffsets) -> CommitGroup:
                 f"a partition of group {member.group_id!r} is no longer this member's: nothing was committed"
             )
         topic, partition = member.owned[key]
-        offsets.append(CommitOffset(name=topic.name, topic_id=topic.topic_id, partition=partition, offset=offset))
+        metadata = (own.metadata or {}).get(key, "")
+        offsets.append(
+            CommitOffset(
+                name=topic.name, topic_id=topic.topic_id, partition=partition, offset=offset, metadata=metadata
+            )
+        )
     return CommitGroup(group_id=member.group_id, member_id=member.member_id, is_owner=True, offsets=offsets)

@@ -15,7 +15,8 @@ from typing import Any, Final
 from confluent_kafka import ConsumerGroupState, KafkaError, KafkaException, TopicPartition
 
 from kafkalite import model
-from kafkalite.backend import Fetched, MemberConfig, Topics
+from kafkalite.backend import Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
+from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     CorruptRecordError,
     FencedMemberError,
@@ -24,10 +25,11 @@ from kafkalite.errors import (
     KafkaTimeoutError,
     OffsetOutOfRangeError,
     UnknownTopicError,
+    UnsupportedError,
 )
 from kafkalite.log import log
 from kafkalite.remote.cluster import CALL_SECONDS, Cluster, Consumer
-from kafkalite.remote.failure import client_code, failure, unsupported
+from kafkalite.remote.failure import client_code, failure
 from kafkalite.remote.reader import GROWTH_SECONDS, IDENTITY_SECONDS, Place, fetched, place_of, run_of
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.system import clock
@@ -38,7 +40,8 @@ MAX_POLL_INTERVAL_MS: Final = 86_400_000
 """The most that librdkafka accepts."""
 HEARTBEAT_MS: Final = 1000
 """How often a member asks whether the group has changed; with Kafka's 3000 a new member waits longer for partitions."""
-STRATEGIES: Final = ("range", "roundrobin", "cooperative-sticky")
+JOIN_SECONDS: Final = 2.0
+JOIN_POLL_SECONDS: Final = 0.005
 WAIT_SECONDS: Final = 0.1
 """The longest single wait for records. After it, `stop` and a closed store are noticed."""
 
@@ -46,11 +49,11 @@ WAIT_SECONDS: Final = 0.1
 class KafkaMember:
     """A `Member` on a Kafka cluster."""
 
-    def __init__(self, cluster: Cluster, topics: Topics, config: MemberConfig) -> None:
+    def __init__(self, cluster: Cluster, topics: Topics, config: MemberConfig, writer: Writer | None) -> None:
+        """`writer` commits explicit offsets on a kafkalite server: atomically, and with their exact metadata."""
         group_id, subscription, settings = config[:3]
-        strategy = settings["partition_assignment_strategy"]
-        if strategy not in STRATEGIES:
-            raise unsupported(f"partition_assignment_strategy={strategy!r}", f"give one of {', '.join(STRATEGIES)}")
+        protocol_settings = _protocol_settings(cluster, settings)
+        self._writer = writer
         self.group_id = group_id
         self.has_forfeited = False
         self._cluster = cluster
@@ -61,7 +64,7 @@ class KafkaMember:
         self._reset = settings["auto_offset_reset"]
         self._commits = settings["enable_auto_commit"]
         self._most = settings["max_poll_records"]
-        self._is_cooperative = strategy == "cooperative-sticky"
+        self._is_cooperative = protocol_settings.get("partition_assignment_strategy") not in ("range", "roundrobin")
         self.owned: dict[Place, tuple[TopicState, int]] = {}
         self.positions: dict[Place, int] = {}
         self.paused: set[Place] = set()
@@ -84,26 +87,21 @@ class KafkaMember:
         self.epoch = 0
         """How many assignments the cluster has sent."""
         self._served = self._looked = self._identified = clock.monotonic()
-        given = {
-            name: settings[name]
-            for name in (
-                "client_id", "auto_commit_interval_ms", "isolation_level", "session_timeout_ms",
-                "partition_assignment_strategy", "enable_auto_commit",
-            )
-        }  # fmt: skip
+        names = "client_id", "auto_commit_interval_ms", "isolation_level", "enable_auto_commit"
+        given = {name: settings[name] for name in names} | protocol_settings
         if settings["group_instance_id"] is not None:
             given["group_instance_id"] = settings["group_instance_id"]
-        poll_interval_ms = max(settings["max_poll_interval_ms"], settings["session_timeout_ms"])
+        poll_interval_ms = max(settings["max_poll_interval_ms"], protocol_settings.get("session_timeout_ms", 0))
         self._consumer: Any = cluster.client(
             Consumer,
             group_id=group_id,
             enable_auto_offset_store=False,
             enable_partition_eof=True,
-            heartbeat_interval_ms=HEARTBEAT_MS,
             auto_offset_reset=self._reset,
             max_poll_interval_ms=min(poll_interval_ms, MAX_POLL_INTERVAL_MS),
             **given,
         )
+        self._first_assignment = Deadline(JOIN_SECONDS if given.get("group_protocol") else 0)
         self._subscribe()
 
     def _subscribe(self) -> None:
@@ -208,7 +206,9 @@ class KafkaMember:
     # Records
 
     def sync(self) -> None:
-        """Let the library work, if it is time."""
+        """Let the library work, if it is time. A new member waits briefly for its partitions, as a local one has them."""
+        while self._names and not self.epoch and not self._first_assignment.passed():
+            self._fetch(JOIN_POLL_SECONDS)
         if clock.monotonic() - self._served > SERVE_SECONDS:
             self._fetch(0)
 
@@ -434,7 +434,15 @@ class KafkaMember:
         return {place: at for place, at in offsets.items() if self._committed.get(place) != at}
 
     def commit(self, offsets: Mapping[Place, int], metadata: Mapping[Place, str], *, is_explicit: bool) -> None:
-        self._commit(offsets, metadata)
+        if self._writer is None or not is_explicit or not offsets:
+            self._commit(offsets, metadata)
+            return
+        for place, offset in offsets.items():
+            self._catalog.current(self.owned[place][0]).refuse_stale(place[1], offset)
+        commit = Commit()
+        commit.member_offsets = MemberOffsets(self, offsets, metadata)
+        self._writer.commit_transaction(commit, CALL_SECONDS)
+        self.record_commit(offsets)
 
     def commit_confirmed(self) -> bool:
         try:
@@ -498,6 +506,39 @@ class KafkaMember:
     def _described(self) -> Any:
         name = self.group_id
         return self._cluster.ask(f"group {name!r}", "describe_consumer_groups", [name])[name]
+
+
+def _protocol_settings(cluster: Cluster, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Choose the rebalance protocol, and return librdkafka's settings for it.
+
+    The consumer protocol (KIP-848) has no round-robin assignor, and the broker sets its session timeout. So on Kafka,
+    those settings select the classic protocol. A kafkalite server prefers the consumer protocol, because only then can
+    its local processes be members of the same group.
+    """
+    strategy, protocol = settings["partition_assignment_strategy"], settings["group_protocol"]
+    has_timeout = settings["session_timeout_ms"] != SETTINGS["group"]["session_timeout_ms"].default
+    if callable(strategy):
+        raise UnsupportedError("a function cannot assign partitions over kafka://: pass the name of a strategy")
+    if protocol is None:
+        needs_classic = strategy == "roundrobin" or (has_timeout and not cluster.is_kafkalite)
+        protocol = "consumer" if cluster.offers_consumer_protocol and not needs_classic else "classic"
+    if protocol == "classic":
+        return {
+            "partition_assignment_strategy": "cooperative-sticky" if strategy == "sticky" else strategy,
+            "session_timeout_ms": settings["session_timeout_ms"],
+            "heartbeat_interval_ms": HEARTBEAT_MS,
+        }
+    if not cluster.offers_consumer_protocol or strategy == "roundrobin":
+        raise UnsupportedError(
+            f"{cluster.name} does not offer group_protocol='consumer' with partition_assignment_strategy={strategy!r}: "
+            "omit group_protocol"
+        )
+    if has_timeout:
+        log().warning(
+            "session_timeout_ms has no effect with the consumer protocol: the broker's group.consumer.session.timeout.ms "
+            "applies. Pass group_protocol='classic' to use it"
+        )
+    return {"group_protocol": "consumer", "group_remote_assignor": "range" if strategy == "range" else "uniform"}
 
 
 def _place(run: Fetched) -> Place:

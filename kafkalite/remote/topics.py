@@ -32,11 +32,33 @@ METADATA_SECONDS: Final = 300
 """The age at which a producer looks for new partitions of a topic: Kafka's `metadata.max.age.ms`."""
 
 
+class TopicStates:
+    """One state for each topic, as an engine has: a producer keeps the order of records by this object."""
+
+    def __init__(self, max_age_seconds: float) -> None:
+        self._max_age_seconds = max_age_seconds
+        self._states: dict[str, TopicState] = {}
+
+    def keep(self, found: TopicState) -> TopicState:
+        """Update the known state of a topic that was just looked up, and return that."""
+        found.epoch = int(clock.monotonic())
+        known = self._states.get(found.name)
+        if known is None or known.topic_id != found.topic_id:
+            self._states[found.name] = known = found
+        for name in TopicState.__slots__:
+            setattr(known, name, getattr(found, name))
+        return known
+
+    def is_old(self, topic: TopicState) -> bool:
+        return clock.monotonic() - topic.epoch > self._max_age_seconds
+
+
 class KafkaTopics:
     """The `Topics` of a Kafka cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self._states = TopicStates(METADATA_SECONDS)
 
     def names(self) -> list[str]:
         """All topics but Kafka's internal ones, sorted."""
@@ -47,7 +69,12 @@ class KafkaTopics:
         return sorted(found.keys() - set(INTERNAL_TOPICS))
 
     def get(self, name: str) -> TopicState:
-        """A topic's current state; raises `UnknownTopicError`."""
+        return self._describe(name, needs_settings=False)
+
+    def settings(self, topic: TopicState) -> dict[str, Any]:
+        return dict(_same(topic, self._describe(topic.name, needs_settings=True)).settings)
+
+    def _describe(self, name: str, *, needs_settings: bool) -> TopicState:
         resource = ConfigResource(ResourceType.TOPIC, name)
         try:
             found = self._cluster.ask(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
@@ -58,6 +85,8 @@ class KafkaTopics:
         try:
             (entries,) = self._cluster.ask(f"settings of topic {name!r}", "describe_configs", [resource]).values()
         except StorePermissionError:  # this user may write and read all the same
+            if needs_settings:
+                raise
             entries = {}
         value = {
             "id": topic_id_of(found),
@@ -65,21 +94,13 @@ class KafkaTopics:
             "logs": [[0, len(found.partitions)]],
             "settings": _known_settings({entry.name: entry.value for entry in entries.values()}),
         }
-        return TopicState(name, value, int(clock.monotonic()))
+        return self._states.keep(TopicState(name, value, 0))
 
     def current(self, topic: TopicState) -> TopicState:
-        """Update a topic's state; raises `UnknownTopicError`, also for another topic of that name, as a store does."""
-        now = self.get(topic.name)
-        if now.topic_id != topic.topic_id:
-            raise UnknownTopicError(
-                f"topic {topic.name!r} was deleted and created anew: get it again with store.topic()"
-            )
-        topic.extents, topic.log_ids, topic.epoch = now.extents, now.log_ids, now.epoch
-        topic.settings, topic.is_compacted = now.settings, now.is_compacted
-        return topic
+        return _same(topic, self.get(topic.name))
 
     def recent(self, topic: TopicState) -> TopicState:
-        return self.current(topic) if clock.monotonic() - topic.epoch > METADATA_SECONDS else topic
+        return self.current(topic) if self._states.is_old(topic) else topic
 
     def validate(self, settings: Mapping[str, Any]) -> None:
         if settings.get("key_index"):
@@ -154,7 +175,7 @@ class KafkaTopics:
         wanted: OffsetSpec,
         isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
     ) -> dict[int, int]:
-        asked = {TopicPartition(topic.name, topic.log_id(number)): wanted for number in partitions}
+        asked = {TopicPartition(topic.name, number): wanted for number in partitions}
         if not asked:
             return {}
         what = f"offsets of topic {topic.name!r}"
@@ -179,6 +200,12 @@ class KafkaTopics:
         ends = self._offsets(topic, partitions, OffsetSpec.latest())
         found = self._offsets(topic, partitions, OffsetSpec.for_timestamp(max(0, timestamp_ms)))
         return {number: offset if offset >= 0 else ends[number] for number, offset in found.items()}
+
+
+def _same(topic: TopicState, now: TopicState) -> TopicState:
+    if now.topic_id != topic.topic_id:
+        raise UnknownTopicError(f"topic {topic.name!r} was deleted and created anew: get it again with store.topic()")
+    return now
 
 
 def _code(error: BaseException) -> int | None:

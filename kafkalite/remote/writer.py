@@ -363,7 +363,7 @@ class KafkaWriter:
             offsets = [TopicPartition(*row) for row in rows]
             client.producer.send_offsets_to_transaction(offsets, self._metadata(sent.group), deadline.left())
         if commit.member_offsets is not None:
-            member, own = commit.member_offsets
+            member, own, _ = commit.member_offsets
             assert isinstance(member, KafkaMember)
             member.refuse_replaced(own)
             offsets = [TopicPartition(*place, offset) for place, offset in own.items()]

@@ -68,7 +68,7 @@ class TransactionCommit:
             record for sent in commit.group_offsets for record in sent_offset_records(self._engine, snapshot, sent)
         ]
         if commit.member_offsets is not None:
-            member, offsets = commit.member_offsets
+            member, offsets, _ = commit.member_offsets
             assert isinstance(member, LocalMember)
             records += member.offset_records(snapshot, offsets)
         found = list(self._appends)

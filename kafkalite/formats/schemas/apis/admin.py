@@ -113,6 +113,7 @@ class PartitionProgress(Struct):
     lag: Int64
     in_flight: Int64
     start: Int64
+    metadata: String
 
 
 class GroupDescription(Struct):
