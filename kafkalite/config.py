@@ -1,7 +1,7 @@
-"""The table of all settings: what each belongs to, its type, default, valid values and meaning.
+"""All settings, with their scope, type, default, valid values and description.
 
-Names are Kafka's with `_` for `.`, in Kafka's units; `config={"linger.ms": 5}` takes the dotted form. The reference
-page of settings is made from `SETTINGS`.
+Names are Kafka's with `_` instead of `.`, in Kafka's units; `config={"linger.ms": 5}` accepts the dotted form. The
+settings reference page is generated from `SETTINGS`.
 """
 
 from collections.abc import Callable, Mapping
@@ -20,7 +20,7 @@ ASSIGNORS: Final = ("range", "roundrobin", "sticky", "cooperative-sticky")
 
 
 class Setting(NamedTuple):
-    """One row. `valid` is a tuple of choices, or (least, greatest) for a number. The unit is part of the name."""
+    """One setting. `valid` is a tuple of choices, or (minimum, maximum) for a number. The name includes the unit."""
 
     scope: Scope
     name: str
@@ -36,17 +36,15 @@ class Setting(NamedTuple):
         return " or ".join(_TYPE_NAMES.get(kind) or kind.__name__ for kind in kinds)
 
     def check(self, value: Any) -> Any:
-        """Convert a value to the setting's type; raises `ConfigError` naming the setting, the value and what is
-        valid.
-        """
+        """Convert a value to the setting's type; raise `ConfigError` if it is invalid."""
         value = self._convert(value)
         if self.type in (int, float):
             least, greatest = self.valid
             if not least <= value <= greatest:
-                raise ConfigError(f"{self.name}={value!r} is out of range: give {least} to {greatest}")
+                raise ConfigError(f"{self.name}={value!r} is out of range: use {least} to {greatest}")
         elif self.valid and value not in self.valid:
             choices = ", ".join(map(repr, self.valid))
-            raise ConfigError(f"{self.name}={value!r} is not valid: give one of {choices}")
+            raise ConfigError(f"{self.name}={value!r} is not valid: use one of {choices}")
         return value
 
     def _convert(self, value: Any) -> Any:
@@ -61,9 +59,9 @@ class Setting(NamedTuple):
                 pass
         if isinstance(value, self.type) and not (self.type is int and isinstance(value, bool)):
             return value
-        unit = "; it counts milliseconds" if self.name.endswith("_ms") else ""
+        unit = "; the unit is milliseconds" if self.name.endswith("_ms") else ""
         raise ConfigError(
-            f"{self.name}={value!r} has the wrong type: give {self.type_name}, not {type(value).__name__}{unit}"
+            f"{self.name}={value!r} has the wrong type: pass {self.type_name}, not {type(value).__name__}{unit}"
         )
 
 
@@ -76,141 +74,141 @@ _TYPE_NAMES: Final[Mapping[Any, str]] = {NoneType: "None", Callable: "function",
 # fmt: off
 _ROWS: Final = (
     Setting("store", "durability", str, "commit", ("commit", "interval", "none"),
-            "When records are on the disk: before the acknowledgement, within flush_interval_ms, or at closing."),
+            "When records reach the disk: before the acknowledgment, within flush_interval_ms, or on close."),
     Setting("store", "flush_interval_ms", int, 1000, (1, 3_600_000),
             "How often an `interval` store is flushed."),
     Setting("store", "segment_bytes", int, 64 * MIB, (512 * KIB, GIB),
-            "Greatest size of a journal segment; the first ones are smaller. A larger commit gets its own."),
+            "Maximum size of a journal segment; the first ones are smaller. A larger commit gets its own segment."),
     Setting("store", "max_commit_bytes", int, GIB, (MIB, GIB),
-            "Greatest size of one atomic commit."),
+            "Maximum size of one atomic commit."),
     Setting("store", "log_retention_check_interval_ms", int, 300_000, (1, INT64_MAX),
-            "How often the store removes records that are beyond their topic's retention."),
+            "How often the store removes records that have exceeded their topic's retention."),
     Setting("store", "producer_id_expiration_ms", int, 86_400_000, (1, INT64_MAX),
-            "How long the store remembers an idle producer of a Kafka client, so that it can repeat its last batches."),
+            "How long the store remembers an idle Kafka client producer, to deduplicate retries of its last batches."),
     Setting("store", "transactional_id_expiration_ms", int, 604_800_000, (1, INT64_MAX),
-            "How long the store remembers a transactional id that no producer uses."),
+            "How long the store remembers an unused transactional id."),
     Setting("store", "offsets_retention_minutes", int, -1, (-1, 2**31 - 1),
             "How long a consumer group without members and commits keeps its offsets; -1 is forever (Kafka's default: "
             "seven days)."),
     Setting("store", "cleaner_min_live_ratio", float, 0.5, (0.0, 0.9),
-            "The least share of the disk space that is live: the cleaner moves live batches out of the segments that "
-            "have fewest. 0 moves none."),
+            "Minimum fraction of disk space that holds live data: the cleaner moves live batches out of the emptiest "
+            "segments. 0 disables this."),
     Setting("topic", "retention_ms", int, -1, (-1, INT64_MAX),
-            "Records older than this are removed, whole batches at once; -1 keeps all (Kafka's default: seven days)."),
+            "Records older than this are removed, a batch at a time; -1 keeps all (Kafka's default: seven days)."),
     Setting("topic", "retention_bytes", int, -1, (-1, INT64_MAX),
-            "The oldest batches are removed while the others have at least this size; -1 keeps all."),
+            "The oldest batches are removed as long as at least this many bytes remain; -1 keeps all."),
     Setting("topic", "cleanup_policy", str, "delete", ("delete", "compact", "compact,delete"),
-            "Whether old records are removed by age and size, or those that have a newer record with the same key."),
+            "Whether records are removed by age and size, or when a newer record has the same key."),
     Setting("topic", "min_cleanable_dirty_ratio", float, 0.5, (0.0, 1.0),
-            "The share of a partition that must be new since its last compaction before the next one."),
+            "Fraction of a partition that must be uncompacted before it is compacted again."),
     Setting("topic", "min_compaction_lag_ms", int, 0, (0, INT64_MAX),
-            "The least age of a record that compaction may remove."),
+            "Minimum age of a record before compaction may remove it."),
     Setting("topic", "max_compaction_lag_ms", int, INT64_MAX, (1, INT64_MAX),
-            "The age at which a record is compacted, however little is new."),
+            "Age at which a record is compacted regardless of min_cleanable_dirty_ratio."),
     Setting("topic", "delete_retention_ms", int, 86_400_000, (0, INT64_MAX),
             "How long compaction keeps a tombstone: a record with a null value, which deletes its key."),
     Setting("topic", "max_message_bytes", int, MIB, (0, GIB // 2),
-            "Greatest size of one record: key, value and headers."),
+            "Maximum size of one record: key, value and headers."),
     Setting("topic", "message_timestamp_type", str, "CreateTime", ("CreateTime", "LogAppendTime"),
-            "Whether a record's timestamp is the sender's or the time of the append (KIP-32)."),
+            "Whether a record's timestamp is set by the producer or on append (KIP-32)."),
     Setting("topic", "compression_type", str, "producer", ("producer", "none", "zstd"),
             "How batches are stored: as the producer compressed them, or always with this codec."),
     Setting("topic", "key_index", bool, False, (),
-            "Whether the store knows the latest record of each key: for topic.get(key) and expected_key_offset=."),
+            "Whether to index the latest record of each key, for topic.get(key) and expected_key_offset=."),
     Setting("producer", "linger_ms", float, 5.0, (0.0, 3_600_000.0),
-            "How long a record waits for others to fill its batch. `kafkalite.aio` has 0.0 as default."),
+            "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
     Setting("producer", "batch_size", int, 64 * KIB, (0, GIB // 2),
-            "The size at which a batch is full: the sender then commits it at once."),
+            "Size at which a batch is full and is committed immediately."),
     Setting("producer", "buffer_memory", int, 32 * MIB, (1, 1024 * GIB),
-            "The size of uncommitted records at which send() waits, up to max_block_ms."),
+            "Total size of uncommitted records at which send() blocks, for up to max_block_ms."),
     Setting("producer", "max_block_ms", int, 60_000, (0, INT64_MAX),
-            "How long a call waits for memory or for a lock of the store."),
+            "How long a call waits for buffer memory or a store lock."),
     Setting("producer", "delivery_timeout_ms", int, 120_000, (1, INT64_MAX),
             "How long a batch is retried after a retriable failure."),
     Setting("producer", "compression_type", str, "none", ("none", "zstd"),
             "How batches are compressed."),
     Setting("producer", "enable_idempotence", bool, True, (),
-            "Accepted for compatibility with Kafka: a retried batch is appended once in any case."),
+            "Accepted for compatibility with Kafka: a retried batch is always appended only once."),
     Setting("producer", "transactional_id", str | None, None, (),
-            "A name for the producer's transactions, of 1 to 505 bytes. A new producer of this name fences the old one "
-            "(KIP-98)."),
+            "A name for the producer's transactions, of 1 to 505 bytes. A new producer with this name fences the old "
+            "one (KIP-98)."),
     Setting("producer", "partitioner", str, "murmur2", ("murmur2",),
-            "How a key chooses its partition: as Kafka's Java client does."),
+            "How keys are mapped to partitions: the same way as in Kafka's Java client."),
     Setting("producer", "acks", str | int, "all", ("all", "-1", "1", "0", -1, 1, 0),
-            "What a delivery waits for: 1 and all are the same, the commit; 0 does not wait."),
+            "What a delivery waits for: 1 and all both wait for the commit; 0 does not wait."),
     Setting("group", "auto_offset_reset", str, "earliest", ("earliest", "latest", "error"),
-            "Where a group begins in a partition without a committed offset (Kafka's default is latest)."),
+            "Where a group starts in a partition without a committed offset (Kafka's default is latest)."),
     Setting("group", "enable_auto_commit", bool, True, (),
             "Whether the offsets of confirmed records are committed automatically."),
     Setting("group", "auto_commit_interval_ms", int, 1000, (1, 3_600_000),
-            "The longest time between automatic commits."),
+            "Maximum time between automatic commits."),
     Setting("group", "isolation_level", str, "read_committed", ("read_committed", "read_uncommitted"),
-            "Whether records of undecided and aborted transactions are left out."),
+            "Whether records of open and aborted transactions are hidden."),
     Setting("group", "partition_assignment_strategy", str | Callable, "cooperative-sticky", (),
-            "How partitions are shared: `'range'`, `'roundrobin'`, `'sticky'`, `'cooperative-sticky'`, or a function."),
+            "The assignor: `'range'`, `'roundrobin'`, `'sticky'`, `'cooperative-sticky'`, or a function."),
     Setting("group", "group_instance_id", str | None, None, (),
-            "A name that this member keeps over restarts, so that its partitions wait for it (KIP-345)."),
+            "An id that survives restarts, so that the member keeps its partitions (static membership, KIP-345)."),
     Setting("group", "client_id", str, "kafkalite", (),
-            "The program's name; the members' ids begin with it."),
+            "The application's name, used as the prefix of member ids."),
     Setting("group", "session_timeout_ms", int, 45_000, (1, INT64_MAX >> 24),
-            "How long a stopped process, or a static member that is away, keeps its partitions."),
+            "How long a stopped process, or an absent static member, keeps its partitions."),
     Setting("group", "max_poll_interval_ms", int, 300_000, (1, 2**31 - 1),
-            "How long a member may process the records in hand, or release partitions, before it is removed."),
+            "How long a member may process in-flight records, or release partitions, before it is removed."),
     Setting("group", "max_poll_records", int, 500, (1, 1_000_000),
-            "The most records that poll() returns."),
+            "Maximum number of records that poll() returns."),
     Setting("group", "on_error", str, "raise", ("raise", "skip", "dead_letter"),
-            "What happens to a record that cannot be decoded; in workers, also if the handler fails."),
+            "How to handle a record that cannot be deserialized or, in workers, whose handler fails."),
     Setting("group", "dead_letter", str | object | None, None, (),
-            "The topic for such records; giving it sets on_error to dead_letter."),
+            "The topic for such records; implies on_error='dead_letter'."),
     Setting("server", "auto_create_topics_enable", bool, True, (),
-            "Whether a topic is created when a Kafka client first asks for it."),
+            "Whether a topic is created when a Kafka client first requests it."),
     Setting("server", "num_partitions", int, 1, (1, 1_000_000),
-            "How many partitions such a topic has."),
+            "Number of partitions of an automatically created topic."),
     Setting("server", "advertised_listeners", str | None, None, (),
-            "`host:port` at which clients reach the server, where that is not the address that it listens at."),
+            "`host:port` at which clients reach the server, if it differs from the listen address."),
     Setting("server", "group_initial_rebalance_delay_ms", int, 0, (0, INT64_MAX >> 24),
             "How long a classic group that was empty waits for further members (Kafka's default is 3000)."),
     Setting("server", "group_share_record_lock_duration_ms", int, 30_000, (1, 3_600_000),
-            "How long a Kafka client may hold a record of a share group; then it is delivered again."),
+            "How long a Kafka client may hold a share group record before it is redelivered."),
     Setting("server", "group_share_delivery_count_limit", int, 5, (1, 2**15 - 1),
-            "How often a share group delivers a record to Kafka clients before it gives it up."),
+            "How many times a share group delivers a record to Kafka clients before archiving it."),
     Setting("server", "group_consumer_heartbeat_interval_ms", int, 1000, (1, 3_600_000),
-            "How often clients with `group.protocol=consumer` ask for their partitions (Kafka's default is 5000)."),
+            "How often clients with `group.protocol=consumer` send heartbeats (Kafka's default is 5000)."),
     Setting("server", "group_consumer_session_timeout_ms", int, 45_000, (1, INT64_MAX >> 24),
-            "How long such a client may be silent before others get its partitions."),
+            "How long such a client may miss heartbeats before its partitions are reassigned."),
     Setting("server", "max_connections", int, 1000, (1, 1_000_000),
-            "Most connections at a time; fewer if the limit of open files (`ulimit -n`) is low."),
+            "Maximum number of concurrent connections; lower if the open file limit (`ulimit -n`) is low."),
     Setting("server", "connections_max_idle_ms", int, 600_000, (1, INT64_MAX),
-            "How long a connection without requests is kept."),
+            "How long an idle connection is kept open."),
     Setting("server", "connections_max_reauth_ms", int, 0, (0, INT64_MAX),
-            "How long a login of a client is valid; then the client has to log in again (KIP-368). 0 is without end."),
+            "How long a session is valid before the client must reauthenticate (KIP-368). 0 means no limit."),
     Setting("server", "super_users", str, "", (),
-            "Users whom no ACL restricts: `User:alice;User:bob`."),
+            "Users exempt from ACLs: `User:alice;User:bob`."),
     Setting("server", "socket_request_max_bytes", int, 100 * MIB, (KIB, GIB),
-            "Greatest size of a request; a client that sends a larger one is disconnected."),
+            "Maximum size of a request; a client that sends a larger one is disconnected."),
     Setting("cluster", "security_protocol", str, "PLAINTEXT", ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"),
-            "Whether the connection is encrypted (SSL), and whether the client logs in (SASL)."),
+            "Whether the connection is encrypted (SSL), and whether the client authenticates (SASL)."),
     Setting("cluster", "sasl_mechanism", str, "SCRAM-SHA-512",
             ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"),
-            "How the client logs in (Kafka's default is GSSAPI)."),
+            "How the client authenticates (Kafka's default is GSSAPI)."),
     Setting("cluster", "sasl_username", str | None, None, (),
-            "The user's name, for PLAIN and SCRAM."),
+            "The user name, for PLAIN and SCRAM."),
     Setting("cluster", "sasl_password", str | None, None, (),
             "The user's password."),
     Setting("cluster", "ssl_ca_location", str | None, None, (),
-            "File with the certificates of the authorities to trust; None takes the system's."),
+            "File with the trusted CA certificates; None uses the system's."),
     Setting("cluster", "ssl_certificate_location", str | None, None, (),
-            "File with the client's own certificate, where the cluster asks for one."),
+            "File with the client certificate, if the cluster requires one."),
     Setting("cluster", "ssl_key_location", str | None, None, (),
-            "File with the key of that certificate."),
+            "File with the private key of the client certificate."),
     Setting("cluster", "ssl_key_password", str | None, None, (),
-            "The password of that file."),
+            "The password of the private key."),
     Setting("cluster", "ssl_endpoint_identification_algorithm", str, "https", ("https", "none"),
-            "Whether the server's name is compared with its certificate."),
+            "Whether the server's host name is verified against its certificate."),
     Setting("cluster", "client_id", str, "kafkalite", (),
-            "The program's name, in the cluster's logs and quotas."),
+            "The application's name, in the cluster's logs and quotas."),
     Setting("cluster", "socket_connection_setup_timeout_ms", int, 10_000, (1000, 2**31 - 1),
-            "How long `connect` waits for the first answer."),
+            "How long `connect` waits for the first response."),
 )
 # fmt: on
 
@@ -220,7 +218,7 @@ SETTINGS: Final[Mapping[Scope, Mapping[str, Setting]]] = MappingProxyType(
 
 
 class StoreSettings(TypedDict, total=False):
-    """Settings that belong to a store, of `connect` and `Store.alter`."""
+    """Store settings, accepted by `connect` and `Store.alter`."""
 
     flush_interval_ms: int
     segment_bytes: int
@@ -233,7 +231,7 @@ class StoreSettings(TypedDict, total=False):
 
 
 class TopicSettings(TypedDict, total=False):
-    """Settings of a topic, of `Store.topic` and `Topic.alter`."""
+    """Topic settings, accepted by `Store.topic` and `Topic.alter`."""
 
     retention_ms: int
     retention_bytes: int
@@ -249,7 +247,7 @@ class TopicSettings(TypedDict, total=False):
 
 
 class ProducerSettings(TypedDict, total=False):
-    """Settings of a producer, of `Store.producer`."""
+    """Producer settings, accepted by `Store.producer`."""
 
     linger_ms: float
     batch_size: int
@@ -264,7 +262,7 @@ class ProducerSettings(TypedDict, total=False):
 
 
 class GroupSettings(TypedDict, total=False):
-    """Settings of a member of a consumer group, of `Store.consumer_group`."""
+    """Consumer group member settings, accepted by `Store.consumer_group`."""
 
     auto_offset_reset: Literal["earliest", "latest", "error"]
     enable_auto_commit: bool
@@ -281,7 +279,7 @@ class GroupSettings(TypedDict, total=False):
 
 
 class ServerSettings(TypedDict, total=False):
-    """Settings of a server, of `serve`."""
+    """Server settings, accepted by `serve`."""
 
     auto_create_topics_enable: bool
     num_partitions: int
@@ -303,7 +301,7 @@ ConfigMapping = Mapping[str, str | int | float | bool]
 
 
 def defaults(scope: Scope) -> dict[str, Any]:
-    """Every setting of the scope at its default."""
+    """Return the default value of every setting in the scope."""
     return {name: row.default for name, row in SETTINGS[scope].items()}
 
 
@@ -316,25 +314,25 @@ def given(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | Non
     for dotted, value in (config or {}).items():
         name = dotted.replace(".", "_")
         if name in checked:
-            raise ConfigError(f"{dotted!r} is given twice, as {name}= and in config=: leave one out")
+            raise ConfigError(f"{dotted!r} is given twice, as {name}= and in config=: remove one")
         checked[name] = _row(rows, name, scope, shown=dotted).check(value)
     return checked
 
 
 def resolved(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | None = None) -> dict[str, Any]:
-    """The scope's defaults, replaced by the caller's settings."""
+    """Return the scope's defaults, overridden by the caller's settings."""
     return defaults(scope) | given(scope, settings, config)
 
 
 def as_text(value: Any) -> str:
-    """A setting's value as Kafka's clients write it."""
+    """Format a setting's value as Kafka clients do."""
     if isinstance(value, bool):
         return str(value).lower()
     return "" if value is None else str(value)
 
 
 def from_text(name: str, text: str) -> str:
-    """The value of a topic's setting, given under its dotted name, in the words of the table."""
+    """Normalize the value of a topic setting, given by its dotted name, to the spelling in `SETTINGS`."""
     if name == "compression.type" and text == "uncompressed":
         return "none"
     if name == "cleanup.policy":
@@ -348,8 +346,8 @@ def check_topic(settings: Mapping[str, Any]) -> None:
     least, most = found["min_compaction_lag_ms"], found["max_compaction_lag_ms"]
     if least > most:
         raise ConfigError(
-            f"min_compaction_lag_ms={least} is more than max_compaction_lag_ms={most}: a record cannot stay longer "
-            "than it may wait; lower the first, or raise the second"
+            f"min_compaction_lag_ms={least} is more than max_compaction_lag_ms={most}: decrease the first, or "
+            "increase the second"
         )
 
 
@@ -371,5 +369,5 @@ def _row(rows: Mapping[str, Setting], name: str, scope: Scope, shown: str | None
 
     arguments = ("partitions",) if scope == "topic" and shown is None else ()
     near = get_close_matches(name, [*rows, *arguments], n=1)
-    hint = f"did you mean {near[0]!r}?" if near else f"a {scope} has: {', '.join(sorted(rows))}"
+    hint = f"did you mean {near[0]!r}?" if near else f"valid settings: {', '.join(sorted(rows))}"
     raise ConfigError(f"unknown {scope} setting {shown or name!r}: {hint}")

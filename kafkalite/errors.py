@@ -1,10 +1,10 @@
-"""Every error of kafkalite, as a table.
+"""All kafkalite exceptions.
 
-Each class is a row: its name, its meaning, how to fix it, whether trying again can help (`retriable`), and Kafka's
-protocol code if Kafka has the same error (`code`; https://kafka.apache.org/protocol#protocol_error_codes). The message
-of an instance names the object, the value and the fix. `ERRORS` lists the rows, in the order of the reference page.
+Each class documents its meaning, how to fix it (`fix`), whether a retry can succeed (`retriable`), and the matching
+Kafka error code, if any (`code`; https://kafka.apache.org/protocol#protocol_error_codes). An error message names the
+object, the value and the fix. `ERRORS` lists the classes in the order of the reference page.
 
-An operating error is one of these. An `AssertionError` is a defect of kafkalite.
+Every operational error is one of these. An `AssertionError` is a bug in kafkalite.
 """
 
 import contextlib
@@ -15,7 +15,13 @@ __all__ = ["ERRORS"]  # extended below
 
 
 class KafkaliteError(Exception):
-    """The base class of all errors of kafkalite."""
+    """The base class of all kafkalite errors.
+
+    Attributes:
+        retriable: Whether retrying the same call can succeed.
+        code: The matching error code of the Kafka protocol, or `None` if there is none.
+        fix: Advice on how to resolve the error.
+    """
 
     retriable: ClassVar[bool] = False
     code: ClassVar[int | None] = None
@@ -23,10 +29,10 @@ class KafkaliteError(Exception):
 
 
 class ConfigError(KafkaliteError, ValueError):
-    """A setting or an argument is unknown, of the wrong type or outside its valid values."""
+    """A setting or argument is unknown, has the wrong type, or has an invalid value."""
 
     code = 40
-    fix = "The message names the setting, the value and what is valid; `docs/reference/settings` lists all."
+    fix = "The message names the setting, its value and the valid values; see also `docs/reference/settings`."
 
 
 class InvalidTopicError(ConfigError):
@@ -37,7 +43,7 @@ class InvalidTopicError(ConfigError):
 
 
 class InvalidGroupIdError(ConfigError):
-    """A group id is empty, longer than 249 bytes of UTF-8, or has a NUL in it."""
+    """A group id is empty, exceeds 249 bytes in UTF-8, or contains a NUL character."""
 
     code = 24
     fix = "Choose another name."
@@ -50,155 +56,155 @@ class StoreNotFoundError(KafkaliteError, FileNotFoundError):
 
 
 class NotAStoreError(KafkaliteError, OSError):
-    """The file or directory at this path is not a store of kafkalite."""
+    """The file or directory at this path is not a kafkalite store."""
 
-    fix = "Choose a path that is free or empty; kafkalite never overwrites files that it does not know."
+    fix = "Choose a new or empty path; kafkalite never overwrites files that it does not recognize."
 
 
 class StoreExistsError(KafkaliteError, FileExistsError):
-    """The path for the backup is taken."""
+    """The backup's target path already exists."""
 
-    fix = "Choose another path, or remove what is there; a backup never replaces anything."
+    fix = "Choose another path, or remove the existing one; a backup never overwrites anything."
 
 
 class StoreGoneError(KafkaliteError):
-    """The store was deleted while it was open, or moved to a place that this process cannot reach."""
+    """The store was deleted while it was open, or moved to a location that this process cannot reach."""
 
     code = 56
     fix = "Close it. Open a moved store at its new path; restore a deleted one from a backup."
 
 
 class StoreVersionError(KafkaliteError):
-    """The store was written by a newer kafkalite, in a format that this one does not know."""
+    """The store was written by a newer kafkalite, in a format that this version does not support."""
 
     fix = "Upgrade kafkalite; nothing was changed."
 
 
 class StorePermissionError(KafkaliteError, PermissionError):
-    """This user may not read or write a file of the store, or the file is on a read-only medium; or the ACLs of a Kafka
-    cluster forbid it.
-    """
+    """A store file is inaccessible to this user or on a read-only file system, or an ACL denies the operation."""
 
-    fix = "Grant the permission, or open with read_only=True a store that was closed cleanly."
+    fix = "Grant the permission. A store that was closed cleanly can also be opened with read_only=True."
 
 
 class StoreLocationError(KafkaliteError, OSError):
-    """The store's location cannot keep its promises: a network file system, a hard link, another PID namespace."""
+    """The store cannot be used safely here: a network file system, a hard link, or another PID namespace."""
 
     fix = "Put the store on a local disk and open it from one PID namespace, under one name."
 
 
 class StoreSettingsError(ConfigError):
-    """The value given for a setting of the store differs from the store's own."""
+    """A store setting passed by the caller differs from the stored value."""
 
-    fix = "Leave it out to take the store's value, or change it for all with store.alter()."
+    fix = "Omit the setting to use the stored value, or change it for all processes with store.alter()."
 
 
 class StoreFailedError(KafkaliteError):
-    """A flush failed. Records appended since the last good flush may not be on the disk; their outcome is unknown."""
+    """A flush failed. Records appended since the last successful flush may not be on disk; their outcome is unknown."""
 
     retriable = True
     code = 56
-    fix = "Fix the disk and try again: the store then verifies, rewrites and flushes its data by itself."
+    fix = "Check the disk and the kernel log, then retry: the store verifies, rewrites and flushes its data."
 
 
 class StoreBusyError(KafkaliteError, TimeoutError):
-    """A lock of the store was not free within the time allowed; the message names the process that holds it."""
+    """Timed out waiting for a store lock; the message names the process that holds it."""
 
     retriable = True
     code = 7
-    fix = "Continue or end the stopped process, or allow more time (max_block_ms)."
+    fix = "Resume or terminate the stopped process, or increase max_block_ms."
 
 
 class StoreFullError(KafkaliteError, OSError):
-    """The disk is full, or a quota or limit of the system is used up; nothing was appended."""
+    """The disk is full, or a quota or system limit was reached; nothing was appended."""
 
     retriable = True
     code = 56
-    fix = "Free space, then try again; nothing acknowledged is lost."
+    fix = "Free up space, then retry; no acknowledged record is lost."
 
 
 class NotLeaderError(KafkaliteError):
-    """The store is replicated, and only the process that leads the cluster appends to it."""
+    """The store is replicated, and only the leader can append to it."""
 
     code = 6
-    fix = "Append through the leader, which the message names: connect to it as a Kafka client."
+    fix = "Connect to the leader named in the message as a Kafka client, and append there."
 
 
 class NotEnoughReplicasError(KafkaliteError):
-    """Too few hosts of the cluster have all records, so nothing was appended."""
+    """There are too few in-sync replicas, so nothing was appended."""
 
     retriable = True
     code = 19
-    fix = "Start the other hosts; `kafkalite cluster status` shows which are missing. Reading works meanwhile."
+    fix = "Start the other hosts; `kafkalite cluster status` shows which are missing. Reads still work."
 
 
 class CorruptRecordError(KafkaliteError):
-    """Acknowledged bytes of the journal fail their checksum."""
+    """Acknowledged data in the journal failed checksum verification."""
 
     code = 2
-    fix = "`kafkalite check` locates the damage, `kafkalite repair` keeps undamaged records; the others need a backup."
+    fix = "Locate the damage with `kafkalite check`, then run `kafkalite repair`; damaged records need a backup."
 
 
 class InvalidRecordError(KafkaliteError, ValueError):
-    """A record without a key for a compacted topic, or a batch of a Kafka client that breaks a rule of the format."""
+    """A record for a compacted topic has no key, or a Kafka client sent a malformed record batch."""
 
     code = 87
-    fix = "The message names the rule: give a key, or report a broken batch to the authors of the client."
+    fix = "Pass a key, or report the malformed batch to the client's maintainers; the message has the details."
 
 
 class TopicSettingsError(ConfigError):
-    """The topic exists with other settings than those given."""
+    """The topic already exists with different settings."""
 
     code = 36
-    fix = "Leave the setting out to take the topic's, or change it with topic.alter()."
+    fix = "Omit the setting to use the topic's value, or change it with topic.alter()."
 
 
 class UnknownTopicError(KafkaliteError, LookupError):
-    """There is no topic of this name (any more), and creating one is not allowed."""
+    """The topic does not exist, and creating it is not allowed."""
 
     code = 3
     fix = "Create it with store.topic(name); store.topics() lists all topics."
 
 
 class UnknownTopicIdError(UnknownTopicError):
-    """A Kafka client asked for a topic by an id that no topic has (any more)."""
+    """A Kafka client requested a topic id that does not exist."""
 
     code = 100
-    fix = "Ask for the topic's metadata again: it was deleted, and perhaps created anew."
+    fix = "Refresh the topic's metadata: the topic was deleted, and may have been recreated."
 
 
 class UnknownPartitionError(ConfigError, LookupError):
-    """The topic has no partition of this number."""
+    """The topic has no partition with this number."""
 
     code = 3
     fix = "Partitions are numbered from 0 to topic.partition_count - 1."
 
 
 class InvalidPartitionsError(ConfigError):
-    """The number of partitions is not valid: 0, too high, or not more than the topic has already."""
+    """The partition count is invalid: zero, above the limit, or not greater than the current count."""
 
     code = 37
-    fix = "Give more than topic.partition_count, up to the limit: partitions are added, never removed."
+    fix = "Pass a count above topic.partition_count, up to the limit: partitions can be added but not removed."
 
 
 class RecordTooLargeError(KafkaliteError, ValueError):
-    """A record, with key and headers, exceeds the topic's max_message_bytes; or a commit the store's
-    max_commit_bytes.
-    """
+    """A record (with key and headers) exceeds max_message_bytes, or a commit exceeds max_commit_bytes."""
 
     code = 10
-    fix = "Raise max_message_bytes with topic.alter(), or split the value."
+    fix = "Increase max_message_bytes with topic.alter(), or split the value."
 
 
 class SerializationError(KafkaliteError, TypeError):
-    """A key or value cannot be turned into bytes by the topic's serde."""
+    """The topic's serde cannot serialize a key or value."""
 
     fix = "Send values of the topic's key= and value= types; nulls need the default type or kafkalite.optional()."
 
 
 class DeserializationError(KafkaliteError, ValueError):
-    """The bytes of a record cannot be turned into the topic's type; `.record` is the raw record."""
+    """A record cannot be deserialized to the topic's key or value type.
+
+    Attributes:
+        record: The raw record.
+    """
 
     fix = "Read it with the type it was written with, or continue with the next record. Groups also have on_error=."
 
@@ -215,11 +221,16 @@ class OffsetOutOfRangeError(KafkaliteError, LookupError):
 
 
 class OffsetConflictError(KafkaliteError):
-    """A partition does not end at `expected_end_offset`, or the last record of a key is not at `expected_key_offset`:
-    another writer was first; nothing was written.
+    """A conditional append failed because another writer appended first; nothing was written.
+
+    The partition does not end at `expected_end_offset`, or the key's latest record is not at `expected_key_offset`.
+
+    Attributes:
+        expected: The offset that the caller expected.
+        actual: The offset that was found.
     """
 
-    fix = "Read the new records from `.expected` on, decide again, append again."
+    fix = "Read the new records starting at `.expected`, reevaluate, and retry the append."
 
     def __init__(self, message: str, expected: int = -1, actual: int = -1) -> None:
         super().__init__(message)
@@ -228,7 +239,7 @@ class OffsetConflictError(KafkaliteError):
 
 
 class SequenceError(KafkaliteError):
-    """A producer's batch does not follow the one before: others between them are missing."""
+    """A producer's batch has an out-of-order sequence number: earlier batches are missing."""
 
     code = 45
     fix = "Close this producer and open another; records are in order up to the last one acknowledged."
@@ -238,58 +249,59 @@ class ProducerFencedError(KafkaliteError):
     """A newer producer with the same identity took over."""
 
     code = 90
-    fix = "End this producer: the newer one goes on in its place."
+    fix = "Close this producer: the newer one has replaced it."
 
 
 class InvalidProducerEpochError(ProducerFencedError):
-    """A batch of a Kafka client has an older epoch than its producer has now."""
+    """A Kafka client sent a batch with an outdated producer epoch."""
 
     code = 47
-    fix = "End this producer: a newer one with its id is running."
+    fix = "Close this producer: a newer one with the same id is running."
 
 
 class UnknownTransactionalIdError(KafkaliteError):
-    """No producer has this transactional id: none claimed it, or it was not used for long."""
+    """The transactional id is unknown: it was never initialized, or it has expired."""
 
     code = 49
-    fix = "Begin the transaction again with a new producer."
+    fix = "Restart the transaction with a new producer."
 
 
 class FencedMemberError(KafkaliteError):
-    """This member is no longer in its group, or commits offsets of partitions that another member owns now."""
+    """This member is no longer in its group, or committed offsets for partitions that another member now owns."""
 
     code = 110
-    fix = "Iterate again, which joins the group again. Uncommitted records are handed out again, to any member."
+    fix = "Iterate again to rejoin the group. Uncommitted records are redelivered, possibly to another member."
 
 
 class StaleMemberEpochError(FencedMemberError):
-    """The offsets to commit are from an earlier epoch of the member."""
+    """The offsets to commit are from an earlier member epoch."""
 
     code = 113
-    fix = "Abort, iterate again, and repeat what was not committed, with the group's new metadata."
+    fix = "Abort, iterate again, and redo the uncommitted work with the new group metadata."
 
 
 class GroupNotFoundError(KafkaliteError, LookupError):
-    """There is no consumer group of this name: it has neither members nor offsets."""
+    """The consumer group does not exist: it has neither members nor offsets."""
 
     code = 69
     fix = "Check the name; store.groups() lists all groups. A group is created when its first member joins."
 
 
 class GroupNotEmptyError(KafkaliteError):
-    """The group has members, and this operation needs a group without any."""
+    """The group has members, and this operation requires an empty group."""
 
     code = 68
-    fix = "End its members first. A killed process counts until another process notices that it has ended."
+    fix = "Stop its members first. A killed process remains a member until another process detects its exit."
 
 
 class WorkerError(KafkaliteError, RuntimeError):
-    """A pool of workers ended: a record failed for good and `on_error` is "raise", or no worker can start.
+    """A worker pool stopped: a record failed permanently and `on_error` is "raise", or no worker can start.
 
-    `.record` is (topic, partition, offset) of the record, or None.
+    Attributes:
+        record: The (topic, partition, offset) of the failed record, or `None`.
     """
 
-    fix = "Fix the handler, or give on_error='skip' or dead_letter=; the next run gets the record again."
+    fix = "Fix the handler, or pass on_error='skip' or dead_letter=; the next run retries the record."
 
     def __init__(self, message: str, record: tuple[str, int, int] | None = None) -> None:
         super().__init__(message)
@@ -297,7 +309,7 @@ class WorkerError(KafkaliteError, RuntimeError):
 
 
 class QueryError(KafkaliteError, ValueError):
-    """DuckDB refused an SQL query, or could not finish it. The message is DuckDB's."""
+    """DuckDB rejected an SQL query or could not complete it. The message comes from DuckDB."""
 
     fix = "Correct the query. If it needs too much memory, select fewer rows or groups."
 
@@ -306,11 +318,15 @@ class TransactionStateError(KafkaliteError):
     """The transaction's state does not allow this call."""
 
     code = 48
-    fix = "Use a transaction while it is open; begin another when it has ended."
+    fix = "Use a transaction only while it is open; begin a new one after a commit or abort."
 
 
 class DeliveryError(KafkaliteError):
-    """Records sent by this producer were not acknowledged; `.failures` holds one (record, error) each."""
+    """Records sent by this producer were not acknowledged.
+
+    Attributes:
+        failures: One (record, error) pair per failure.
+    """
 
     fix = "Check each error. After `OutcomeUnknownError` or `StoreFailedError`, read the topic before you send again."
 
@@ -320,71 +336,71 @@ class DeliveryError(KafkaliteError):
 
 
 class OutcomeUnknownError(KafkaliteError):
-    """The wait for a commit ended before its outcome was known: the records may be appended or not."""
+    """The outcome of a commit is unknown: the records may or may not have been appended."""
 
     retriable = True
     code = 7
-    fix = "Read the topic before you append again. A producer tries again by itself, without duplicates."
+    fix = "Read the topic before you append again. A producer retries automatically, without duplicates."
 
 
 class KafkaTimeoutError(KafkaliteError, TimeoutError):
-    """The time allowed ran out."""
+    """The operation timed out."""
 
     retriable = True
     code = 7
-    fix = "Allow more time, or remove the cause that the message names."
+    fix = "Increase the timeout, or fix the cause named in the message."
 
 
 class InvalidRecordStateError(KafkaliteError):
-    """A member acknowledged a record of a share group that it does not hold, or holds no longer."""
+    """A share group member acknowledged a record that it does not currently hold."""
 
     code = 121
-    fix = "The record is finished, or another member has it. Raise acquire_timeout_ms=, or take fewer records."
+    fix = "The record was completed or reassigned. Increase acquire_timeout_ms=, or fetch fewer records."
 
 
 class ConcurrentUseError(KafkaliteError, RuntimeError):
-    """Two threads use an object at the same time that only one may use."""
+    """An object that is not thread-safe was used by two threads at once."""
 
-    fix = "Give each thread its own."
+    fix = "Use a separate instance in each thread."
 
 
 class InterruptedCallError(ConcurrentUseError):
-    """A signal handler called the store while it interrupted another call of the same thread."""
+    """A signal handler called the store while interrupting another store call in the same thread."""
 
-    fix = "In the handler set a flag, call store.close() or raise SystemExit; do the rest after the interrupted call."
+    fix = "In the handler, only set a flag, call store.close() or raise SystemExit; do other work after it returns."
 
 
 class ClosedError(KafkaliteError, ValueError):
     """The store, producer or iterator was closed."""
 
-    fix = "Open it again; inside `with` blocks this cannot happen."
+    fix = "Reopen it, or use it only inside its `with` block."
 
 
 class ForkedError(KafkaliteError, RuntimeError):
-    """The object belongs to the parent process of this forked child."""
+    """The object was created before a fork and belongs to the parent process."""
 
     fix = "Create a new one in the child; stores and topics continue to work there."
 
 
 class AuthenticationError(KafkaliteError, PermissionError):
-    """A Kafka client gave no user name and password, or wrong ones; or it does not trust the server's certificate."""
+    """A Kafka client's credentials are missing or wrong, or the client does not trust the server's certificate."""
 
     code = 58
     fix = "Set sasl.username and sasl.password in the client; `kafkalite user add` adds a user to the served store."
 
 
 class InvalidRequestError(KafkaliteError, ValueError):
-    """A client sent bytes that are not a request of Kafka's protocol."""
+    """A client sent data that is not a valid Kafka request."""
 
     code = 42
-    fix = "Check that the client speaks Kafka's protocol, and that nothing between it and the server changes bytes."
+    fix = "Check that the client speaks the Kafka protocol, and that no proxy modifies the traffic."
 
 
 class UnsupportedError(KafkaliteError, NotImplementedError):
     """This kind of store or platform does not support the operation."""
 
     code = 35
-    fix = "The message says what can be done instead."
+    fix = "The message suggests an alternative."
 
 
 ERRORS: tuple[type[KafkaliteError], ...] = tuple(
@@ -403,8 +419,9 @@ def missing_extra(feature: str, extra: str, error: ImportError) -> str:
 
 @contextlib.contextmanager
 def noted_on(error: BaseException | None, what: str) -> Iterator[None]:
-    """Run the end of a block that may already have raised `error`. If the end fails, add a note to `error`, or raise
-    without one.
+    """Run cleanup code for a block that may already have raised `error`.
+
+    A cleanup failure is added to `error` as a note, or raised if `error` is None.
     """
     try:
         yield

@@ -1,4 +1,4 @@
-"""The log named `kafkalite`. Only users configure it; until they do, it is silent.
+"""The `kafkalite` logger, which is silent until the application configures it.
 
 Errors are logged as text. An application may keep log records, and an error's traceback would keep the store's files
 open.
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 
 @cache
 def log() -> "logging.Logger":
-    """The log, created on first use, since importing `logging` takes a fifth of kafkalite's import time.
+    """Return the logger, created on first use because importing `logging` takes a fifth of kafkalite's import time.
 
-    Later calls do not ask `logging` for it. An exception of a signal handler can leave that module's lock locked for
-    good, and then a thread that asked would never return.
+    Later calls bypass `logging`: an exception from a signal handler can leave that module's lock held forever, and any
+    thread that looked up the logger would then hang.
     """
     import logging  # noqa: PLC0415  (see above)
 
@@ -29,7 +29,7 @@ def log() -> "logging.Logger":
 
 
 class Guard:
-    """A reusable `with` block around a background task: an exception is logged, and does not end the task's loop.
+    """A reusable `with` block around a background task: an exception is logged, and does not stop the task's loop.
 
     A task may fail several times a second, so only its 1st, 2nd, 4th, 8th … failure is logged.
     """

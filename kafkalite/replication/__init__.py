@@ -1,1 +1,1 @@
-"""A replicated store: hosts that hold the same journal, of which one leads."""
+"""Replication: hosts that hold the same journal, one of which is the leader."""

@@ -1,22 +1,22 @@
-"""Messages between the hosts of a cluster. The leader connects to each of the others, and speaks first.
+"""Messages between the hosts of a replicated store. The leader connects to each follower and sends first.
 
-    HELLO      leader    its name, its epoch, and whether it is damaged; the answer is REFUSED with a higher epoch,
+    HELLO      leader    its name, its epoch, and whether it is damaged; the reply is REFUSED with a higher epoch,
                          BUSY, or TAIL
     BUSY       follower  it is still reading the store that it was sent
-    TAIL       follower  its copy, the epoch of its last segment, and the boundaries at which it can be cut
+    TAIL       follower  its replica id, the epoch of its last segment, and the boundaries at which it can be truncated
     AHEAD      leader    "you have published commits that I lack: stop, and keep them"
-    START      leader    "cut your journal at this position"; the answer is ACK
-    NEW        leader    "your disk lost what it had acknowledged: take part as a new copy"
+    START      leader    "truncate your journal at this position"; the reply is ACK
+    NEW        leader    "your disk lost what it had acknowledged: rejoin as a new replica"
     COPY       leader    "your store must be replaced"; if the follower has closed it, a tar archive follows
-    DATA       leader    commits from a position on; the answer is ACK, once they are on disk
-    PING       leader    nothing new; the answer is ACK
-    BLOCKED    leader    as PING, but it cannot reach etcd: this does not count as being heard
+    DATA       leader    commits from a position on; the reply is ACK, once they are on disk
+    PING       leader    nothing new; the reply is ACK
+    BLOCKED    leader    as PING, but it cannot reach etcd: this does not count as a heartbeat
     ACK        follower  where its journal ends
-    STATUS     anyone    asks a host what it knows; the answer is STATUS
-    FORWARD    follower  who sent a client's request; DATA follows with the request, and the answer is DATA
+    STATUS     anyone    requests a host's status; the reply is STATUS
+    FORWARD    follower  who sent a client's request; DATA follows with the request, and the reply is DATA
 
 Each message has an epoch, the position up to which the journal is published, a position, and a body. A connection
-belongs to one epoch. With a `Secret` both hosts prove with TLS that they have it, and all is encrypted.
+belongs to one epoch. With a `Secret` both hosts prove with TLS that they have it, and all traffic is encrypted.
 Without one, hosts on the same machine must run as the same user, or as root: these can read the store's files anyway.
 """
 
@@ -38,10 +38,10 @@ BUSY, AHEAD, FORWARD = b"W", b"X", b"F"
 
 HEAD: Final = Struct(">4scQQQI")
 MAGIC: Final = b"klrp"
-MOST_BYTES: Final = 1 << 31
-"""Most bytes of a message: commits are smaller."""
-MOST_GREETING_BYTES: Final = 1 << 12
-"""Most bytes of the first message, which may come from anybody."""
+MAX_BYTES: Final = 1 << 31
+"""Maximum size of a message; commits are smaller."""
+MAX_GREETING_BYTES: Final = 1 << 12
+"""Maximum size of the first message, which may come from anyone."""
 ESTABLISHED, LISTENING = "01", "0A"
 """States of a socket in Linux's table of TCP sockets."""
 
@@ -65,12 +65,12 @@ class Message(NamedTuple):
 
 
 def facts(**given: object) -> bytes:
-    """A body of JSON."""
+    """Encode a JSON body."""
     return json.dumps(given).encode()
 
 
 class Connection:
-    """A connection between two hosts. Raises `OSError`, also for a message that is none."""
+    """A connection between two hosts. Raises `OSError`, also for a message that is malformed."""
 
     def __init__(self, connected: socket.socket, timeout: float) -> None:
         self.socket = connected
@@ -82,11 +82,11 @@ class Connection:
         head = HEAD.pack(MAGIC, *message[:4], len(message.body))
         self.socket.sendall(head + message.body)
 
-    def receive(self, most: int = MOST_BYTES) -> Message:
-        """Wait for the next message, which has a body of at most `most` bytes."""
+    def receive(self, max_bytes: int = MAX_BYTES) -> Message:
+        """Wait for the next message, which has a body of at most `max_bytes` bytes."""
         magic, kind, epoch, published, position, size = HEAD.unpack(self._read(HEAD.size))
-        if magic != MAGIC or size > most:
-            raise ConnectionError("the peer is no host of a cluster")
+        if magic != MAGIC or size > max_bytes:
+            raise ConnectionError("the peer is not a host of a replicated store")
         return Message(kind, epoch, published, position, self._read(size))
 
     def _read(self, size: int) -> bytes:
@@ -100,8 +100,8 @@ class Connection:
         return bytes(data)
 
     def hang_up(self) -> None:
-        """End it; the thread that uses it then closes it."""
-        with contextlib.suppress(OSError):  # that of TLS would first stop to encrypt, under a thread that still sends
+        """Shut the connection down; the thread that uses it then closes it."""
+        with contextlib.suppress(OSError):  # the TLS shutdown would turn off encryption while a thread is still sending
             socket.socket.shutdown(self.socket, socket.SHUT_RDWR)
 
     def close(self) -> None:
@@ -116,7 +116,7 @@ def connect(address: tuple[str, int], timeout: float, secret: Secret | None = No
 
 
 def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Connection:
-    """The other side of `connect`."""
+    """Accept a connection; the server side of `connect`."""
     accepted.settimeout(timeout)
     if secret is None:
         _refuse_other_user(accepted, ESTABLISHED)
@@ -126,7 +126,7 @@ def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Co
 
 
 def connect_to_trusted(address: tuple[str, int], timeout: float, secret: Secret | None) -> Connection:
-    """As `connect`, for a connection that will carry the store's data: not to another user who has taken the port."""
+    """Like `connect`, for a connection that carries the store's data: reject another user who has taken the port."""
     connection = connect(address, timeout, secret)
     try:
         if secret is None:

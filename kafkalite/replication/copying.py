@@ -1,9 +1,9 @@
-"""Copying: a whole store, from the leader to a host that has none, or one that does not fit.
+"""Full copies of a store, from the leader to a host whose replica is missing or has diverged.
 
-The leader sends its journal as a tar archive, straight from the segments in use. So even a large store begins to arrive
-at once, and takes no more space on the leader's disk. No segment is freed meanwhile. The host unpacks the archive
-beside its store, makes it a copy of its own, reads it from end to end, and only then removes what it had.
-If that was too damaged to compare it with the leader's journal, it is kept as NAME-damaged.
+The leader streams its journal as a tar archive, directly from the live segments. So even a large store starts to arrive
+immediately and needs no extra space on the leader's disk. No segment is freed during the transfer. The host unpacks the
+archive next to its store, turns it into a new replica, verifies it completely, and only then removes its old store. An
+old store that was too damaged to compare with the leader's journal is kept as NAME-damaged.
 """
 
 import io
@@ -25,7 +25,7 @@ from kafkalite.system import disk, permissions
 from kafkalite.system.locks import CleanerLock
 
 TIMEOUT: Final = 60.0
-"""Seconds without progress after which a copy is given up."""
+"""Seconds without progress after which a copy is aborted."""
 CHUNK_BYTES: Final = 1 << 20
 
 
@@ -66,7 +66,7 @@ class _Frames:
 
 
 def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool = False) -> None:
-    """Receive a copy, and put it in the place of the store at `path`, which no process has open here."""
+    """Receive a copy, and use it to replace the store at `path`, which no process has open here."""
     connected.settimeout(TIMEOUT)
     new, old = _beside(path, "received"), _beside(path, "damaged" if keeps_old else "replaced")
     shutil.rmtree(new, ignore_errors=True)
@@ -87,7 +87,7 @@ def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool
     disk.rename(new, path)
     disk.flush_directory(path.parent)
     if keeps_old:
-        log().warning("the damaged store was moved to %s: delete it if you miss no records", old)
+        log().warning("the damaged store was moved to %s: delete it if no records are missing", old)
     else:
         shutil.rmtree(old, ignore_errors=True)
 
@@ -122,7 +122,7 @@ def _write(source: IO[bytes], path: Path) -> None:
 
 
 def _extend(path: Path, *, is_last: bool) -> None:
-    """Give a segment its whole size. This copy will append to the last one, so that has zeros there, and no hole."""
+    """Extend a segment to its full size. The last one gets zeros instead of a hole, because appends go there."""
     fd = disk.open_file(path, write=True)
     try:
         header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, 0), None)

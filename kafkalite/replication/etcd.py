@@ -1,6 +1,7 @@
 """A client of etcd's JSON gateway: read, and compare-and-set.
 
-etcd holds one record about a cluster, and the position that was last known to be published. No data passes through it.
+etcd holds one record about a replicated store, and the position that was last known to be published. No data passes
+through it.
 """
 
 import base64
@@ -18,21 +19,22 @@ TIMEOUT: Final = 1.0
 PREFIX: Final = "kafkalite"
 
 
-class Unanswered(Exception):  # noqa: N818  (a signal: what was asked for may happen, also later)
+class Unanswered(Exception):  # noqa: N818  (a signal: the request may still take effect)
     """No member of etcd answered."""
 
 
 class Found(NamedTuple):
-    """A value, and the revision at which it was written; None and 0 if there is none."""
+    """A value and the revision at which it was written; None and 0 if the key does not exist."""
 
     value: Any
     revision: int
 
 
 class Etcd:
-    """For one thread. `urls` are etcd's members. The path of a URL keeps clusters apart that share one etcd.
+    """An etcd client for one thread.
 
-    `user` is a name and a password, if etcd asks for them.
+    `urls` are etcd's members. The path of a URL separates replicated stores that share one etcd. `user` is a name and a
+    password, if etcd requires them.
     """
 
     def __init__(
@@ -41,30 +43,30 @@ class Etcd:
         self._urls = [urlsplit(url) for url in urls]
         for url, parts in zip(urls, self._urls, strict=True):
             if parts.scheme not in ("http", "https") or not parts.hostname:
-                raise ConfigError(f"--etcd {url!r} is not valid: give a URL such as http://10.0.0.1:2379")
+                raise ConfigError(f"--etcd {url!r} is not valid: pass a URL such as http://10.0.0.1:2379")
         self._prefix = self._urls[0].path.strip("/") or PREFIX
         self._tls = tls
         self._user = user
         self._connections: dict[int, tuple[http.client.HTTPConnection, dict[str, str]]] = {}
-        """With the headers that prove the user's login."""
+        """Each connection, with its authentication headers."""
         self._last = 0
-        """The member that answered last: it is asked first."""
+        """The member that answered last: it is tried first."""
 
     def get(self, *names: str) -> list[Found]:
-        """The values of one moment."""
+        """Return the values as of one revision."""
         wanted = [{"request_range": {"key": self._key(name)}} for name in names]
         answer = self.call("kv/txn", {"success": wanted})
         return [_found(one["response_range"]) for one in answer["responses"]]
 
     def put(self, name: str, value: object) -> None:
-        """Write a value, whatever is there."""
+        """Write a value unconditionally."""
         self.call("kv/put", {"key": self._key(name), "value": _text(json.dumps(value))})
 
     def replace(self, name: str, found: Found, value: object) -> tuple[bool, Found]:
-        """Write a value if the present one is `found`. Return whether the value is there now, and what is.
+        """Write a value if the current one is `found`. Return whether the value is now stored, and the current value.
 
-        The value must be unique: an earlier request that was carried out unanswered is recognized by it. An etcd that
-        lost its data counts revisions anew, so they alone prove nothing.
+        The value must be unique, so that an earlier request that succeeded without a response can be recognized.
+        Revisions alone prove nothing, because they restart if etcd loses its data.
         """
         key, text = self._key(name), _text(json.dumps(value))
         compared: list[dict[str, Any]] = [{"key": key, "target": "MOD", "mod_revision": found.revision}]
@@ -87,7 +89,7 @@ class Etcd:
         return _text(f"{self._prefix}/{name}")
 
     def call(self, path: str, request: object) -> Any:
-        """The answer of the first member that gives one; raises `Unanswered`."""
+        """Return the response of the first member that responds; raise `Unanswered` if none does."""
         reason: object = None
         for number in range(len(self._urls)):
             at = (self._last + number) % len(self._urls)
@@ -123,9 +125,7 @@ class Etcd:
 
 
 def existing_etcd(urls: Sequence[str]) -> Etcd:
-    """A client of an etcd that this cluster does not run. `etcdctl` takes its files and its user from the same
-    variables of the environment.
-    """
+    """Return a client for an external etcd, configured by the same environment variables as `etcdctl`."""
     given = os.environ.get
     ca, certificate, key = map(given, ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"))
     try:
@@ -134,8 +134,8 @@ def existing_etcd(urls: Sequence[str]) -> Etcd:
             tls.load_cert_chain(certificate, key)
     except OSError as error:
         raise ConfigError(
-            f"ETCDCTL_CACERT={ca}, ETCDCTL_CERT={certificate} and ETCDCTL_KEY={key} do not work: {error}. Name PEM "
-            "files that exist"
+            f"ETCDCTL_CACERT={ca}, ETCDCTL_CERT={certificate} and ETCDCTL_KEY={key} do not work: {error}. Set them to "
+            "existing PEM files"
         ) from None
     name, _, password = given("ETCDCTL_USER", "").partition(":")
     return Etcd(urls, tls, (name, password or given("ETCDCTL_PASSWORD", "")) if name else None)

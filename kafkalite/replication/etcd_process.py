@@ -1,7 +1,7 @@
-"""Starts an `etcd` on this host, if none is given with `--etcd`. Each host of the cluster runs one.
+"""Runs a local `etcd` on each host, unless `--etcd` is passed.
 
-It listens only at the host's own address, and beyond loopback only with TLS client certificates. Its warnings and
-errors go to `etcd.log` in its directory.
+It listens only on the host's own address, and requires TLS client certificates unless that is loopback. Its warnings
+and errors go to `etcd.log` in its directory.
 """
 
 import contextlib
@@ -33,12 +33,12 @@ SKIP_ADDRESS_CHECK: Final = "peer-skip-client-san-verification"
 
 
 class EtcdProcess:
-    """An etcd whose data lies in `directory`. One that a killed process left behind is used until it ends."""
+    """An etcd with its data in `directory`. One left running by a killed process is used until it exits."""
 
     def __init__(
         self, directory: Path, name: str, members: Mapping[str, Member], is_new: Callable[[Member], bool]
     ) -> None:
-        """`is_new` asks another host whether its etcd has no data either."""
+        """Start etcd. `is_new` checks whether another host's etcd has no data either."""
         self._ending = threading.Event()
         self._process: subprocess.Popen[bytes] | None = None
         self._directory = directory
@@ -49,14 +49,14 @@ class EtcdProcess:
         self.log_path = directory / "etcd.log"
         self.ports = f"{me.port + 2} and {me.port + 3}"
         self._failure = ""
-        """Why etcd last exited by itself."""
+        """Why etcd last exited unexpectedly."""
         listening = me.resolved()  # etcd accepts no names here
         _check_is_protected(listening, members)
         program = shutil.which("etcd")
         if program is None:
             raise ConfigError(
-                "there is no program `etcd`, with which the hosts agree on their leader: install it (Debian, Ubuntu: "
-                "apt install etcd-server; macOS: brew install etcd), or name a running one with --etcd URL"
+                "`etcd`, which the hosts use to elect a leader, is not installed: install it (Debian, Ubuntu: apt "
+                "install etcd-server; macOS: brew install etcd), or use a running one with --etcd URL"
             )
         self.has_data = self._finds_data() or _answers(me)
         disk.make_directory(directory)
@@ -74,11 +74,11 @@ class EtcdProcess:
         self._thread.start()
 
     def _finds_data(self) -> bool:
-        """The directory alone proves nothing: a disk may belong there."""
+        """Return whether etcd has data. The directory alone proves nothing: it may be an empty mount point."""
         return (self._directory / "data" / "member" / "wal").exists()
 
     def _keep(self) -> None:
-        """Start it, and again when it ends by itself."""
+        """Start etcd, and restart it whenever it exits unexpectedly."""
         while _answers(self._me) and not self._ending.wait(END_SECONDS):
             pass
         while (state := self._state()) is not None:
@@ -108,13 +108,13 @@ class EtcdProcess:
                 self._failure = ""
 
     def problem(self) -> str:
-        """Why this host's etcd is not running; empty if it is."""
+        """Return why this host's etcd is not running; empty if it is."""
         if self._failure or _answers(self._me):
             return self._failure
         return "its etcd is not running"
 
     def last_message(self) -> str:
-        """The last entry of etcd's log, without its time; empty if there is none."""
+        """Return the last entry of etcd's log, without its time; empty if there is none."""
         try:
             with self.log_path.open("rb") as file:
                 file.seek(max(0, disk.file_size(file.fileno()) - LOG_TAIL_BYTES))
@@ -128,15 +128,15 @@ class EtcdProcess:
         return lines[-1] if lines else ""
 
     def _state(self) -> str | None:
-        """How it begins: in a new cluster, or in an existing one if this host lost its disk. None if the host ends.
+        """Return etcd's initial cluster state: new, or existing if this host lost its disk. None if the host stops.
 
-        A cluster is new if no host has data. One without data must not begin as long as another one may have some: with
-        a member that has missed the last changes, it would be a majority that does not know them.
+        The etcd cluster is new if no host has data. A member without data must not start while another one may have
+        some: together with a member that missed the latest changes, it would form a majority that does not know them.
         """
         is_told = False
         while not self._ending.is_set():
             if self._finds_data():
-                return "new"  # which then has no meaning
+                return "new"  # ignored when there is data
             state = _joined(self._me, self._others)
             if state is not None:
                 return state
@@ -145,14 +145,15 @@ class EtcdProcess:
             if not is_told:
                 is_told = True
                 log().warning(
-                    "host %s has no data of etcd, and waits until all hosts run, or most of an earlier cluster",
+                    "host %s has no etcd data, and is waiting for all hosts, or for a majority of an existing etcd "
+                    "cluster",
                     self._me.name,
                 )
             self._ending.wait(PAUSE)
         return None
 
     def close(self) -> None:
-        """End it."""
+        """Stop etcd."""
         self._ending.set()
         if self._process is not None:
             self._process.terminate()
@@ -160,11 +161,11 @@ class EtcdProcess:
                 self._process.wait(END_SECONDS)
             self._process.kill()
         else:
-            self._end_left_behind()
+            self._stop_orphan()
         self._thread.join()
 
-    def _end_left_behind(self) -> None:
-        """End the etcd that a killed process left running on this directory."""
+    def _stop_orphan(self) -> None:
+        """Stop the etcd that a killed process left running on this directory."""
         for pid, command in disk.processes_with(self._directory / "data" / "member" / "snap" / "db"):
             if f"--advertise-client-urls {self._me.etcd_client} " in command:
                 with contextlib.suppress(OSError):
@@ -172,7 +173,7 @@ class EtcdProcess:
 
 
 def own_etcd(members: Sequence[Member]) -> Etcd:
-    """A client of the etcd that these hosts run."""
+    """Return a client for the etcd that these hosts run."""
     secret = members[0].secret
     return Etcd([one.etcd_client for one in members], None if secret is None else secret.connecting)
 
@@ -182,8 +183,8 @@ def _check_is_protected(listening: Member, members: Mapping[str, Member]) -> Non
     secret = listening.secret
     if secret is None and not ip_address(listening.host).is_loopback:
         raise ConfigError(
-            f"etcd would listen at {listening.host} without authentication, which not even --insecure allows: create a "
-            "secret with `kafkalite cluster secret` and start all hosts with --secret FILE, or use --etcd URL"
+            f"etcd would listen on {listening.host} without authentication, which not even --insecure allows: create "
+            "a secret with `kafkalite cluster secret` and start all hosts with --secret FILE, or use --etcd URL"
         )
     unnamed = sorted({one.host for one in members.values() if secret and not secret.is_valid_for(one.host)})
     if secret and unnamed:
@@ -194,7 +195,7 @@ def _check_is_protected(listening: Member, members: Mapping[str, Member]) -> Non
 
 
 def _tls(program: str, secret: Secret, certificate: Path) -> list[str]:
-    """Options with which etcd answers only those who have the secret. It wants the certificate in a file of its own.
+    """Return the options that restrict etcd to holders of the secret. etcd needs the certificate in its own file.
 
     The key proves who connects, so the source address is not checked: NAT or a second interface changes it. That option
     has the prefix `experimental` before etcd 3.6.
@@ -208,10 +209,10 @@ def _tls(program: str, secret: Secret, certificate: Path) -> list[str]:
 
 
 def _joined(me: Member, others: Sequence[Member]) -> str | None:
-    """How an etcd without data begins, if a cluster answers that knows this host; None if none does.
+    """Return the initial state of an etcd without data, if a cluster that knows this host responds; else None.
 
-    An existing cluster takes a member back only as another one. It refuses that until its members have seen each other
-    for some seconds. A member that has never run has a name, and no address for clients.
+    An existing cluster readmits a member only under a new id, and only after its members have been connected for a few
+    seconds. A member that has never run has a name but no client address.
     """
     with contextlib.closing(own_etcd(others)) as etcd, contextlib.suppress(Unanswered):
         members = etcd.call("cluster/member/list", {})["members"]

@@ -1,7 +1,7 @@
-"""Host: what `kafkalite cluster run` runs. A node, and a server for Kafka's clients, around one store.
+"""Host: what `kafkalite cluster run` runs. It combines a store, a node, and a server for Kafka clients.
 
-A host without a store, or with one that is damaged or too old, waits for the leader to send a copy. Whenever this host
-starts or stops leading, its server restarts: clients reconnect, and learn who leads.
+A host whose store is missing, damaged or too old waits for the leader to send a copy. Whenever this host gains or loses
+leadership, its server restarts, so that clients reconnect and discover the leader.
 """
 
 import contextlib
@@ -35,7 +35,7 @@ from kafkalite.replication.connection import (
     BUSY,
     COPY,
     HELLO,
-    MOST_GREETING_BYTES,
+    MAX_GREETING_BYTES,
     STATUS,
     TAIL,
     Connection,
@@ -47,7 +47,7 @@ from kafkalite.replication.etcd import Etcd, Unanswered, existing_etcd
 from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
 from kafkalite.replication.leader import LATE
 from kafkalite.replication.member import Member, addresses, parse_peers
-from kafkalite.replication.node import LOOK_SECONDS, MANAGE_SECONDS, Node
+from kafkalite.replication.node import MANAGE_SECONDS, POLL_SECONDS, Node
 from kafkalite.replication.record import RECORD, ClusterRecord, host_of
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import ask, ask_host, peer_problems
@@ -62,13 +62,13 @@ from kafkalite.system.clock import Deadline
 
 __all__ = ["NEW_HOST", "Host", "ask", "ask_host"]
 
-LEAST_HOSTS: Final = 3
+MIN_HOSTS: Final = 3
 NEW_HOST: Final = "waits for all hosts"
-"""What a host says whose etcd has no data, until etcd answers: see `EtcdProcess`."""
+"""The role that a host without etcd data reports until etcd responds; see `EtcdProcess`."""
 COPY_SECONDS: Final = 30.0
-"""Seconds that a host waits for a copy before it looks at its own store again."""
+"""Seconds that a host waits for a copy before it checks its own store again."""
 REPORT_SECONDS: Final = 5.0
-"""A host that has to wait says why after this time, and whenever the reason has changed since."""
+"""A waiting host logs the reason after this many seconds, and whenever the reason changes."""
 
 
 class _Published(NamedTuple):
@@ -79,7 +79,7 @@ class _Published(NamedTuple):
 
 
 class Host:
-    """One host of a cluster. `run` returns after `stop`, which any thread or signal handler may call."""
+    """One host of a replicated store. `run` returns after `stop`, which any thread or signal handler may call."""
 
     def __init__(
         self,
@@ -95,9 +95,9 @@ class Host:
         crc32c(b"", b"")  # report a missing `wire` extra now, not after the cluster has formed
         self.members = parse_peers(peers, secret)
         if name not in self.members:
-            raise ConfigError(f"--name={name!r} is not in --peers={peers!r}: give all hosts the same --peers")
-        if len(self.members) < LEAST_HOSTS:
-            raise ConfigError(f"--peers={peers!r} has {len(self.members)} hosts: give at least {LEAST_HOSTS}")
+            raise ConfigError(f"--name={name!r} is not in --peers={peers!r}: use the same --peers on all hosts")
+        if len(self.members) < MIN_HOSTS:
+            raise ConfigError(f"--peers={peers!r} has {len(self.members)} hosts: list at least {MIN_HOSTS}")
         place = resolve(path)
         if not place.is_directory:
             raise UnsupportedError(
@@ -105,28 +105,30 @@ class Host:
             )
         self._settings = settings_table.resolved("server", {}, config)
         if self._settings["advertised_listeners"] is not None:
-            raise ConfigError("advertised.listeners has no meaning in a cluster: clients connect to the --peers")
+            raise ConfigError(
+                "advertised.listeners does not apply to a replicated store: clients connect to the --peers"
+            )
         self.name = name
         self._secret = secret
         self._is_insecure = insecure
         self._is_reached = False
-        """Whether other machines reach this host's address."""
+        """Whether other machines can reach this host's address."""
         self.path: Path = place.path
         self._urls = list(etcd)
         self._ending = threading.Event()
         self._node: Node | None = None
         self._leader: Connection | None = None
-        """The connection over which a copy comes."""
+        """The connection over which a copy is received."""
         self._own_etcd: EtcdProcess | None = None
         self._problem = ""
         """What this host waits for, for `kafkalite cluster status`."""
         self._published: _Published | None = None
-        """Of the store that is to be replaced; None if there is none, or it cannot be opened."""
+        """The published end of the store to be replaced; None if there is none, or it cannot be opened."""
         self._got_damage = False
         """Whether the last copy from a leader failed verification."""
 
     def stop(self) -> None:
-        """End this host's part in the cluster."""
+        """Stop this host."""
         self._ending.set()
         if self._node is not None:
             self._node.changed.set()
@@ -134,8 +136,8 @@ class Host:
             self._leader.hang_up()
 
     def run(self) -> None:
-        """Take part until `stop`. Raises `ConfigError` if this host cannot, or its store must not be replaced."""
-        self._listening().close()  # raises what stands in the way, before anything runs
+        """Run until `stop`. Raise `ConfigError` if this host cannot participate, or its store must not be replaced."""
+        self._listening().close()  # fail early, before anything is started
         if self._urls:
             etcd = existing_etcd(self._urls)
         else:
@@ -155,7 +157,7 @@ class Host:
                 self._own_etcd.close()
 
     def _run_store(self, etcd: Etcd) -> bool:
-        """Take part with this host's store; return whether it needs a copy of the leader's instead."""
+        """Run with this host's store; return whether it needs a copy of the leader's instead."""
         self._published, self._problem = None, ""
         with self._listening() as listening:
             with self._answering(listening, "waits for the cluster"):
@@ -168,7 +170,7 @@ class Host:
             return True
         with store:
             try:
-                return self._take_part(store, etcd)
+                return self._participate(store, etcd)
             except CorruptRecordError as error:
                 self._report_damage(error, record)
                 return True
@@ -180,7 +182,7 @@ class Host:
 
     @contextlib.contextmanager
     def _answering(self, listening: socket.socket, role: str, *, is_copying: bool = False) -> Iterator[None]:
-        """A block in which a thread tells whoever asks what this host is doing."""
+        """Respond to status requests in a thread for the duration of the block."""
         is_over = threading.Event()
 
         def answer() -> None:
@@ -188,12 +190,12 @@ class Host:
                 with contextlib.suppress(OSError, ValueError):
                     accepted, _ = listening.accept()
                     with accepted, contextlib.closing(accept(accepted, LATE, self._secret)) as connection:
-                        kind = connection.receive(MOST_GREETING_BYTES).kind
+                        kind = connection.receive(MAX_GREETING_BYTES).kind
                         if kind == STATUS:
                             self._send_status(connection, role)
                         elif kind == HELLO and is_copying:
                             connection.send(Message(BUSY))
-                is_over.wait(0.01)  # `accept` fails at once while no descriptor is free
+                is_over.wait(0.01)  # `accept` fails immediately while no descriptor is free
 
         listening.settimeout(MANAGE_SECONDS)
         thread = threading.Thread(target=answer, name=f"kafkalite-host-{self.name}", daemon=True)
@@ -209,7 +211,9 @@ class Host:
         connection.send(Message(STATUS, body=status))
 
     def _stored_epoch(self) -> int | None:
-        """The highest epoch in which this host's store took part: 0 if there is none, None if it cannot be read."""
+        """Return the highest epoch in which this host's store participated: 0 if there is none, None if it cannot be
+        read.
+        """
         found = None
         with contextlib.suppress(KafkaliteError, OSError):
             file = disk.OpenFile(disk.open_file(resolve(self.path).file, write=False))
@@ -220,7 +224,7 @@ class Host:
         return any(self.path.glob("*.segment"))
 
     def _wait(self, obstacle: Callable[[], str], details: Callable[[], Sequence[str]] = tuple) -> None:
-        """Return when `obstacle` returns an empty text, or this host stops. Meanwhile log why it waits."""
+        """Return when `obstacle` returns an empty string or this host stops. Log the reason while waiting."""
         report, logged, before = Deadline(REPORT_SECONDS), "", self._problem
         while not self._ending.is_set() and (found := obstacle()):
             if report.passed():
@@ -229,11 +233,11 @@ class Host:
                     log().warning("host %s cannot start yet: %s", self.name, logged := self._problem)
             elif not logged:
                 self._problem = found
-            self._ending.wait(LOOK_SECONDS)
+            self._ending.wait(POLL_SECONDS)
         self._problem = before
 
     def _record(self, etcd: Etcd) -> ClusterRecord | None:
-        """The cluster's record, once etcd answers; None for a new cluster, or if this host stops."""
+        """Return the leadership record once etcd responds; None for a new replicated store, or if this host stops."""
         value = None
 
         def obstacle() -> str:
@@ -248,7 +252,7 @@ class Host:
         return ClusterRecord(**value) if value else None
 
     def _etcd_problems(self) -> list[str]:
-        """What may keep etcd from answering."""
+        """Return the possible reasons why etcd does not respond."""
         own = self._own_etcd
         if own is None:
             return [f"check --etcd {', '.join(self._urls)} and the ETCDCTL_ variables"]
@@ -256,9 +260,9 @@ class Host:
         return [*filter(None, found), f"etcd uses ports {own.ports}, and its log is {own.log_path}"]
 
     def _record_or_founding(self, etcd: Etcd) -> ClusterRecord | None:
-        """As `_record`. A host that would found a cluster first waits until every peer confirms that it was in none.
+        """Like `_record`, but before initializing a replicated store, wait until every peer confirms that it has none.
 
-        Otherwise an empty directory or an old backup would take the place of the real store once etcd lost its data.
+        Otherwise an empty directory or an old backup could replace the real store after etcd loses its data.
         """
         record = None
 
@@ -270,8 +274,8 @@ class Host:
             epochs = {name: ask_host(one).get("epoch") for name, one in self.members.items() if name != self.name}
             if older := [name for name, epoch in epochs.items() if epoch]:
                 return (
-                    f"etcd has no record of a cluster, but the stores of {', '.join(older)} belong to one. If --etcd "
-                    "is right, its data was lost: run `kafkalite cluster recover`"
+                    f"etcd has no record of a replicated store, but the stores of {', '.join(older)} belong to one. "
+                    "If --etcd is right, its data was lost: run `kafkalite cluster recover`"
                 )
             unknown = [name for name, epoch in epochs.items() if epoch is None]
             return f"{', '.join(unknown)} must first confirm that they have no replica yet" if unknown else ""
@@ -286,7 +290,7 @@ class Host:
         return self.name == next(iter(self.members))
 
     def _open(self, record: ClusterRecord | None) -> Store | None:
-        """Open this host's copy; None if it needs one from the leader. The first host of `--peers` begins a cluster."""
+        """Open this host's replica; None if it needs the leader's copy. The first host in `--peers` initializes."""
         is_first = record is None and self._is_first
         try:
             store = open_store(self.path, create=is_first)
@@ -305,33 +309,32 @@ class Host:
         return store
 
     def _report_damage(self, error: KafkaliteError, record: ClusterRecord | None) -> None:
-        """Raise the error unless there is a cluster that can replace the store."""
+        """Raise the error, unless other replicas can replace the store."""
         if record is None:
             raise error
         self._problem = f"its store is damaged: {error}"
         log().error("%s is damaged, and is replaced by a copy of the leader's: %s", self.path, str(error))
 
     def _check(self, store: Store, record: ClusterRecord | None, *, is_first: bool) -> None:
-        """Refuse a store that is not a copy of this cluster's; make the first host's store one."""
+        """Reject a store that is not a replica of this store; turn the first host's store into a replica."""
         engine = engine_of(store)
         if record is not None and record.store != engine.journal.store_id.hex():
             raise ConfigError(
-                f"{self.path} is a copy of another store than the cluster's: start this host with an empty directory, "
-                "or with the --peers and --etcd of its own cluster"
+                f"{self.path} is a replica of a different store: start this host with an empty directory, or with the "
+                "--peers and --etcd that belong to that store"
             )
         known = () if record is None else map(host_of, (record.leader, *record.in_sync))
         missing = sorted(set(known) - self.members.keys())
         if missing:
             raise ConfigError(
-                f"--peers lacks {', '.join(missing)}, which the cluster's record in etcd names: give all hosts "
-                "the same --peers"
+                f"--peers lacks {', '.join(missing)}, which the record in etcd lists: use the same --peers on all hosts"
             )
         if engine.replica[0]:
             return
         if not is_first:
             raise ConfigError(
-                f"{self.path} is a store that is in no cluster: only the first host of --peers can bring one into a "
-                "new cluster. Start this host with an empty directory"
+                f"{self.path} is not a replica, and only the first host in --peers can start with an existing store. "
+                "Start this host with an empty directory"
             )
         durability = engine.settings()["durability"]
         if durability != "commit":
@@ -341,23 +344,23 @@ class Host:
             )
         if self._is_reached and not self._is_insecure and not store.users():
             raise ConfigError(
-                f"other machines reach this host, and {self.path} has no user who could log in. Add one before the "
-                f"cluster begins, with `kafkalite user add {self.path} NAME`, or let everybody read and write "
-                "everything with --insecure"
+                f"other machines can reach this host, but {self.path} has no user who could log in. Add one before "
+                f"the first start, with `kafkalite user add {self.path} NAME`, or allow unrestricted access with "
+                "--insecure"
             )
-        engine.note_replica(new_copy(), 0)
+        engine.set_replica(new_copy(), 0)
 
     # Without a store
 
     def _receive_copy(self, etcd: Etcd) -> None:
         """Wait until a leader connects, and receive its store.
 
-        If none comes, return: this host's own store may be one of those that may lead.
+        If none connects, return: this host's own replica may be eligible to lead.
         """
         deadline, report = Deadline(COPY_SECONDS), Deadline(REPORT_SECONDS)
-        log().warning("%s waits for a copy of the leader's store", self.path)
+        log().warning("%s is waiting for a copy of the leader's store", self.path)
         with self._listening() as listening:
-            listening.settimeout(LOOK_SECONDS)
+            listening.settimeout(POLL_SECONDS)
             while not self._ending.is_set() and not deadline.passed():
                 try:
                     accepted, _ = listening.accept()
@@ -373,7 +376,7 @@ class Host:
                 except ConfigError:
                     raise
                 except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:  # also a bad message
-                    log().warning("%s has not got a copy yet: %s", self.path, str(error))
+                    log().warning("%s has not received a copy yet: %s", self.path, str(error))
                     self._got_damage = self._got_damage or isinstance(error, CorruptRecordError)
                     accepted.close()
 
@@ -383,8 +386,8 @@ class Host:
         log().warning("host %s cannot start yet: no leader has sent it a copy; %s", self.name, "; ".join(found))
 
     def _is_copied(self, connection: Connection, etcd: Etcd, listening: socket.socket) -> bool:
-        """Answer one connection; return whether this host should open its store again."""
-        hello, published = connection.receive(MOST_GREETING_BYTES), self._published
+        """Serve one connection; return whether this host should open its store again."""
+        hello, published = connection.receive(MAX_GREETING_BYTES), self._published
         if hello.kind == STATUS:
             self._send_status(connection, "waits for a copy")
         if hello.kind != HELLO:
@@ -392,7 +395,7 @@ class Host:
         record = self._record(etcd)
         if record is None or (record.epoch, record.store) != (hello.epoch, hello.facts["store"]):
             return False  # etcd knows no such leader
-        if hello.facts.get("is_damaged"):  # the leader cannot help, and may need this copy to commit
+        if hello.facts.get("is_damaged"):  # the leader cannot help, and may need this replica to commit
             return published is not None
         boundaries, era = ([], 0) if published is None else ([published.end], published.era)
         tail = facts(copy="", boundaries=boundaries, published_era=era, got_damage=self._got_damage)
@@ -414,13 +417,13 @@ class Host:
 
     def _ahead(self) -> ConfigError:
         return ConfigError(
-            f"{self.path} has acknowledged records that the cluster's leader lacks, so it is not replaced, and host "
-            f"{self.name} stops. The leader may have been restored from a backup, or chosen with `recover --force`. "
-            "Save the records that you need (`kafkalite consume`), move the directory away, and start this host again"
+            f"{self.path} has acknowledged records that the leader lacks, so it is not replaced, and host {self.name} "
+            "stops. The leader may have been restored from a backup, or chosen with `recover --force`. Save the "
+            "records that you need (`kafkalite consume`), move the directory away, and start this host again"
         )
 
     def _listening(self) -> socket.socket:
-        """The port for the other hosts. Raises `ConfigError` if this host cannot be the one that `--peers` names."""
+        """Open the replication port. Raise `ConfigError` if this host cannot be the one that `--peers` names."""
         host, port = self.members[self.name].replication
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
@@ -432,25 +435,28 @@ class Host:
             return listening
         listening.close()
         raise ConfigError(
-            f"other machines reach {host}, and could read and change this store: make a secret with `kafkalite cluster "
-            "secret`, copy it to all hosts, and start them with --secret FILE. If nobody in that network can do harm, "
+            f"other machines can reach {host}, and could read and change this store: create a secret with `kafkalite "
+            "cluster secret`, copy it to all hosts, and start them with --secret FILE. On a trusted network, "
             "--insecure with an existing --etcd works too"
         )
 
     def _misplaced(self, host: str, port: int, error: OSError) -> ConfigError:
         if error.errno == errno.EADDRINUSE:
             hint = (
-                f"another process has that port. If host {self.name} runs already, end it first; if this is another "
-                "host, give --name its own name"
+                f"another process is using that port. If host {self.name} is already running, stop it first; if this "
+                "is another host, pass its own name to --name"
             )
         else:
-            hint = f"that is where --peers has host {self.name}: give --name the name of this machine, or mend --peers"
-        return ConfigError(f"cannot listen at {host}, port {port} ({error.strerror or error}): {hint}")
+            hint = (
+                f"that is the address of host {self.name} in --peers: pass the name of this machine to --name, or fix "
+                "--peers"
+            )
+        return ConfigError(f"cannot listen on {host}, port {port} ({error.strerror or error}): {hint}")
 
     # With a store
 
-    def _take_part(self, store: Store, etcd: Etcd) -> bool:
-        """Run the node and the server, until this host ends or needs another copy; return whether it needs one."""
+    def _participate(self, store: Store, etcd: Etcd) -> bool:
+        """Run the node and the server, until this host stops or needs another copy; return whether it needs one."""
         with self._listening() as listening:
             own = self._own_etcd
             self._node = node = Node(
@@ -458,7 +464,7 @@ class Host:
             )
             try:
                 while True:
-                    node.changed.clear()  # before the look, so that no signal is missed
+                    node.changed.clear()  # before the check, so that no signal is missed
                     if self._ending.is_set() or node.ended.is_set():
                         break
                     self._serve(store, node)
@@ -491,7 +497,7 @@ class Host:
 
 
 def _brokers(node: Node) -> Brokers:
-    """The cluster as Kafka's clients see it. A host names itself as the leader only while it accepts appends."""
+    """Return the brokers to advertise to Kafka clients. A host names itself as leader only while it accepts appends."""
     ids = {name: number for number, name in enumerate(sorted(node.members), 1)}
     record, is_isolated = node.record, node.is_isolated
     addresses = {ids[one.name]: (one.host, one.port) for one in node.members.values()}

@@ -1,14 +1,14 @@
-"""Leader: one copy leads the cluster for one epoch.
+"""Leader: one replica leads for one epoch.
 
-Each commit is flushed here, while a thread for each of the other hosts sends it. It is published when all copies in
-sync have it on disk. Who is in sync changes in this order:
+Each commit is flushed locally while one thread per follower sends it. It is published when all in-sync replicas have it
+on disk. The in-sync set changes in this order:
 
-- A copy that has caught up is first waited for, then added in etcd; and not before it has all that the leader found
-  when it took over.
-- A copy that is late is first removed in etcd, and only then no longer waited for.
+- A replica that has caught up is first waited for, then added in etcd, and only once it has everything that the leader
+  had when it took over.
+- A lagging replica is first removed in etcd, and only then no longer waited for.
 
-If anything fails, or it reaches neither etcd nor a follower, the leader ends its epoch. What it has sent by then has
-an unknown outcome: the next leader decides.
+If anything fails, or the leader reaches neither etcd nor a follower, it steps down. Commits that are in flight then
+have an unknown outcome, which the next leader decides.
 """
 
 import contextlib
@@ -57,19 +57,19 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import CleanerLock
 
 LATE: Final = 2.0
-"""Seconds after which a copy in sync is removed, if it has not acknowledged what there was."""
+"""Seconds after which an in-sync replica is removed if it has not acknowledged the available data."""
 ISOLATION_SECONDS: Final = 4.0
 """A host that has reached neither etcd nor the other end of replication for this long is isolated."""
 RETAIN_SECONDS: Final = 60.0
-"""How long segments are retained for a replica that is behind and gets no closer."""
+"""How long segments are retained for a replica that is lagging and not catching up."""
 MAX_COPY_PAUSE: Final = 30.0
 """After a failed copy the leader pauses, twice as long each time, so that its cleaner can run."""
 CONFIRM_TIMEOUT: Final = 10.0
-"""Seconds that a commit waits for the other hosts."""
+"""Seconds that a commit waits for the followers."""
 IDLE: Final = 0.25
 """Seconds between two messages when there is nothing to send."""
 ANNOUNCE: Final = 0.002
-"""Seconds that the news of a published commit waits for the next commit."""
+"""Seconds to delay announcing a published commit, so that it can travel with the next commit."""
 PAUSE: Final = 0.05
 FLOOR_SECONDS: Final = 1.0
 PIECE_BYTES: Final = 1 << 20
@@ -80,7 +80,7 @@ class Leader:
 
     def __init__(
         self, engine: Engine, me: str, others: Mapping[str, Member], found: Found, end: End, published: End,
-        look: Callable[[], object], scrubber: Scrubber,
+        poll: Callable[[], object], scrubber: Scrubber,
     ) -> None:  # fmt: skip
         self.engine = engine
         self.me = me
@@ -88,22 +88,22 @@ class Leader:
         self._written = found
         self.end = end
         self.found = end
-        """What this leader has to make sure before it accepts appends."""
+        """The journal end that must be confirmed before this leader accepts appends."""
         self.published = published
         self.is_open = False
         self.is_blocked = False
-        """Whether etcd does not answer while a copy is late: a follower that reaches etcd may take over."""
+        """Whether etcd is unreachable while a replica lags: a follower that reaches etcd may take over."""
         self.ended = ""
-        """Why it ended; empty while it leads."""
+        """Why it stepped down; empty while it leads."""
         self.scrubber = scrubber
         self.token = disk.random_bytes(16).hex()
-        """Only followers learn it. They present it when they forward a request in the name of a client."""
+        """Only followers learn it. They present it when they forward a request on behalf of a client."""
         self.reached = clock.monotonic()
         """When a follower last answered."""
         self._waits_for = set(self.record.in_sync)
         self._floor = (0.0, 0)
-        self.look = look
-        """Makes the node look at once."""
+        self.poll = poll
+        """Wakes the node's polling thread."""
         self.changed = threading.Condition()
         self.peers = [_Peer(self, member) for member in others.values()]
         for peer in self.peers:
@@ -114,12 +114,12 @@ class Leader:
     def check(self) -> None:
         """See `Leadership`."""
         if self.ended:
-            raise NotLeaderError(f"this host no longer leads the cluster: {self.ended}")
+            raise NotLeaderError(f"this host is no longer the leader: {self.ended}")
         late = [name for name in self.record.in_sync if self._is_late(name)]
         if not self.is_open or len(self.record.in_sync) - len(late) < MIN_IN_SYNC:
             raise NotEnoughReplicasError(
-                f"in sync are {', '.join(self.record.in_sync)}, of which this leader does not reach "
-                f"{', '.join(late) or 'all'}: at least {MIN_IN_SYNC} copies must have a commit"
+                f"the in-sync replicas are {', '.join(self.record.in_sync)}, of which this leader cannot reach "
+                f"{', '.join(late) or 'all'}: at least {MIN_IN_SYNC} replicas must have each commit"
             )
 
     def confirm(self, end: int, chain: int) -> None:
@@ -136,8 +136,8 @@ class Leader:
                     if self.ended or deadline.passed():
                         missing = [name for name in self._waits_for if self._acknowledged(name) < end]
                         raise OutcomeUnknownError(
-                            f"the commit was appended, and {', '.join(missing) or 'etcd'} did not confirm it"
-                            f"{': ' + self.ended if self.ended else ''}; the next leader decides whether it counts"
+                            f"the commit was appended, but {', '.join(missing) or 'etcd'} did not confirm "
+                            f"it{': ' + self.ended if self.ended else ''}; the next leader decides its outcome"
                         )
                     self.changed.wait(deadline.left())
                 self.published = self.end
@@ -146,7 +146,7 @@ class Leader:
             self.stop(str(error) or type(error).__name__)
             if isinstance(error, OutcomeUnknownError):
                 raise
-            raise OutcomeUnknownError(f"the commit was appended, and not confirmed: {error}") from error
+            raise OutcomeUnknownError(f"the commit was appended, but not confirmed: {error}") from error
 
     def fail(self, error: BaseException) -> OutcomeUnknownError:
         """See `Leadership`."""
@@ -156,7 +156,7 @@ class Leader:
         )
 
     def _is_confirmed(self, end: End) -> bool:
-        """Whether all that must have the journal up to `end` have it. Under `changed`."""
+        """Return whether all required replicas have the journal up to `end`. Under `changed`."""
         return (
             not self.ended
             and len(self.record.in_sync) >= MIN_IN_SYNC
@@ -169,36 +169,38 @@ class Leader:
         return max((peer.acknowledged for peer in self.peers if peer.copy == name), default=0)
 
     def _is_late(self, name: str) -> bool:
-        """Whether a copy has not acknowledged for some time what there was."""
+        """Return whether a replica has taken too long to acknowledge the available data."""
         seen = max((peer.seen for peer in self.peers if peer.copy == name), default=self.peers[0].begun)
         return name != self.me and clock.monotonic() - seen > LATE
 
     def stop(self, why: str) -> None:
-        """End the epoch here. Idempotent."""
+        """Step down. Idempotent."""
         with self.changed:
             if not self.ended:
                 self.ended = why
-                log().warning("%s ends epoch %d: %s", self.me, self.record.epoch, why)
+                log().warning("%s steps down in epoch %d: %s", self.me, self.record.epoch, why)
             self.changed.notify_all()
         for peer in self.peers:
             if peer.connection is not None:
                 peer.connection.hang_up()
-        self.look()
+        self.poll()
 
-    # Who is in sync
+    # In-sync replicas
 
     def in_sync_now(self) -> list[str]:
-        """The members of `in_sync` that are connected and not late. etcd's record keeps two even if one is dead."""
+        """Return the members of `in_sync` that are connected and not lagging. etcd's record keeps two even if one is
+        dead.
+        """
         live = {self.me, *(peer.copy for peer in self.peers if peer.is_live)}
         return [name for name in self.record.in_sync if name in live and not self._is_late(name)]
 
     def has_intact_successor(self) -> bool:
-        """Whether a replica without known damage could take over."""
+        """Return whether a replica without known damage could take over."""
         in_sync = self.in_sync_now()
         return any(peer.copy in in_sync and not peer.is_damaged for peer in self.peers)
 
     def open_if_confirmed(self) -> bool:
-        """Return True once: when all in sync have what this leader found."""
+        """Return True once: when all in-sync replicas have this leader's initial journal."""
         with self.changed:
             if self.is_open or not self._is_confirmed(self.found):
                 return False
@@ -206,7 +208,7 @@ class Leader:
             return True
 
     def manage(self, etcd: Etcd) -> None:
-        """Bring etcd's record up to date. It asks etcd at least once a second. Raises `Unanswered`."""
+        """Bring etcd's record up to date. It contacts etcd at least once a second. Raises `Unanswered`."""
         wanted = list(self.record.in_sync)
         with self.changed:
             for peer in self.peers:
@@ -224,7 +226,7 @@ class Leader:
             return
         try:
             is_written, found = etcd.replace(RECORD, self._written, self.record._replace(in_sync=wanted).to_write())
-        except Unanswered:  # it may be carried out later: go on waiting for both
+        except Unanswered:  # it may still take effect: keep waiting for both sets
             self.is_blocked = any(map(self._is_late, self.record.in_sync))
             raise
         self.is_blocked = False
@@ -236,17 +238,18 @@ class Leader:
             self.record, self._written = record, found
             if is_written:
                 self._waits_for = set(wanted)
-            else:  # an earlier request of ours came through: wait for those as well
+            else:  # an earlier request of ours succeeded: wait for those as well
                 self._waits_for |= set(record.in_sync)
             self.changed.notify_all()
-        log().info("in sync are %s", ", ".join(record.in_sync))
+        log().info("the in-sync replicas are %s", ", ".join(record.in_sync))
 
     def _has_caught_up(self, peer: "_Peer") -> bool:
         return not self._is_late(peer.copy) and peer.acknowledged + PIECE_BYTES >= self.end.position
 
     def _compare(self, etcd: Etcd) -> None:
-        """Learn now and then whether another host leads by now, and note what is published: a copy that was set back
-        to an earlier state must not lead.
+        """Periodically check for a newer leader, and record the published position in etcd.
+
+        A replica that was rolled back to an earlier state must not become the leader.
         """
         now, published = clock.monotonic(), self.published
         noted_at, position = self._floor
@@ -270,7 +273,7 @@ class _Retention:
         self._min_lag: int | None = None
 
     def begin(self, timeout: float) -> None:
-        """Raises `StoreBusyError` if the cleaner is still running after `timeout` seconds."""
+        """Lock the cleaner out; raise `StoreBusyError` if it is still running after `timeout` seconds."""
         if self._deadline is None:
             self._lock.enter_context(CleanerLock(self._engine.here().file, shared=True, timeout=timeout))
             self._deadline, self._min_lag = Deadline(RETAIN_SECONDS), None
@@ -280,7 +283,7 @@ class _Retention:
             self._deadline = Deadline(RETAIN_SECONDS)
 
     def update(self, lag: int | None) -> None:
-        """Release the lock if the replica has caught up, or gets no closer. `lag` is None while it reads a copy."""
+        """Release the lock if the replica has caught up, or is not catching up. `lag` is None while it reads a copy."""
         if self._deadline is None:
             return
         if lag and (self._min_lag is None or lag < self._min_lag):
@@ -295,17 +298,17 @@ class _Retention:
 
 
 class _Peer:
-    """The connection to one of the other hosts."""
+    """The connection to one follower."""
 
     def __init__(self, leader: Leader, member: Member) -> None:
         self._leader = leader
         self.member = member
         self.connection: Connection | None = None
         self.copy = ""
-        """Its copy, once it is known: `host:copy`."""
+        """Its replica id, once known: `host:copy`."""
         self.acknowledged = 0
         self.begun = self.seen = clock.monotonic()
-        """When it last had all that there was at some moment."""
+        """When it was last caught up."""
         self.is_live = False
         self.is_damaged = False
         self._retention = _Retention(leader.engine)
@@ -328,7 +331,7 @@ class _Peer:
     def _connect(self) -> None:
         try:
             self.connection = connect_to_trusted(self.member.replication, LATE, self.member.secret)
-            self._speak(self.connection)
+            self._replicate(self.connection)
         except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:
             if isinstance(error, CorruptRecordError):  # the next commits were freed, or this journal is damaged
                 self._leader.scrubber.suspect()
@@ -336,13 +339,13 @@ class _Peer:
                 log().info("the connection to %s ended: %s", self.member.name, str(error))
             elif isinstance(error, ssl.SSLCertVerificationError) and not self._is_stranger:
                 self._is_stranger = True
-                log().error("%s has another secret: copy this host's --secret to it", self.member.name)
+                log().error("%s has a different secret: copy this host's --secret to it", self.member.name)
         finally:
             self.is_live = False
             if self.connection is not None:
                 self.connection.close()
 
-    def _speak(self, connection: Connection) -> None:
+    def _replicate(self, connection: Connection) -> None:
         leader = self._leader
         epoch, is_damaged = leader.record.epoch, bool(leader.scrubber.damage)
         greeting = facts(leader=leader.me, store=leader.record.store, token=leader.token, is_damaged=is_damaged)
@@ -358,7 +361,7 @@ class _Peer:
                 self._send_next(connection)
 
     def _start(self, connection: Connection, tail: Mapping[str, Any]) -> bool:
-        """Answer TAIL; return whether the replica can follow from here on."""
+        """Reply to TAIL; return whether the replica can follow from here on."""
         leader = self._leader
         epoch, copy, boundaries = leader.record.epoch, tail["copy"], [End(*one) for one in tail["boundaries"]]
         if tail.get("got_damage"):
@@ -387,7 +390,7 @@ class _Peer:
         return True
 
     def _replace(self, connection: Connection, *, is_ready: bool) -> None:
-        """Have the host close its store, or send it this one if it `is_ready`. A damaged leader has none to give."""
+        """Have the host close its store, or send it this one if it `is_ready`. A damaged leader has none to send."""
         leader = self._leader
         if leader.scrubber.damage:
             return
@@ -401,7 +404,7 @@ class _Peer:
                 leader.changed.wait_for(lambda: leader.ended, self._copy_pause)
             self._copy_pause = min(2 * self._copy_pause, MAX_COPY_PAUSE)
         else:
-            log().info("%s gets a whole copy", self.member.name)
+            log().info("%s is receiving a full copy", self.member.name)
             self._retention.begin(DEFAULT_TIMEOUT)
             self._is_copying = True
             connection.send(Message(COPY, leader.record.epoch))
@@ -415,7 +418,9 @@ class _Peer:
             return False
 
     def _can_continue(self, boundary: End, published: End) -> bool:
-        """Whether the cleaner has freed nothing after a boundary. A freed segment's first frames may still verify."""
+        """Return whether the cleaner has freed nothing after a boundary. A freed segment's first frames may still
+        verify.
+        """
         if segment.number_of(boundary.position) >= segment.number_of(published.position):
             return True
         journal = self._leader.engine.journal
@@ -426,7 +431,8 @@ class _Peer:
         )
 
     def _lacks(self, boundary: End, era: int, end: End) -> bool:
-        """Whether this journal never had a boundary that it does not have now. `era` is that of the boundary's segment.
+        """Return whether this journal never had a boundary that it does not have now. `era` is that of the boundary's
+        segment.
 
         If the cleaner has freed the segment, the remaining headers decide: an era has only one leader, and so only one
         history. Raises `CorruptRecordError` if the boundary is missing because this journal is damaged.
@@ -443,7 +449,7 @@ class _Peer:
         return True
 
     def _send_next(self, connection: Connection) -> None:
-        """Send the next commits, or the news that others are published, or show that this leader lives."""
+        """Send the next commits, a new published position, or a heartbeat."""
         leader = self._leader
         with leader.changed:
             pause = ANNOUNCE if self._told < leader.published.position else IDLE
@@ -465,13 +471,13 @@ class _Peer:
             leader.changed.notify_all()
         self._retention.update(end - at)
         if not leader.is_open:
-            leader.look()
+            leader.poll()
 
     def _take(self, answer: Message, position: int) -> None:
         if (answer.kind, answer.epoch, answer.position) != (ACK, self._leader.record.epoch, position):
-            raise ConnectionError(f"{self.member.name} answered {answer[:4]}, and {position:#x} was expected")
+            raise ConnectionError(f"{self.member.name} answered {answer[:4]}, but {position:#x} was expected")
 
 
 def new_term() -> str:
-    """A name for the time of one leader."""
+    """Return a unique id for one leader's term."""
     return disk.random_bytes(8).hex()

@@ -1,4 +1,4 @@
-"""Members: the hosts of a cluster, as `--peers` names them, and the ports that each of them uses."""
+"""Members: the hosts of a replicated store, as listed in `--peers`, and their ports."""
 
 import socket
 from collections.abc import Mapping
@@ -10,42 +10,42 @@ from kafkalite.replication.secret import Secret
 
 PORT: Final = 9092
 PORTS: Final = 4
-"""Ports that a host uses, from its own on: for Kafka's clients, for the other hosts, and two for etcd."""
-MOST_PORT: Final = 65536 - PORTS
+"""Consecutive ports that a host uses: one for Kafka clients, one for replication, and two for etcd."""
+MAX_PORT: Final = 65536 - PORTS
 
 
 class Member(NamedTuple):
-    """A host of the cluster."""
+    """A host of a replicated store."""
 
     name: str
     host: str
     port: int
     secret: Secret | None = None
-    """The cluster's; None if its hosts trust their network."""
+    """The shared secret; None if the hosts trust their network."""
 
     @property
     def bootstrap(self) -> str:
-        """Where Kafka's clients reach it."""
+        """The address for Kafka clients."""
         return _joined(self.host, self.port)
 
     @property
     def replication(self) -> tuple[str, int]:
-        """Where the other hosts reach it."""
+        """The address for replication."""
         return self.host, self.port + 1
 
     def resolved(self) -> "Member":
-        """The same host with an IP address, at which it listens. Raises `OSError` for an unknown name."""
+        """Return the same host with an IP address, on which it listens. Raises `OSError` for an unknown name."""
         family = socket.AF_INET6 if ":" in self.host else socket.AF_INET
         return self._replace(host=str(socket.getaddrinfo(self.host, None, family)[0][4][0]))
 
     @property
     def etcd_client(self) -> str:
-        """Where its own etcd answers the hosts."""
+        """The client URL of the host's etcd."""
         return self._url(2)
 
     @property
     def etcd_peer(self) -> str:
-        """Where its own etcd answers the others."""
+        """The peer URL of the host's etcd."""
         return self._url(3)
 
     def _url(self, number: int) -> str:
@@ -57,7 +57,7 @@ def _joined(host: str, port: int) -> str:
 
 
 def parse_peers(text: str, secret: Secret | None = None) -> dict[str, Member]:
-    """Members by name, from `a=host:port,b=host:port`; raises `ConfigError`."""
+    """Parse `a=host:port,b=host:port` into members by name; raise `ConfigError` if it is invalid."""
     members: dict[str, Member] = {}
     for part in text.split(","):
         name, _, address = part.strip().partition("=")
@@ -66,23 +66,23 @@ def parse_peers(text: str, secret: Secret | None = None) -> dict[str, Member]:
             host, port = parts.hostname, PORT if parts.port is None else parts.port
         except ValueError:
             host, port = None, 0
-        if not name.isidentifier() or not host or not 0 < port <= MOST_PORT:
+        if not name.isidentifier() or not host or not 0 < port <= MAX_PORT:
             raise ConfigError(
                 f"{part.strip()!r} in --peers={text!r} is not valid: name each host with its address, such as "
                 "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3 or a=host-a:9092,b=host-b:9092,c=host-c:9092"
             )
         if name in members:
-            raise ConfigError(f"--peers={text!r} names {name!r} twice: give each host a name of its own")
+            raise ConfigError(f"--peers={text!r} names {name!r} twice: use a unique name for each host")
         members[name] = Member(name, host, port, secret)
     taken = [(one.host, port) for one in members.values() for port in range(one.port, one.port + PORTS)]
     if len(set(taken)) < len(taken):
         raise ConfigError(
-            f"--peers={text!r} has two hosts whose ports overlap: each uses {PORTS} ports from its own on: keep them "
+            f"--peers={text!r} has two hosts whose ports overlap: each uses {PORTS} consecutive ports, so keep them "
             f"{PORTS} apart on one machine"
         )
     return members
 
 
 def addresses(members: Mapping[str, Member]) -> dict[str, tuple[str, int]]:
-    """Host and port of each member, for a message."""
+    """Return the host and port of each member, for a message."""
     return {name: (one.host, one.port) for name, one in members.items()}

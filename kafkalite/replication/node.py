@@ -1,8 +1,8 @@
-"""Node: this host's part in the cluster. It follows a leader, or leads.
+"""Node: this host's role in replication, as a follower or as the leader.
 
-One thread looks at etcd's record. As a follower, it takes over when the leader is silent: a time decides when that is
-tried, and etcd's compare-and-set whether it happens. Another thread accepts connections of leaders. `_turn` is held for
-each step of the follower, and for each change of roles.
+One thread polls the record in etcd. A follower takes over when the leader is silent: a timeout decides when it tries,
+and etcd's compare-and-set decides whether it succeeds. Another thread accepts connections from leaders. `_turn` is held
+for each follower step and each role change.
 """
 
 import contextlib
@@ -23,7 +23,7 @@ from kafkalite.replication.connection import (
     DATA,
     FORWARD,
     HELLO,
-    MOST_GREETING_BYTES,
+    MAX_GREETING_BYTES,
     NEW,
     REFUSED,
     START,
@@ -49,25 +49,26 @@ from kafkalite.storage.opening import new_copy
 from kafkalite.system import clock
 
 SILENCE: Final = 3.0
-"""Seconds without a word from the leader, after which a copy in sync takes over. A leader that lives removes a copy
-from `in_sync` before.
+"""Seconds without a message from the leader after which an in-sync replica takes over.
+
+A live leader removes an unreachable replica from `in_sync` sooner than that.
 """
 REST: Final = 3 * SILENCE
-"""Seconds for which a copy does not take over again after it failed to, as with a full disk."""
+"""Seconds that a replica backs off after a failed takeover, for example on a full disk."""
 TAKEOVER_TIMEOUT: Final = 3.0
-LOOK_SECONDS: Final = 0.2
+POLL_SECONDS: Final = 0.2
 MANAGE_SECONDS: Final = 0.05
 TRIES: Final = 10
-"""Connections to the host of a lost leader: its process may still be closing its port."""
+"""Connection attempts to a lost leader: its process may still be closing its port."""
 REFUSALS: Final = 3
 """Refused connections in a row after which the leader's process counts as dead. One refusal may have other causes."""
 VERIFY_SECONDS: Final = 5.0
-"""How long a node waits for the scrubber's first pass before it takes part. A large store is verified afterwards."""
+"""How long a node waits for the scrubber's first pass before it participates. A large store is verified afterward."""
 MAX_FORWARDED_BYTES: Final = 1 << 20
 
 
 class Node:
-    """The store is open, and is a copy of a replicated one."""
+    """The replication role of an open replica."""
 
     def __init__(
         self, engine: Engine, name: str, members: Mapping[str, Member], etcd: Etcd, listening: socket.socket,
@@ -81,20 +82,20 @@ class Node:
         self.record: ClusterRecord | None = None
         """The last record seen in etcd."""
         self.needs_copy = False
-        """Whether it ended because this store has to be replaced by a copy of the leader's."""
+        """Whether it stopped because this store has to be replaced by a copy of the leader's."""
         self.is_ahead = False
-        """Whether it ended because this store has published commits that the leader lacks."""
+        """Whether it stopped because this store has published commits that the leader lacks."""
         self.answer: Callable[[Envelope], Future[bytes]] | None = None
         """While this host leads: handles a request that a follower forwarded."""
         self.ended = threading.Event()
         self.changed = threading.Event()
-        """Set when this host begins or ends to lead."""
+        """Set when this host gains or loses leadership."""
         self._etcd = etcd
         self._etcd_problem = etcd_problem
         self._etcd_error = ""
         """Why etcd's last request failed; empty if it succeeded."""
         self._reached = clock.monotonic()
-        """When etcd or a leader was last heard."""
+        """When etcd or a leader was last heard from."""
         self._listening = listening
         self._token = ""
         """See `Leader.token`."""
@@ -102,14 +103,14 @@ class Node:
         """Whether the last bytes from a leader failed verification."""
         self._turn = threading.RLock()
         self._session: Connection | None = None
-        self._look_now = threading.Event()
+        self._poll_now = threading.Event()
         self._heard = (0, clock.monotonic())
-        """The epoch whose leader was heard, and when."""
+        """The epoch whose leader was heard from, and when."""
         self._suspected = 0
         """The epoch whose leader's process is known to be dead."""
         self._rests_until = 0.0
         self._is_lost = False
-        """Whether it was logged that etcd does not know this cluster."""
+        """Whether it was logged that etcd does not know this store."""
         self._follower = Follower(engine)
         self.scrubber = Scrubber(engine, self._leave_session)
         self.scrubber.has_verified.wait(VERIFY_SECONDS)
@@ -122,35 +123,35 @@ class Node:
 
     @property
     def copy(self) -> str:
-        """This copy of the store: a host whose disk was lost comes back as another copy."""
+        """This replica's id. A host that lost its disk returns as a new replica."""
         return f"{self.name}:{self.engine.replica[0]:x}"
 
     @property
     def epoch(self) -> int:
-        """The highest epoch that this copy took part in. It refuses lower ones."""
+        """The highest epoch that this replica participated in. It rejects lower ones."""
         return self.engine.replica[1]
 
     def _promise(self, epoch: int) -> None:
         if epoch > self.epoch:
-            self.engine.note_replica(self.engine.replica[0], epoch)
+            self.engine.set_replica(self.engine.replica[0], epoch)
 
     def close(self) -> None:
-        """End this host's part. The next leader takes over at once. No thread uses etcd's client afterwards."""
+        """Stop the node. The next leader takes over immediately. No thread uses the etcd client afterward."""
         self.ended.set()
-        self._look_now.set()
+        self._poll_now.set()
         with contextlib.suppress(OSError):
-            self._listening.shutdown(socket.SHUT_RDWR)  # `close` alone would not end a call of `accept`
+            self._listening.shutdown(socket.SHUT_RDWR)  # `close` alone would not interrupt `accept`
         self._listening.close()
         with self._turn:
             with contextlib.suppress(KafkaliteError, OSError):  # such as a damaged journal, which is replaced next
-                self._step_down("the host ends")
+                self._step_down("the host is stopping")
             self._leave_session()
         for thread in self._threads:
             thread.join()
         self.scrubber.close()
 
     def _leave_session(self) -> None:
-        """Acknowledge nothing more on the present connection. Its leader may connect again."""
+        """Acknowledge nothing more on the current connection. Its leader may connect again."""
         with self._turn:
             if self._session is not None:
                 self._session.hang_up()
@@ -169,15 +170,15 @@ class Node:
             try:
                 accepted, _ = self._listening.accept()
             except OSError:  # closed, or no descriptor is free for now
-                self.ended.wait(LOOK_SECONDS)
+                self.ended.wait(POLL_SECONDS)
                 continue
             try:
                 threading.Thread(target=self._serve, args=(accepted,), name="kafkalite-follower", daemon=True).start()
-            except RuntimeError:  # a limit of the system
+            except RuntimeError:  # a system limit
                 accepted.close()
 
     def _serve(self, accepted: socket.socket) -> None:
-        """Answer one leader, until another one connects."""
+        """Serve one leader, until another one connects."""
         leader, epoch = "", 0
         try:
             connection = accept(accepted, 2 * LATE, self.members[self.name].secret)
@@ -186,7 +187,7 @@ class Node:
             accepted.close()
             return
         try:
-            hello = connection.receive(MOST_GREETING_BYTES)
+            hello = connection.receive(MAX_GREETING_BYTES)
             if hello.kind == STATUS:
                 connection.send(Message(STATUS, body=facts(**self.status())))
                 return
@@ -197,30 +198,31 @@ class Node:
             leader, epoch = host_of(hello.facts["leader"]), hello.epoch
             if self._accepts(connection, hello):
                 self._follow(connection, hello.epoch)
-        except (OSError, ValueError, LookupError, TypeError):  # a lost connection, or a message that is none
+        except (OSError, ValueError, LookupError, TypeError):  # a lost connection, or a malformed message
             if self._session is connection:
-                self._look_for_life(leader, epoch)
+                self._probe_leader(leader, epoch)
         except CorruptRecordError as error:
-            self._end(f"the journal does not fit the leader's: {error}", needs_copy=True)
+            self._end(f"the journal does not match the leader's: {error}", needs_copy=True)
         except KafkaliteError as error:
             log().warning("%s cannot follow %s: %s", self.copy, leader, str(error))
-            clock.sleep(LOOK_SECONDS)
+            clock.sleep(POLL_SECONDS)
         finally:
             connection.close()
 
     def _accepts(self, connection: Connection, hello: Message) -> bool:
-        """Answer a greeting. From then on this copy answers no earlier epoch."""
+        """Reply to HELLO. From then on this replica rejects earlier epochs."""
         store = self.engine.journal.store_id.hex()
         with self._turn:
             if hello.facts["store"] != store:
                 log().error(
-                    "%s is a copy of store %s, and %s leads store %s: start this host with an empty directory, or with "
-                    "the right --peers", self.engine.place.path, store, hello.facts["leader"], hello.facts["store"],
+                    "%s is a replica of store %s, and %s leads store %s: start this host with an empty directory, or "
+                    "with the right --peers",
+                    self.engine.place.path, store, hello.facts["leader"], hello.facts["store"],
                 )  # fmt: skip
                 return False
             if not self._may_be(hello.epoch):
-                log().info("%s leads epoch %d, of which etcd has not told yet", hello.facts["leader"], hello.epoch)
-                self._look_now.set()
+                log().info("%s leads epoch %d, which etcd has not confirmed yet", hello.facts["leader"], hello.epoch)
+                self._poll_now.set()
                 return False
             is_old = hello.epoch < self.epoch or (self.leader is not None and hello.epoch == self.epoch)
             if is_old or self.ended.is_set():
@@ -232,7 +234,7 @@ class Node:
             self._leave_session()
             self._learn_leader(hello)
             if self.scrubber.damage and not hello.facts.get("is_damaged", True):
-                self._end("this copy is damaged, and is replaced", needs_copy=True)
+                self._end("this replica is damaged, and is being replaced", needs_copy=True)
                 return False
             self._session = connection
             tail = facts(
@@ -245,15 +247,17 @@ class Node:
         return True
 
     def _learn_leader(self, hello: Message) -> None:
-        """Clients must be told of a new leader even if this host cannot reach etcd."""
+        """Record the new leader, so that clients learn of it even if this host cannot reach etcd."""
         record, leader = self.record, hello.facts["leader"]
         self._token = hello.facts.get("token", "")
         if record is not None and record.epoch < hello.epoch and host_of(leader) in self.others:
             self.record = record._replace(epoch=hello.epoch, leader=leader, in_sync=sorted({*record.in_sync, leader}))
 
     def _may_be(self, epoch: int) -> bool:
-        """Whether there can be such an epoch. A copy follows the next one without etcd, and no arbitrary one: if none
-        could come after it, nobody could ever lead again.
+        """Return whether this epoch is plausible.
+
+        A replica follows the next epoch without consulting etcd, but not an arbitrary one: after the maximum epoch, no
+        leader could ever be elected again.
         """
         record = self.record
         return epoch <= max(self.epoch, 0 if record is None else record.epoch) + 1
@@ -269,13 +273,13 @@ class Node:
                     return
                 if message.kind == AHEAD:
                     self.is_ahead = True
-                    self._end("the leader lacks commits that this copy has published", needs_copy=False)
+                    self._end("the leader lacks commits that this replica has published", needs_copy=False)
                     return
                 if message.kind == COPY:
-                    self._end("this copy does not fit the leader's, and is replaced", needs_copy=True)
+                    self._end("this replica does not match the leader's, and is being replaced", needs_copy=True)
                     return
                 if message.kind == NEW:
-                    self.engine.note_replica(new_copy(), self.epoch)
+                    self.engine.set_replica(new_copy(), self.epoch)
                     return
                 if message.kind == START:
                     self._follower.cut(message.position)
@@ -285,17 +289,17 @@ class Node:
                 self._follower.publish(message.published)
 
     def _append(self, data: Message) -> bool:
-        """Return False if the bytes fail verification. The damage may be the leader's, so this copy stays."""
+        """Return False if the bytes fail verification. The damage may be the leader's, so this replica is kept."""
         try:
             self._follower.append(data.position, data.body)
         except CorruptRecordError as error:
-            log().warning("%s refuses what the leader sent: %s", self.copy, str(error))
+            log().warning("%s rejected data that the leader sent: %s", self.copy, str(error))
             self._got_damage = True
             self.scrubber.suspect()
         return not self._got_damage
 
-    def _look_for_life(self, leader: str, epoch: int) -> None:
-        """After a lost connection: if the leader's host goes on refusing new ones, its process is dead."""
+    def _probe_leader(self, leader: str, epoch: int) -> None:
+        """Probe the leader after a lost connection. If its host keeps refusing connections, its process is dead."""
         refusals = 0
         for _ in range(TRIES if leader in self.others else 0):
             try:
@@ -308,7 +312,7 @@ class Node:
                 refusals = 0
             if refusals == REFUSALS:
                 self._suspected = epoch
-                self._look_now.set()
+                self._poll_now.set()
             if refusals == REFUSALS or self.ended.wait(MANAGE_SECONDS):
                 return
 
@@ -319,7 +323,7 @@ class Node:
             leader = self.leader
             try:
                 if leader is None:
-                    self._look()
+                    self._poll()
                 elif leader.ended:
                     with self._turn:
                         self._step_down(leader.ended)
@@ -340,19 +344,19 @@ class Node:
             except CorruptRecordError as error:
                 self._end(f"the journal is damaged: {error}", needs_copy=True)
             except (KafkaliteError, OSError) as error:
-                log().warning("%s leaves the lead to others for a while: %s", self.copy, str(error))
+                log().warning("%s will not try to lead for a while: %s", self.copy, str(error))
                 self._rests_until = clock.monotonic() + REST
                 if leader is not None and not leader.ended:
                     leader.stop(str(error))
-                self.ended.wait(LOOK_SECONDS)
-            self._look_now.wait(LOOK_SECONDS if self.leader is None else MANAGE_SECONDS)
-            self._look_now.clear()
+                self.ended.wait(POLL_SECONDS)
+            self._poll_now.wait(POLL_SECONDS if self.leader is None else MANAGE_SECONDS)
+            self._poll_now.clear()
 
     def _etcd_answered(self) -> None:
         self._reached, self._etcd_error = clock.monotonic(), ""
 
-    def _look(self) -> None:
-        """As a follower: learn who leads, and take over if that is this copy's turn."""
+    def _poll(self) -> None:
+        """As a follower: learn who leads, and take over if that is this replica's turn."""
         found, floor = self._etcd.get(RECORD, FLOOR)
         self._etcd_answered()
         if found.value is None:
@@ -368,21 +372,21 @@ class Node:
             self._heard = record.epoch, clock.monotonic()
         silence = clock.monotonic() - self._heard[1]
         is_gone = silence > SILENCE or self._suspected == record.epoch or record.leader == self.copy
-        if self.scrubber.damage:  # it leads only if no intact copy does: most of its records are still readable
+        if self.scrubber.damage:  # it leads only if no intact replica does: most of its records are still readable
             is_gone = silence > REST
         is_able = clock.monotonic() >= self._rests_until
         if is_gone and is_able and self.copy in record.in_sync and record.epoch >= self.epoch:
             self._take_over(record, found, floor)
 
     def _found_cluster(self, found: Found) -> None:
-        """The first host of `--peers` founds a cluster with its store. `Host` has made sure that no peer has one."""
+        """Initialize replication from the store of the first host in `--peers`. `Host` checked that no peer has one."""
         if self.epoch or self.record is not None:
             if self._is_lost:
                 return
             self._is_lost = True
             log().error(
-                "%s took part in epoch %d, and etcd knows no such cluster. If --etcd is right, its data was lost: run "
-                "`kafkalite cluster recover`",
+                "%s participated in epoch %d, but etcd has no record of this store. If --etcd is right, its data was "
+                "lost: run `kafkalite cluster recover`",
                 self.engine.place.path, self.epoch,
             )  # fmt: skip
         elif self.name == next(iter(self.members)):
@@ -390,13 +394,15 @@ class Node:
             self._take_over(ClusterRecord(era, "", [self.copy], "", store), found, Found(None, 0))
 
     def _take_over(self, record: ClusterRecord, found: Found, floor: Found) -> None:
-        with self._turn:  # this copy acknowledges nothing from here on
+        with self._turn:  # this replica acknowledges nothing from here on
             if self.ended.is_set() or self.leader is not None or record.epoch < self.epoch:
                 return
             self._leave_session()
             if floor.value and not self._has(*floor.value):
-                log().error("%s lacks %#x, which was published: it goes on as a new copy", self.copy, floor.value[0])
-                self.engine.note_replica(new_copy(), self.epoch)
+                log().error(
+                    "%s lacks %#x, which was published: it continues as a new replica", self.copy, floor.value[0]
+                )
+                self.engine.set_replica(new_copy(), self.epoch)
                 return
             rest = [name for name in record.in_sync if name != record.leader or name == self.copy]
             in_sync = rest if len(rest) >= MIN_IN_SYNC else record.in_sync
@@ -408,7 +414,7 @@ class Node:
             published = self._follower.published
             self._follower.begin(wanted.epoch)
             self.leader = Leader(
-                self.engine, self.copy, self.others, won, self._follower.end, published, self._look_now.set,
+                self.engine, self.copy, self.others, won, self._follower.end, published, self._poll_now.set,
                 self.scrubber,
             )  # fmt: skip
             self.record = self.leader.record
@@ -416,8 +422,10 @@ class Node:
         log().warning("%s takes over in epoch %d", self.copy, wanted.epoch)
 
     def _replace(self, found: Found, wanted: ClusterRecord) -> Found | None:
-        """Write the record; None if another host was faster, or etcd does not answer in time. In that case the record
-        may still be written later: then this copy leads by name only, and takes over once more.
+        """Write the record; return None if another host won, or etcd did not respond in time.
+
+        After a timeout the record may still be written. This replica is then the leader in name only, and takes over
+        again.
         """
         value, deadline = wanted.to_write(), clock.Deadline(TAKEOVER_TIMEOUT)
         while not deadline.passed():
@@ -427,7 +435,7 @@ class Node:
         return None
 
     def _has(self, position: int, chain: int) -> bool:
-        """Whether this copy has, or had, what was published up to a position."""
+        """Return whether this replica has, or had, what was published up to a position."""
         if position <= self._follower.published.position:  # the cleaner may have removed it since
             return True
         try:
@@ -436,13 +444,15 @@ class Node:
             return False
 
     def _open(self, leader: Leader) -> None:
-        """All in sync have what this leader found: it counts, and appends begin."""
+        """Publish this leader's initial journal, which all in-sync replicas now have, and start accepting appends."""
         with self._turn:
             if leader.ended:
                 return
             self._follower.publish(leader.found.position)
             leader.is_open = True
-        log().warning("%s leads epoch %d, in sync are %s", self.copy, leader.record.epoch, leader.record.in_sync)
+        log().warning(
+            "%s leads epoch %d, with in-sync replicas %s", self.copy, leader.record.epoch, leader.record.in_sync
+        )
         run = self.engine.run_directory
         if run is not None:
             write_leader(run, self.members[self.name].bootstrap)
@@ -454,7 +464,7 @@ class Node:
         if leader is None:
             return
         leader.stop(why)
-        self.engine.locks.write.holding(DEFAULT_TIMEOUT, self.engine.follow)  # a commit in progress ends first
+        self.engine.locks.write.holding(DEFAULT_TIMEOUT, self.engine.follow)  # let a commit in progress finish first
         self._follower = Follower(
             self.engine
         )  # if this fails, it is tried again: the old one lacks this epoch's commits
@@ -490,7 +500,7 @@ class Node:
         with contextlib.suppress(RuntimeError, CancelledError, KafkaliteError):  # the server is closing
             connection.send(Message(DATA, body=answer(envelope).result(2 * LATE)))
 
-    # What others ask
+    # Status
 
     @property
     def is_isolated(self) -> bool:
@@ -506,11 +516,11 @@ class Node:
         return leader is not None and leader.is_open and not leader.ended
 
     def status(self) -> dict[str, Any]:
-        """What this host knows."""
+        """Return this host's status."""
         record, leader, positions = self.record, self.leader, self.engine.positions()
         in_sync = leader.in_sync_now() if leader is not None else () if record is None else record.in_sync
         damage = self.scrubber.damage
-        lost = "etcd has no record of this cluster: run `kafkalite cluster recover`" if self._is_lost else ""
+        lost = "etcd has no record of this store: run `kafkalite cluster recover`" if self._is_lost else ""
         return {
             "members": addresses(self.members),
             "copy": self.copy,

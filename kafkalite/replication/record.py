@@ -1,4 +1,4 @@
-"""The cluster's record in etcd: who leads, and who is in sync. It changes only by compare-and-set."""
+"""The leadership record in etcd: the leader and the in-sync replicas. It changes only by compare-and-set."""
 
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
@@ -7,28 +7,28 @@ from kafkalite.system import disk
 
 RECORD: Final = "record"
 FLOOR: Final = "published"
-"""A position that was published, and the chain there: a copy that lacks it may not lead."""
+"""A position that was published, and the chain there: a replica that lacks it may not lead."""
 MIN_IN_SYNC: Final = 2
-"""Nothing is published while fewer copies are in sync."""
+"""Nothing is published while fewer replicas are in sync."""
 
 
 class ClusterRecord(NamedTuple):
-    """One state of a cluster. A member of `in_sync` is one copy of the store: `host:copy`."""
+    """One version of the leadership record. Each member of `in_sync` is a replica id: `host:copy`."""
 
     epoch: int
     leader: str
     in_sync: Sequence[str]
     term: str
-    """Names the time for which this leader leads. A restarted process has another one."""
+    """Identifies this leader's term. A restarted process has a different one."""
     store: str
     nonce: str = ""
     """Makes each record unique."""
 
     def to_write(self) -> dict[str, Any]:
-        """The value for etcd, unique."""
+        """Return the value to write to etcd, with a new nonce."""
         return self._replace(nonce=disk.random_bytes(8).hex())._asdict()
 
 
 def host_of(copy: str) -> str:
-    """The host's name, of a member of `in_sync`."""
+    """Return the host name in a replica id."""
     return copy.partition(":")[0]

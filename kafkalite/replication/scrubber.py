@@ -1,4 +1,4 @@
-"""Scrubber: reads a replica's journal from the disk again and again, and verifies every frame.
+"""Scrubber: repeatedly reads a replica's journal from disk, and verifies every frame.
 
 A follower never reads what it has written, so damage would otherwise stay unnoticed until that replica leads. The first
 pass runs at full speed, and so does one after `suspect`. All others are throttled.
@@ -30,7 +30,7 @@ class Scrubber:
 
     def __init__(self, engine: Engine, on_damage: Callable[[], object]) -> None:
         self.damage = ""
-        """What the last pass found; empty if the journal is intact."""
+        """The damage that the last pass found; empty if the journal is intact."""
         self.has_verified = threading.Event()
         """Set after the first pass."""
         self._engine = engine
@@ -41,7 +41,7 @@ class Scrubber:
         self._thread.start()
 
     def suspect(self) -> None:
-        """Verify the journal now, because some of its bytes were refused."""
+        """Verify the journal now, because some of its bytes were rejected."""
         if not self.damage:
             self._hurry.set()
 
@@ -132,7 +132,7 @@ def _verify_segment(journal: Journal, part: Part) -> Iterator[int]:
 
 
 def _read_frames(fd: int, at: int, end: int) -> bytes:
-    """A chunk that includes the whole frame at byte `at`; empty if the disk cannot read it."""
+    """Return a chunk that includes the whole frame at byte `at`; empty if the disk cannot read it."""
     try:
         data = disk.read(fd, min(CHUNK_BYTES, end - at), at)
         size = frame.padded_size(frame.HEAD.unpack_from(data)[5]) if len(data) >= frame.HEAD.size else 0

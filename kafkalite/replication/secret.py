@@ -1,7 +1,7 @@
-"""The cluster's secret: one PEM file, the same on all hosts, with a private key and its certificate.
+"""The shared secret: one PEM file, the same on all hosts, with a private key and its certificate.
 
-With TLS, both sides of a connection between hosts prove that they have the key, and accept no other certificate than
-this one. The hosts' etcd does the same with the same file. Kafka's clients check the hosts by the certificate alone.
+With TLS, both sides of a connection between hosts prove that they have the key, and accept only this certificate. The
+hosts' etcd does the same with the same file. Kafka clients verify the hosts with the certificate alone.
 """
 
 import contextlib
@@ -19,7 +19,7 @@ from kafkalite.server.tls import server_context
 from kafkalite.system import disk
 
 DAYS: Final = 36_500
-"""How long a certificate is valid: a cluster must not stop one day because nobody renewed it."""
+"""How long a certificate is valid: replication must not stop one day because nobody renewed it."""
 BEGIN: Final = "-----BEGIN CERTIFICATE-----"
 
 
@@ -29,22 +29,22 @@ class Secret:
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.path = Path(path)
         self.for_clients = server_context(path)
-        """TLS for Kafka's clients, who have no key."""
+        """TLS for Kafka clients, who have no key."""
         self.accepting = server_context(path)
         self.accepting.load_verify_locations(path)
         self.accepting.verify_mode = ssl.CERT_REQUIRED
         self.connecting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self.connecting.check_hostname = False  # only hosts of this cluster have the key
+        self.connecting.check_hostname = False  # only the hosts have the key
         self.connecting.load_cert_chain(path)
         self.connecting.load_verify_locations(path)
 
     @property
     def certificate(self) -> str:
-        """The certificate alone, in PEM: nothing secret."""
+        """Return only the certificate, in PEM format. It is not secret."""
         return BEGIN + self.path.read_text(encoding="ascii").partition(BEGIN)[2]
 
     def is_valid_for(self, host: str) -> bool:
-        """Whether the certificate names this address, which etcd and Kafka clients check when they connect."""
+        """Return whether the certificate names this address, which etcd and Kafka clients check when they connect."""
         checking = ssl.create_default_context(cadata=self.certificate)
         checking.verify_flags = ssl.VERIFY_DEFAULT
         to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -60,16 +60,16 @@ class Secret:
 
 
 def make_secret(name: str, hosts: Iterable[str]) -> Path:
-    """Write a new secret for hosts with these addresses, and its certificate alone beside it; return the latter's path.
+    """Create a secret for hosts with these addresses, and a certificate file next to it; return the latter's path.
 
-    openssl makes a file that only this user may read.
+    openssl creates the secret so that only this user can read it.
     """
     path = Path(name)
     if path.exists():
-        raise ConfigError(f"{path} exists: copy it to the other hosts, or give the new secret another name")
+        raise ConfigError(f"{path} exists: copy it to the other hosts, or choose another name for the new secret")
     program = shutil.which("openssl")
     if program is None:
-        raise ConfigError("there is no program `openssl`, which makes the secret: install it, or use another machine")
+        raise ConfigError("`openssl`, which creates the secret, is not installed: install it, or use another machine")
     names = ",".join(sorted({f"{_kind(host)}:{host}" for host in hosts}))
     command = [
         program, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", str(DAYS),
@@ -79,7 +79,7 @@ def make_secret(name: str, hosts: Iterable[str]) -> Path:
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603  (the user's own hosts)
     if done.returncode:
         disk.unlink(path)
-        raise ConfigError(f"openssl could not make {path}: {' '.join(done.stderr.split())}")
+        raise ConfigError(f"openssl could not create {path}: {' '.join(done.stderr.split())}")
     certificate = path.with_name(f"{path.stem}-certificate.pem")
     certificate.write_text(Secret(path).certificate, encoding="ascii")
     return certificate

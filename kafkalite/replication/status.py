@@ -1,4 +1,4 @@
-"""Status: asks the hosts of a cluster what they know, and combines their answers."""
+"""Status: queries the hosts of a replicated store, and combines their responses."""
 
 import contextlib
 import ssl
@@ -13,7 +13,7 @@ from kafkalite.replication.secret import Secret
 
 
 class HostStatus(NamedTuple):
-    """A row of `kafkalite cluster status`. The cluster is healthy if no row has a problem."""
+    """A row of `kafkalite cluster status`. The store is healthy if no row has a problem."""
 
     host: str
     role: str
@@ -24,19 +24,19 @@ class HostStatus(NamedTuple):
 
 
 def ask(address: str, secret: Secret | None = None) -> dict[str, dict[str, Any]]:
-    """What each host of a cluster says about itself, given the address of one; an empty answer if it says nothing."""
+    """Return the status of every host, given the address of one; it is empty for a host that does not respond."""
     (given,) = parse_peers(f"given={address}", secret).values()
     first = ask_host(given)
     if not first:
         raise KafkaTimeoutError(
-            f"no host of a cluster answers at {given.bootstrap}: give the address of another one, and the --secret "
-            "with which the hosts run"
+            f"no host answers at {given.bootstrap}: pass the address of another one, and the --secret that the hosts "
+            "use"
         )
     return {name: ask_host(Member(name, host, port, secret)) for name, (host, port) in first["members"].items()}
 
 
 def ask_host(member: Member) -> dict[str, Any]:
-    """What a host says about itself; empty if it does not answer."""
+    """Return a host's status; empty if it does not respond."""
     try:
         return _ask(member)
     except (OSError, ValueError):
@@ -50,7 +50,7 @@ def _ask(member: Member) -> dict[str, Any]:
 
 
 def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
-    """A host is in sync only if it answers, is intact, and is connected to the leader of the latest epoch."""
+    """Summarize the responses. A host is in sync only if it responds, is intact, and follows the latest leader."""
     epoch = max((answer.get("epoch") or 0 for answer in answers.values()), default=0)
     leader = next((one for one in answers.values() if one.get("role") == "leader" and one["epoch"] == epoch), None)
     copies = () if leader is None else leader["copies_in_sync"]
@@ -67,13 +67,13 @@ def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
 
 
 def peer_problems(members: Mapping[str, Member], me: str) -> list[str]:
-    """For each other host that this one cannot work with, the reason."""
+    """Return, for each other host that this one cannot work with, the reason."""
     found = []
     expected = [[name, [one.host, one.port]] for name, one in members.items()]
     for name, member in members.items():
         try:
             if name != me and [list(one) for one in _ask(member).get("members", {}).items()] != expected:
-                found.append(f"{name} runs with other --peers")
+                found.append(f"{name} runs with different --peers")
         except (OSError, ValueError) as error:
             is_connected = isinstance(error, (ssl.SSLError, ConnectionError, ValueError))
             if is_connected and not isinstance(error, ConnectionRefusedError):

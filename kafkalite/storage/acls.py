@@ -1,9 +1,9 @@
-"""Access control lists of a served store: facts of the catalogue, as users are.
+"""Access control lists of a served store. Like users, they are stored as catalog facts.
 
-An entry has a key of its own, a digest: a name may be longer than a key of the index. `server.authorizer` applies them.
+Entries are keyed by a digest, because a name may exceed the maximum index key size. `server.authorizer` enforces them.
 
-The first entry also makes the store restricted: what no entry allows is forbidden. It stays so when the last entry is
-deleted, because whoever takes away a right does not want to give all of them to everybody.
+The first entry also restricts the store: anything that no entry allows is denied. The store stays restricted after the
+last entry is deleted, so that revoking one permission never grants all permissions to everyone.
 """
 
 import hashlib
@@ -33,7 +33,7 @@ POSSIBLE: Final[Mapping[ResourceType, Sequence[AclOperation]]] = {
     ),
     "TRANSACTIONAL_ID": ("WRITE", "DESCRIBE", "TWO_PHASE_COMMIT"),
 }  # fmt: skip
-"""What can be done with a resource: the operations beside ALL."""
+"""The operations that apply to each resource type, besides ALL."""
 _ACLS: Final = index.CATALOGUE + msgpack.packb(("acl", ""))[:-1]
 """Prefix of their rows."""
 RESTRICTED: Final = ("restricted",)
@@ -43,7 +43,7 @@ read them again only then.
 
 
 def add_acls(engine: Engine, acls: Iterable[Acl]) -> None:
-    """Add entries in one commit; those that exist stay. Raises `ConfigError` for one that is not valid."""
+    """Add entries in one commit; existing ones are kept. Raises `ConfigError` for one that is not valid."""
     wanted = dict.fromkeys(acls)
     for acl in wanted:
         check_acl(acl)
@@ -56,7 +56,7 @@ def add_acls(engine: Engine, acls: Iterable[Acl]) -> None:
 
 
 def delete_acls(engine: Engine, is_chosen: Callable[[Acl], bool]) -> list[Acl]:
-    """Delete the entries that are chosen, in one commit, and return them."""
+    """Delete the matching entries in one commit, and return them."""
     chosen: list[Acl] = []
 
     def decide(snapshot: Snapshot) -> list[Append]:
@@ -88,29 +88,29 @@ def sorted_acls(acls: Iterable[Acl]) -> list[Acl]:
 
 
 def read_acls(snapshot: Snapshot) -> list[Acl]:
-    """All entries."""
+    """Return all entries."""
     return [Acl(*msgpack.unpackb(row)) for _, row in index.rows(snapshot.lmdb_transaction, _ACLS)]
 
 
 def restriction(snapshot: Snapshot) -> bytes | None:
-    """Another value after each change of the entries; None if clients may do everything."""
+    """Return a value that changes whenever the entries do; None if the store is unrestricted."""
     return index.get(snapshot.lmdb_transaction, index.CATALOGUE + msgpack.packb(RESTRICTED))
 
 
 def is_restricted(engine: Engine) -> bool:
-    """Whether clients may do only what entries allow."""
+    """Return whether clients may do only what entries allow."""
     return engine.read(restriction) is not None
 
 
 def has_name(acl: Acl, name: str) -> bool:
-    """Whether an entry is about the resource of this name."""
+    """Return whether an entry applies to the resource with this name."""
     if acl.pattern_type == "PREFIXED":
         return name.startswith(acl.resource_name)
     return acl.resource_name in (name, ANY)
 
 
 def address_of(host: str) -> str | None:
-    """An entry's host as the system writes the addresses of clients; None if it is neither an IP address nor ANY."""
+    """Return an entry's host in canonical form; None if it is neither an IP address nor ANY."""
     try:
         return host if host == ANY else str(ip_address(host))
     except ValueError:
@@ -128,13 +128,13 @@ def check_acl(acl: Acl) -> None:
     }
     for field, (value, allowed) in choices.items():
         if value not in allowed:
-            raise ConfigError(f"{field}={value!r} of an ACL is not valid: give one of {', '.join(allowed)}")
+            raise ConfigError(f"{field}={value!r} of an ACL is not valid: use one of {', '.join(allowed)}")
     if not principal.startswith("User:") or principal == "User:":
-        raise ConfigError(f"principal={principal!r} of an ACL is not valid: give 'User:' and a name, or 'User:*'")
+        raise ConfigError(f"principal={principal!r} of an ACL is not valid: use 'User:' and a name, or 'User:*'")
     if not name or not acl.host:
         raise ConfigError(f"an ACL of {principal} has no {'host' if name else 'resource_name'}: '*' means any")
     if address_of(acl.host) is None:
-        raise ConfigError(f"host={acl.host!r} of an ACL is not valid: give an IP address, or '*' for any")
+        raise ConfigError(f"host={acl.host!r} of an ACL is not valid: use an IP address, or '*' for any")
     if kind == "CLUSTER" and (name, acl.pattern_type) != (CLUSTER, "LITERAL"):
         raise ConfigError(f"resource_name={name!r} of an ACL is not valid: the only 'CLUSTER' is {CLUSTER!r}")
 

@@ -31,8 +31,8 @@ def alter_topic(
     added = topic.missing(partitions)
     if (topic.settings | dict(settings))["key_index"] and _has_records(snapshot, topic):
         raise InvalidPartitionsError(
-            f"topic {topic.name!r} has an index of its keys, and with {partitions} partitions keys would "
-            f"belong to others than those that they are in: topic.repartition({partitions}) moves them there"
+            f"topic {topic.name!r} has a key index, and with {partitions} partitions its keys would map to different "
+            f"partitions: use topic.repartition({partitions}) to move them"
         )
     return _changed(snapshot, path, topic, added, settings)
 
@@ -49,7 +49,7 @@ def delete_topic(snapshot: Snapshot, path: Path, name: str) -> list[Append]:
     """Delete a topic, and the unfinished copies that a repartition has made of it."""
     topic = snapshot.topic(name)
     if topic is None:
-        raise UnknownTopicError(f"there is no topic {name!r} in {path}: store.topics() lists what there is")
+        raise UnknownTopicError(f"there is no topic {name!r} in {path}: store.topics() lists all topics")
     copies = index.rows(snapshot.lmdb_transaction, index.topic_key(f"{catalogue.UNFINISHED}{topic.topic_id.hex()}."))
     names = [name, *(key[1:].decode() for key, _ in copies)]
     return _appends(*((("topic", one), None) for one in names))
@@ -69,7 +69,7 @@ def _changed(
     *,
     is_unchosen: bool = False,
 ) -> list[Append]:
-    """The records that change a topic's settings, and add `added` partitions."""
+    """Return the records that change a topic's settings, and add `added` partitions."""
     extents, grown, next_log = topic.extents, topic.grown, []
     if added:
         first, fact = _new_logs(snapshot, path, topic.name, added)
@@ -82,12 +82,12 @@ def _changed(
 
 
 def _new_logs(snapshot: Snapshot, path: Path, name: str, count: int) -> tuple[int, catalogue.Fact]:
-    """The first of `count` unused log ids, and the record that marks them as used."""
+    """Return the first of `count` unused log ids, and the record that marks them as used."""
     first = index.fact(snapshot.lmdb_transaction, "next_log") or catalogue.FIRST_USER_LOG
     if first + count > catalogue.LOG_ID_LIMIT:
         raise UnsupportedError(
-            f"{path} has no {count} log ids left for topic {name!r}: it gave out {first} of "
-            f"{catalogue.LOG_ID_LIMIT}, and uses none again; copy its topics to a new store"
+            f"{path} has no {count} log ids left for topic {name!r}: it has allocated {first} of "
+            f"{catalogue.LOG_ID_LIMIT}, and never reuses one; copy its topics to a new store"
         )
     return first, (("next_log",), first + count)
 

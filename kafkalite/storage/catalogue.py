@@ -1,6 +1,6 @@
-"""The catalogue: topics, their logs and settings, and the store's settings, as records of log 0.
+"""The catalog: topics, their logs and settings, and the store's settings, as records of log 0.
 
-`__cluster_metadata` is a log like any other. Its records are keyed facts: the last record of a key counts, and a null
+`__cluster_metadata` is a log like any other. Its records are keyed facts: the last record of a key wins, and a null
 value removes the fact. Keys and values are msgpack:
 
     key                   value
@@ -11,11 +11,11 @@ value removes the fact. Keys and values are msgpack:
                           "grown": the end offsets of its partitions each time that partitions were added since
     ["store"]             {setting: value, …}, all of them
     ["next_log"]          the first unused log id: ids are never used again
-    ["log_start", id]     [log start offset, greatest timestamp before it]: records before it were removed
+    ["log_start", id]     [log start offset, maximum timestamp before it]: records before it were removed
     ["user", name]        {mechanism: [salt, stored key, server key, iterations], …}: a user's credentials (`users`)
-    ["acl", digest]       an access control list's entry (`acls`); ["restricted"] stands from the first one on
+    ["acl", digest]       an access control list's entry (`acls`); ["restricted"] is set with the first entry
     ["quota", digest]     how many bytes a second a user or a client id may send and receive (`quotas`)
-    ["lost", id]          [[first offset, end offset], …]: lost to damage, and given up by a repair (`salvage`)
+    ["lost", id]          [[first offset, end offset], …]: lost to damage, and discarded by a repair (`salvage`)
 
 `rows` turns a batch of facts into rows of the index, the same way at a commit and at a rebuild. Each partition is a
 log. Its log id is found by counting through the topic's extents. So it takes one record to create a topic with 100,000
@@ -53,7 +53,7 @@ UNFINISHED: Final = "unfinished-copy."
 """Prefix of the names of unfinished copies. Patterns do not match these topics."""
 MAX_PARTITIONS: Final = 1_000_000
 MAX_GROWN: Final = 32
-"""A topic remembers its end offsets at this many additions of partitions, the latest ones."""
+"""A topic remembers its end offsets for this many of the most recent partition increases."""
 LOG_ID_LIMIT: Final = 2**32
 _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
@@ -68,11 +68,11 @@ def check_name(name: str) -> None:
             f"the topic name {name!r} is not valid: use 1 to 249 of a-z A-Z 0-9 . _ -, and neither '.' nor '..'"
         )
     if name in INTERNAL_TOPICS:
-        raise InvalidTopicError(f"the topic name {name!r} is kafkalite's own: choose another")
+        raise InvalidTopicError(f"the topic name {name!r} is reserved: choose another")
 
 
 def matching(topics: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
-    """The topics whose whole name matches one of the patterns, without unfinished copies."""
+    """Return the topics whose whole name matches one of the patterns, without unfinished copies."""
     whole = re.compile("|".join(patterns))
     return tuple(name for name in topics if whole.fullmatch(name) and not name.startswith(UNFINISHED))
 
@@ -80,12 +80,12 @@ def matching(topics: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
 def check_partitions(count: Any) -> int:
     """Return a valid number of partitions; raises `InvalidPartitionsError`."""
     if type(count) is not int or not 1 <= count <= MAX_PARTITIONS:
-        raise InvalidPartitionsError(f"partitions={count!r} is not valid: give 1 to {MAX_PARTITIONS}")
+        raise InvalidPartitionsError(f"partitions={count!r} is not valid: use 1 to {MAX_PARTITIONS}")
     return count
 
 
 class TopicState:
-    """A topic's state in the catalogue, one for a process. `epoch` is the catalogue that it was checked with."""
+    """A topic's catalog state, one per process. `epoch` is the catalog version that it was validated against."""
 
     __slots__ = (
         "base", "created_ms", "epoch", "extents", "former", "grown", "is_compacted", "is_unchosen", "log_ids", "name",
@@ -115,18 +115,18 @@ class TopicState:
         return len(self.log_ids)
 
     def chosen_log(self, log_ids: Sequence[int], partition: int) -> int:
-        """The log of a partition that was chosen with an earlier `log_ids` of this topic.
+        """Return the log of a partition that was chosen with an earlier `log_ids` of this topic.
 
         If the topic was repartitioned since, the log is no longer the topic's, and the commit notices that.
         """
         return log_ids[partition] if partition < len(log_ids) else self.log_id(partition)
 
     def has_log(self, log_id: int) -> bool:
-        """Whether one of the partitions is in this log."""
+        """Return whether one of the partitions is in this log."""
         return any(first <= log_id < first + count for first, count in self.extents)
 
     def base_offset(self, partition: int) -> int:
-        """The first offset that a partition's log ever had. Lower offsets are from before a repartition."""
+        """Return the first offset that a partition's log ever had. Lower offsets are from before a repartition."""
         return self.base[0] if self.base and partition < self.base[1] else 0
 
     def refuse_stale(self, partition: int, offset: int) -> None:
@@ -139,7 +139,7 @@ class TopicState:
             )
 
     def former_partition(self, log_id: int) -> int:
-        """The partition that was in a log before the topic was repartitioned; raises `UnknownPartitionError`."""
+        """Return the partition that was in a log before the topic was repartitioned; raises `UnknownPartitionError`."""
         for extents in self.former:
             log_ids = _log_ids(extents)
             if log_id in log_ids:
@@ -147,20 +147,20 @@ class TopicState:
         raise UnknownPartitionError(f"topic {self.name!r} never had log {log_id}: get it again with store.topic()")
 
     def missing(self, partitions: int) -> int:
-        """How many partitions to add to reach this number; raises `InvalidPartitionsError` if none."""
+        """Return how many partitions to add to reach this count; raise `InvalidPartitionsError` if none."""
         has = len(self.log_ids)
         if partitions <= has:
             raise InvalidPartitionsError(
-                f"topic {self.name!r} has {has} partitions, and {partitions} would be no more: partitions are only "
-                f"ever added, give more than {has}"
+                f"topic {self.name!r} has {has} partitions, and partitions can only be added: pass more than {has}, "
+                f"not {partitions}"
             )
         return partitions - has
 
     def log_id(self, partition: int) -> int:
-        """The log of a partition; raises `UnknownPartitionError`."""
+        """Return the log of a partition; raises `UnknownPartitionError`."""
         if type(partition) is not int or not 0 <= partition < len(self.log_ids):
             raise UnknownPartitionError(
-                f"topic {self.name!r} has no partition {partition!r}: give 0 to {len(self.log_ids) - 1}"
+                f"topic {self.name!r} has no partition {partition!r}: use 0 to {len(self.log_ids) - 1}"
             )
         return self.log_ids[partition]
 
@@ -179,7 +179,7 @@ def topic_fact(
     is_unchosen: bool = False,
     **history: Sequence[Any],
 ) -> Fact:
-    """The record that creates or changes a topic; raises `ConfigError` for settings that contradict each other.
+    """Return the record that creates or changes a topic; raises `ConfigError` for settings that contradict each other.
 
     `history` replaces the topic's `former`, `base` or `grown`.
     """
@@ -199,12 +199,12 @@ def topic_fact(
 
 
 def start_fact(log_id: int, start: int, latest: int = index.NO_TIMESTAMP) -> Fact:
-    """The record that removes a log's records before offset `start`. `latest` is their greatest timestamp."""
+    """Return the record that removes a log's records before offset `start`. `latest` is their maximum timestamp."""
     return ("log_start", log_id), [start, latest]
 
 
 def extended(extents: Sequence[Sequence[int]], first: int, count: int) -> list[list[int]]:
-    """Extents with `count` more logs at the end, joined to the last extent where the ids are consecutive."""
+    """Return extents with `count` more logs at the end, joined to the last extent where the ids are consecutive."""
     *others, (last, size) = extents
     if last + size == first:
         return [*map(list, others), [last, size + count]]
@@ -212,7 +212,7 @@ def extended(extents: Sequence[Sequence[int]], first: int, count: int) -> list[l
 
 
 def batch_of(facts: Sequence[Fact]) -> SealedBatch:
-    """Facts as a batch of log 0; a value of None removes the fact."""
+    """Return facts as a batch of log 0; a value of None removes the fact."""
     return native.encode(
         [None if value is None else msgpack.packb(value) for _, value in facts],
         keys=[msgpack.packb(key) for key, _ in facts],
@@ -221,7 +221,7 @@ def batch_of(facts: Sequence[Fact]) -> SealedBatch:
 
 
 def rows(columns: Columns) -> list[tuple[bytes, bytes | None]]:
-    """The rows of the index that a batch of log 0 sets, or removes where the value is None.
+    """Return the rows of the index that a batch of log 0 sets, or removes where the value is None.
 
     Raises `CorruptRecordError` for a record that is not a fact.
     """
@@ -230,7 +230,7 @@ def rows(columns: Columns) -> list[tuple[bytes, bytes | None]]:
         return [_row(msgpack.unpackb(key), value) for key, value in facts]
     except (ValueError, TypeError, struct.error, msgpack.exceptions.UnpackException) as error:
         raise CorruptRecordError(
-            f"log 0 has a record that is no fact, from offset {columns.offsets[0]}: {error}"
+            f"log 0 has a record that is not a catalog fact, in the batch at offset {columns.offsets[0]}: {error}"
         ) from error
 
 
@@ -248,7 +248,7 @@ def _row(key: Sequence[Any], value: bytes | None) -> tuple[bytes, bytes | None]:
 
 
 def record_of(key: bytes, value: bytes) -> tuple[bytes, bytes]:
-    """The record of log 0, key and value, that sets a row of the index: the inverse of `rows`."""
+    """Return the record of log 0, key and value, that sets a row of the index: the inverse of `rows`."""
     if key[:1] == index.TOPICS:
         return msgpack.packb(("topic", key[1:].decode())), value
     if key[:1] == index.LOGS:
@@ -272,19 +272,19 @@ def names_by_id(transaction: lmdb.Transaction) -> dict[bytes, str]:
 
 
 def topics_in(columns: Columns) -> list[TopicState]:
-    """The topics that a batch of log 0 creates or changes. Raises `CorruptRecordError`."""
+    """Return the topics that a batch of log 0 creates or changes. Raises `CorruptRecordError`."""
     changed = [(key, value) for key, value in rows(columns) if key.startswith(index.TOPICS) and value is not None]
     return [TopicState(key[1:].decode(), msgpack.unpackb(value), 0) for key, value in changed]
 
 
 def revalidate(transaction: lmdb.Transaction, topic: TopicState, epoch: int) -> None:
-    """Update a topic's state to the catalogue of `epoch`; raises `UnknownTopicError` if the topic was deleted."""
+    """Update a topic's state to the catalog of `epoch`; raises `UnknownTopicError` if the topic was deleted."""
     row = index.get(transaction, index.topic_key(topic.name))
     value = None if row is None else msgpack.unpackb(row)
     if value is None or value["id"] != topic.topic_id:
         raise UnknownTopicError(
             f"topic {topic.name!r} was deleted"
-            + ("" if value is None else " and created anew: get it again with store.topic()")
+            + ("" if value is None else " and recreated: get it again with store.topic()")
         )
     topic.update(value)
     topic.epoch = epoch

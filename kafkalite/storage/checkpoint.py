@@ -7,11 +7,11 @@ A checkpoint is an LMDB file, copied by LMDB as of one moment, followed by (big-
        4  schema   version of the index's tables
        4  zero
        8  tail     position at which the journal ended at that moment
-       8  digest   XXH3 of the LMDB file, a MiB after the other: each part's digest is the seed of the next one
+       8  digest   XXH3 of the LMDB file, one MiB at a time: each part's digest is the seed of the next one
 
-It is written in `run/`, which the next process to open the store alone empties. It takes its name once it is on the
-disk, with all of the journal up to its tail. Recovery does not need it: if it is missing, damaged or belongs to another
-journal, recovery reads the whole journal.
+It is written in `run/`, which is emptied by the next exclusive open. It is renamed once it is on disk, along with the
+journal up to its tail. Recovery does not need it: if it is missing, damaged or belongs to another journal, recovery
+reads the whole journal.
 """
 
 from collections.abc import Callable
@@ -26,7 +26,7 @@ from kafkalite.storage.place import Place
 from kafkalite.system import disk
 from kafkalite.system.locks import CleanerLock
 
-LEAST_GROWTH: Final = 64 * MIB
+MIN_GROWTH: Final = 64 * MIB
 """A checkpoint is taken when the segments since the last one have this many bytes, and at least as many as the index.
 """
 MAGIC: Final = b"klcheckp"
@@ -36,13 +36,15 @@ _CHUNK: Final = MIB
 
 class _Trailer(NamedTuple):
     size: int
-    """Of the LMDB file before it."""
+    """The size of the LMDB file that precedes the trailer."""
     tail: int
     digest: int
 
 
 def is_due(environment: Index, place: Place) -> bool:
-    """Whether the journal has grown enough since the last checkpoint, or the cleaner freed the segment it ends in."""
+    """Return whether the journal has grown enough since the last checkpoint, or the cleaner freed the segment it ends
+    in.
+    """
     last = _last_tail(place)
     ends_in = index.SEGMENT_KEY.pack(index.SEGMENT, segment.number_of(last))
     behind = index.SEGMENT_KEY.pack(index.SEGMENT, segment.number_of(last) + 1)
@@ -50,14 +52,15 @@ def is_due(environment: Index, place: Place) -> bool:
         rows = index.rows(transaction, index.SEGMENTS, behind)
         growth: int = sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in rows)
         is_lost = last > 0 and index.get(transaction, ends_in) is None
-    least = max(LEAST_GROWTH, disk.path_size(place.index))
+    least = max(MIN_GROWTH, disk.path_size(place.index))
     return is_lost or growth >= least
 
 
 def take(environment: Index, place: Place, flush: Callable[[int], object]) -> None:
-    """Make a checkpoint, while others append. `flush` returns when the journal is on the disk up to a position.
+    """Make a checkpoint, while others append. `flush` returns when the journal is on disk up to a position.
 
-    Not in the main thread: see `Index.copy`. Raises `StoreBusyError` when another process makes one, or cleans.
+    Do not call this in the main thread: see `Index.copy`. Raises `StoreBusyError` when another process makes one, or
+    cleans.
     """
     unfinished = place.run / place.checkpoint.name
     with CleanerLock(place.file, shared=False, timeout=0):
@@ -108,7 +111,7 @@ def _copy(source: int, place: Place, trailer: _Trailer) -> int:
 
 
 def _last_tail(place: Place) -> int:
-    """The end of the journal at the last checkpoint; 0 if there is none."""
+    """Return the end of the journal at the last checkpoint; 0 if there is none."""
     try:
         fd = disk.open_file(place.checkpoint, write=False)
     except FileNotFoundError:
@@ -121,7 +124,7 @@ def _last_tail(place: Place) -> int:
 
 
 def _read_trailer(fd: int) -> _Trailer | None:
-    """The fields behind the LMDB file; None if they are missing or of another schema."""
+    """Return the fields after the LMDB file; None if they are missing or of another schema."""
     size = disk.file_size(fd) - _TRAILER.size
     data = disk.read(fd, _TRAILER.size, max(size, 0))
     if size <= 0 or not data.startswith(MAGIC):

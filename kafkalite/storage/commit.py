@@ -8,7 +8,7 @@ frames; 3. write all frames with one `pwritev`; 4. put the index rows and the ne
 when that transaction commits. After a kill before that, the next append overwrites its frames.
 
 An operation that fails does not affect the others. An interrupt loses none: what was not appended stays in the queue,
-and the threads that wait for it append it themselves. The tail tells whether it was appended.
+and the threads that wait for it append it themselves. The tail shows whether it was appended.
 """
 
 import contextlib
@@ -50,7 +50,7 @@ REMEMBERED_BATCHES: Final = 5
 SEQUENCE_LIMIT: Final = 2**31
 CACHED_LOGS: Final = 100_000
 WITHDRAW_TIMEOUT: Final = 1.0
-FAILED_FOR_GOOD: Final = 2
+FAILED_PERMANENTLY: Final = 2
 NEVER: Final = -1
 NOWHERE: Final = (0,) * len(Positions._fields)
 
@@ -70,7 +70,7 @@ class Append(NamedTuple):
 
 
 class Copy(NamedTuple):
-    """The cleaner's copy of batches that follow each other in a log. It takes their place, and their offsets."""
+    """The cleaner's copy of consecutive batches of a log. It replaces them and keeps their offsets."""
 
     log_id: int
     batch: SealedBatch
@@ -98,7 +98,7 @@ class Operation:
         self.error: BaseException | None = None
         self.is_done = False
         self.is_moved = False
-        """Whether `appends` were split anew, because the topic was repartitioned after its batches were made."""
+        """Whether `appends` were split again, because the topic was repartitioned after its batches were made."""
         self.may_start_sequence = True
         """Whether a batch may be its producer's first in its log. False if an earlier batch may still be missing."""
 
@@ -108,7 +108,9 @@ class _Repartitioned(Exception):  # noqa: N818  (a signal, not an error)
 
 
 class Relocation(Operation):
-    """Copies that replace batches, all in one transaction. In the journal they lie behind what they replace."""
+    """Copies that replace batches, all in one transaction. In the journal they come after the batches that they
+    replace.
+    """
 
     __slots__ = ("copies",)
 
@@ -149,18 +151,18 @@ class _Group:
             self.catalogue, self.segment_size, self.spare_size, self.commits, self.batches, self.records, self.bytes,
             self.flushes, self.flush_us,
         ) = before  # fmt: skip
-        self.go_on()
+        self.resume()
 
-    def take_in(self, flushed: Flushed) -> None:
-        """Copy the flushed position from the shared page, unless it lies beyond the tail."""
+    def merge_flushed(self, flushed: Flushed) -> None:
+        """Copy the flushed position from the shared page, unless it is beyond the tail."""
         end, self.flushes, self.flush_us = flushed
         if end <= self.tail:
             self.durable, self.published = max(self.durable, end), max(self.published, end)
 
-    def go_on(self) -> None:
-        """Begin where the last transaction ended."""
+    def resume(self) -> None:
+        """Continue where the last transaction ended."""
         self.tail = self.start = self.position
-        if self.rows:  # also without buffers: a roll leaves rows when its batch turns out to be a repeat
+        if self.rows:  # also without buffers: a roll leaves rows when its batch turns out to be a duplicate
             self.buffers.clear()
             self.rows.clear()
 
@@ -195,7 +197,7 @@ class Committer:
     def submit(self, operations: Sequence[Operation], timeout: float | None) -> None:
         """Return when each operation was appended, or failed (`Operation.error`). The last one must not be done yet.
 
-        Raises what keeps all of them from being tried: `NeedsSegment`, `StoreBusyError`, `StoreFullError`,
+        Raises errors that prevent all of them from being attempted: `NeedsSegment`, `StoreBusyError`, `StoreFullError`,
         `StoreFailedError`. After an interrupt it returns only when it is known which operations were appended
         (`Operation.is_done`).
         """
@@ -210,8 +212,8 @@ class Committer:
                 self._enqueue(operations)  # the thread that holds WRITE appends these as well
                 if not is_free_within(write.threads, timeout):
                     raise OutcomeUnknownError(
-                        "another thread of this process is appending, and has not come to an end in the time allowed: "
-                        "it may still append this as well"
+                        "another thread of this process is appending, and has not finished within the timeout: it "
+                        "may still append this as well"
                     )
                 if last.is_done:
                     return
@@ -242,13 +244,15 @@ class Committer:
             self._append_some([one for one in list(queue) or operations if not one.is_done])
 
     def _withdraw(self, operations: Sequence[Operation], error: BaseException) -> None:
-        """Take unappended operations out of the queue. Wait a limited time for a thread that is appending them."""
+        """Remove unappended operations from the queue. Wait a limited time for a thread that is appending them."""
         queued = [operation for operation in operations if operation in self._queue]
         if not queued:
             return
         threads = self._write.threads
         if not is_free_within(threads, WITHDRAW_TIMEOUT):
-            error.__cause__ = OutcomeUnknownError("another thread has the operation in hand: it may be appended or not")
+            error.__cause__ = OutcomeUnknownError(
+                "another thread has the operation in flight: it may or may not be appended"
+            )
             return
         with threads:
             for operation in queued:
@@ -270,16 +274,16 @@ class Committer:
             with self._begin(None, None, True) as transaction:
                 number = transaction.id()
                 if number != self._next or len(self._ends) >= CACHED_LOGS:
-                    self._look(transaction)
+                    self._refresh(transaction)
                 if self._flush_count[0] != group.flushes:
-                    group.take_in(self._page.flushed())
+                    group.merge_flushed(self._page.flushed())
                 count = self._build(transaction, group, operations)
                 if group.buffers:
                     self._put(transaction, group)
             self._settle(operations, count)
             knows_all = group.buffers and group.catalogue == self._settings_epoch
             self._next = number + 1 if knows_all else NEVER
-            group.go_on()
+            group.resume()
         except BaseException as error:
             is_appended = self._is_appended(group)
             is_confirmed = self.leadership is not None and group.tail < group.position == group.published
@@ -294,11 +298,11 @@ class Committer:
                     return  # `_append` tries again
                 raise self._index.translated(error) from error
             if isinstance(error, OutcomeUnknownError):
-                self._give_up(operations, count, error)
+                self._fail_unknown(operations, count, error)
                 return
             raise
-        if not number % index.LOOK_EVERY:
-            self._stopped_reader = self._index.look_at_readers(number)
+        if not number % index.READER_CHECK_INTERVAL:
+            self._stopped_reader = self._index.check_readers(number)
         if not group.spare_size:
             self.wants_segment = (group.position & BYTE_MASK) > group.segment_size >> 1
 
@@ -316,8 +320,8 @@ class Committer:
         while queue and queue[0].is_done:
             queue.popleft()
 
-    def _give_up(self, operations: Sequence[Operation], count: int, error: OutcomeUnknownError) -> None:
-        """Other hosts may have these operations, and publish them: they must never be appended again."""
+    def _fail_unknown(self, operations: Sequence[Operation], count: int, error: OutcomeUnknownError) -> None:
+        """Fail these operations permanently: other replicas may publish them, so they must never be appended again."""
         for operation in operations[:count]:
             operation.error, operation.end = error, 0
         self._settle(operations, count)
@@ -332,8 +336,8 @@ class Committer:
         self._ends.clear()
         self._producers.clear()
 
-    def _look(self, transaction: lmdb.Transaction) -> None:
-        """Read where the journal ends, and what other processes changed since the last look."""
+    def _refresh(self, transaction: lmdb.Transaction) -> None:
+        """Read where the journal ends, and what other processes changed since the last read."""
         positions = index.read_positions(transaction)
         self._producers.clear()  # the cleaner forgets idle ones, and appends nothing
         if self._group.position != positions.tail or len(self._ends) >= CACHED_LOGS:
@@ -457,7 +461,7 @@ class Committer:
         operation.offsets = offsets
         if not buffers:
             return
-        if not flags and placed is not None:  # the last batch was a repeat: the one before it ends the operation
+        if not flags and placed is not None:  # the last batch was a duplicate: the one before it ends the operation
             batch, log_id, offset, before, at = placed
             buffers[-3], chain = frame.encode_batch(batch, log_id, offset, era, frame.COMMIT, durable, before, at)
         group.buffers += buffers
@@ -489,7 +493,7 @@ class Committer:
     def _follow_producer(
         self, transaction: lmdb.Transaction, log_id: int, batch: SealedBatch, offset: int, rows: _Rows, may_start: bool
     ) -> int | None:
-        """Check a batch's sequence: return the offset of a repeated batch, or remember a new one."""
+        """Check a batch's sequence: return the offset of a duplicate batch, or remember a new one."""
         producer = (log_id, batch.producer_id)
         state = self._producers.get(producer) or index.producer_state(transaction, *producer)
         if state is None and not may_start:
@@ -536,7 +540,7 @@ class Committer:
 
 
 def _end_of(transaction: lmdb.Transaction, log_id: int, topic: TopicState | None) -> tuple[int, int]:
-    """As `index.log_end`; raises `_Repartitioned`."""
+    """Like `index.log_end`; raises `_Repartitioned`."""
     if topic is not None and not topic.has_log(log_id):
         raise _Repartitioned
     return index.log_end(transaction, log_id)
@@ -550,21 +554,21 @@ def moved(append: Append) -> list[Append]:
     partition = topic.former_partition(log_id)
     if expected is not None:
         raise OffsetConflictError(
-            f"topic {topic.name!r}, partition {partition}, has other offsets since the topic was repartitioned: read "
+            f"topic {topic.name!r}, partition {partition}, has new offsets because the topic was repartitioned: read "
             "it again, then try again",
             expected,
         )
     if batch.producer_id >= 0:  # from a Kafka client, which asks for the partitions and sends it again
         raise UnknownPartitionError(
-            f"topic {topic.name!r} was repartitioned since this batch was made for partition {partition}: ask for the "
-            "topic's partitions, then send its records again"
+            f"topic {topic.name!r} was repartitioned since this batch was made for partition {partition}: refresh the "
+            "topic's metadata, then resend the records"
         )
     parts = split(batch, partition, KeyPartitions(topic.partition_count))
     return [Append(topic.log_ids[part.partition], part.batch, topic) for part in parts]
 
 
 def _rows_of_records(log_id: int, batch: bytes) -> _Rows:
-    """The rows that a batch's records set in the index, beside the row of the batch."""
+    """Return the rows that a batch's records set in the index, in addition to the batch's own row."""
     return internal.rows(log_id, batch) if log_id < FIRST_USER_LOG else [*key_index.rows(log_id, batch).items()]
 
 
@@ -572,34 +576,34 @@ def _append_failed(error: OSError) -> Exception:
     ours = disk.as_ours(error, "cannot append to the journal, and nothing was committed")
     if isinstance(ours, KafkaliteError):
         return ours
-    return StoreFailedError(f"cannot append to the journal: {error}; nothing was committed: mend the disk, try again")
+    return StoreFailedError(f"cannot append to the journal: {error}; nothing was committed: check the disk, then retry")
 
 
 def segment_row(header: segment.Header) -> tuple[bytes, bytes]:
-    """The index's row of a segment."""
+    """Return the index's row of a segment."""
     return index.SEGMENT_KEY.pack(index.SEGMENT, header.number), index.SEGMENT_ROW.pack(header.size, header.era)
 
 
 def new_producer_id() -> int:
-    """A new random producer id. It needs no record, so no power cut can lose it.
+    """Return a new random producer id. It needs no record, so no power cut can lose it.
 
-    Of a million ids, two are the same with a probability of 1 to 18 million.
+    Of a million ids, two are the same with a probability of 1 in 18 million.
     """
     return int.from_bytes(disk.random_bytes(8)) >> 1
 
 
 def known_batch(state: ProducerState | None, batch: SealedBatch) -> int | None:
-    """The base offset of a batch that was appended before, or None for the next one in sequence (KIP-98).
+    """Return the base offset of a batch that was appended before, or None for the next one in sequence (KIP-98).
 
-    An unknown producer may begin with any sequence: it may have been idle for long. Raises `InvalidProducerEpochError`
-    for an older epoch, and `SequenceError` for any other sequence. As in Kafka, that includes sequences before the
-    remembered batches: nothing proves that they were appended.
+    An unknown producer may begin with any sequence: it may have been idle for a long time. Raises
+    `InvalidProducerEpochError` for an older epoch, and `SequenceError` for any other sequence. As in Kafka, that
+    includes sequences before the remembered batches: nothing proves that they were appended.
     """
     if state is None:
         return None
     if batch.producer_epoch < state.epoch:
         raise InvalidProducerEpochError(
-            f"producer {batch.producer_id} of epoch {batch.producer_epoch} was fenced by epoch {state.epoch}: end it"
+            f"producer {batch.producer_id} of epoch {batch.producer_epoch} was fenced by epoch {state.epoch}: close it"
         )
     last = next_sequence(batch.base_sequence, batch.last_offset_delta)
     is_new = batch.producer_epoch > state.epoch
@@ -616,17 +620,17 @@ def known_batch(state: ProducerState | None, batch: SealedBatch) -> int | None:
 
 
 def next_sequence(sequence: int, count: int) -> int:
-    """Sequences wrap from 2^31 - 1 to 0."""
+    """Return the sequence number `count` records later. Sequences wrap from 2^31 - 1 to 0."""
     return (sequence + count) % SEQUENCE_LIMIT
 
 
 def _entry(batch: SealedBatch, offset: int) -> tuple[int, int, int]:
-    """What the index remembers of a producer's batch. Records that compaction removed had sequences as well."""
+    """Return the index entry for a producer's batch. Records removed by compaction also had sequence numbers."""
     return batch.base_sequence, next_sequence(batch.base_sequence, batch.last_offset_delta), offset
 
 
 def next_state(state: ProducerState | None, batch: SealedBatch, offset: int) -> ProducerState:
-    """The producer's state once the batch is appended at `offset`."""
+    """Return the producer's state once the batch is appended at `offset`."""
     entry = _entry(batch, offset)
     if state is None or state.epoch != batch.producer_epoch:
         return ProducerState(batch.producer_epoch, (entry,))
@@ -634,7 +638,7 @@ def next_state(state: ProducerState | None, batch: SealedBatch, offset: int) -> 
 
 
 def state_with_copy(state: ProducerState | None, batch: SealedBatch, offset: int) -> ProducerState:
-    """The producer's state with a batch that the cleaner copied, perhaps behind later batches."""
+    """Return the producer's state with a batch that the cleaner copied, perhaps after later batches."""
     if state is None or state.epoch < batch.producer_epoch:
         return ProducerState(batch.producer_epoch, (_entry(batch, offset),))
     if state.epoch > batch.producer_epoch:
@@ -646,7 +650,7 @@ def state_with_copy(state: ProducerState | None, batch: SealedBatch, offset: int
 def conflict(topic: TopicState | None, log_id: int, expected: int, actual: int) -> OffsetConflictError:
     name = f"topic {topic.name!r}, partition {topic.log_ids.index(log_id)}," if topic else f"log {log_id}"
     return OffsetConflictError(
-        f"{name} ends at offset {actual}, not at {expected} as expected: read what is new from {expected}, "
+        f"{name} ends at offset {actual}, not at {expected} as expected: read the new records from offset {expected}, "
         "then try again",
         expected,
         actual,
@@ -654,12 +658,11 @@ def conflict(topic: TopicState | None, log_id: int, expected: int, actual: int) 
 
 
 def flush_failed(positions: Positions) -> StoreFailedError:
-    if positions.flush_failed == FAILED_FOR_GOOD:
+    if positions.flush_failed == FAILED_PERMANENTLY:
         return StoreFailedError(
-            "the store failed: after a failed flush its unflushed frames no longer verify; close it "
-            "everywhere and open "
-            "it again, which rebuilds it up to what was acknowledged"
+            "the store failed: its unflushed frames no longer verify after a failed flush; close it in all processes "
+            "and reopen it, which recovers all acknowledged records"
         )
     return StoreFailedError(
-        "the store's last flush failed, and appends wait until it is mended: mend the disk and try again"
+        "the store's last flush failed, and appends are rejected until one succeeds: check the disk and try again"
     )

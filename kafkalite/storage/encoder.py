@@ -1,7 +1,7 @@
 """Turns users' records into sealed batches: serdes, partitions, sizes, timestamps, columns.
 
 `Topic.append`, `Topic.append_many` and `Producer` share it, so one module decides which records are valid. One C call
-checks a whole column; only if that fails, a loop looks for the record at fault.
+checks a whole column; only if that fails, a loop looks for the invalid record.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -40,7 +40,7 @@ _Plan = tuple[dict[str, Any], int, int, int | None]
 
 
 def header_tuple(headers: Headers) -> HeaderTuple:
-    """Headers as stored; raises `SerializationError` unless they are pairs of str and bytes or None."""
+    """Return headers as stored; raises `SerializationError` unless they are pairs of str and bytes or None."""
     if not headers:
         return NO_HEADERS
     pairs = headers.items() if isinstance(headers, Mapping) else headers
@@ -48,11 +48,11 @@ def header_tuple(headers: Headers) -> HeaderTuple:
         result = tuple([(name, value) for name, value in pairs])
     except (TypeError, ValueError) as error:
         raise SerializationError(
-            f"headers={headers!r} are not pairs: give (str, bytes | None) each, or a mapping"
+            f"headers={headers!r} are not pairs: pass (str, bytes | None) tuples, or a mapping"
         ) from error
     for name, value in result:
         if type(name) is not str or not (value is None or type(value) is bytes) or _has_lone_surrogate(name):
-            raise SerializationError(f"the header ({name!r}, {value!r}) is not valid: give (str, bytes | None)")
+            raise SerializationError(f"the header ({name!r}, {value!r}) is not valid: pass (str, bytes | None)")
     return result
 
 
@@ -65,7 +65,7 @@ def _has_lone_surrogate(text: str) -> bool:
 
 
 def header_size(headers: HeaderTuple) -> int:
-    """The size of a record's headers, as limits count it."""
+    """Return the size of a record's headers, as limits count it."""
     return sum(len(name) + (len(value) if value else 0) for name, value in headers)
 
 
@@ -73,25 +73,24 @@ def check_timestamp(timestamp_ms: Any) -> int:
     """Check a record's timestamp: milliseconds since 1970 UTC, not negative. Raises `ConfigError`."""
     if type(timestamp_ms) is not int or not 0 <= timestamp_ms < INT64_LIMIT:
         raise ConfigError(
-            f"timestamp_ms={timestamp_ms!r} is not valid: give milliseconds since 1970 UTC as an int, 0 or more"
+            f"timestamp_ms={timestamp_ms!r} is not valid: pass milliseconds since 1970 UTC as an int, 0 or more"
         )
     return timestamp_ms
 
 
 def too_large(state: TopicState, size: int) -> RecordTooLargeError:
-    """The error for a record of that size."""
+    """Return the error for a record of that size."""
     return RecordTooLargeError(
         f"a record of {size} bytes exceeds max_message_bytes={state.settings['max_message_bytes']} of topic "
-        f"{state.name!r}: "
-        "raise the limit with topic.alter(max_message_bytes=…), or split the value"
+        f"{state.name!r}: increase the limit with topic.alter(max_message_bytes=…), or split the value"
     )
 
 
 def missing_key(state: TopicState) -> InvalidRecordError:
-    """The error for a record without a key in a compacted topic."""
+    """Return the error for a record without a key in a compacted topic."""
     return InvalidRecordError(
-        f"topic {state.name!r} is compacted, which keeps the latest record of each key, and a record has none: give a "
-        "key, or keep all records with topic.alter(cleanup_policy='delete')"
+        f"topic {state.name!r} is compacted, so every record needs a key: pass a key, or disable compaction with "
+        "topic.alter(cleanup_policy='delete')"
     )
 
 
@@ -152,22 +151,22 @@ class TopicEncoder(Generic[K, V]):
         self._is_unused = False
 
     def _now(self) -> TopicState:
-        """The topic's state, updated: before a record is refused, as another process may have changed a setting."""
+        """Refresh the topic's state before rejecting a record, since another process may have changed a setting."""
         return self._current(self.state)
 
     def partition_of(self, key: bytes) -> int:
-        """The partition that Kafka's default partitioner gives the key."""
+        """Return the partition that Kafka's default partitioner assigns to the key."""
         if self.partitions.partition_count != self.state.partition_count:
             self.partitions = KeyPartitions(self.state.partition_count)
         return self.partitions[key]
 
     def key_partitions(self) -> KeyPartitions:
-        """The partitions of keys, for the current number of partitions."""
+        """Return the partitions of keys, for the current number of partitions."""
         self.partition_of(b"")
         return self.partitions
 
     def next_turn(self) -> int:
-        """The partition for records without a key: the next one for each batch."""
+        """Return the partition for records without a key: the next one for each batch."""
         count = self.state.partition_count
         if count == 1:
             return 0
@@ -183,7 +182,7 @@ class TopicEncoder(Generic[K, V]):
         timestamp_ms: int | None,
         expected: int | None,
     ) -> tuple[int, SealedBatch]:
-        """A batch of one record, and its partition."""
+        """Return a batch of one record, and its partition."""
         state = self.state
         settings, most, attributes, codec = self._plan
         if settings is not state.settings:
@@ -225,27 +224,27 @@ class TopicEncoder(Generic[K, V]):
 
     def check_expected(self, expected: Any, partition: int | None) -> None:
         if type(expected) is not int or expected < 0:
-            raise ConfigError(f"expected_end_offset={expected!r} is not valid: give an offset, 0 or more")
+            raise ConfigError(f"expected_end_offset={expected!r} is not valid: pass an offset, 0 or more")
         if partition is None and self.state.partition_count > 1:
-            raise ConfigError("expected_end_offset= applies to one partition: give partition= as well")
+            raise ConfigError("expected_end_offset= applies to one partition: pass partition= as well")
 
     def raw_key(self, key: K) -> bytes:
-        """A key as bytes; raises `SerializationError`, and `ConfigError` for null."""
+        """Return a key as bytes; raises `SerializationError`, and `ConfigError` for null."""
         raw = None if key is None else self.serialize_key(key)
         if raw is None:
-            raise ConfigError(f"key={key!r} is null, which is the key of no record: give a key")
+            raise ConfigError(f"key={key!r} is null and cannot be looked up: pass a non-null key")
         return raw
 
     def expectation(self, log_id: int, keys: Iterable[K | None] | None, offset: int) -> Expectation:
-        """What a commit expects of the one key that its records have; raises `ConfigError`."""
+        """Return the commit's precondition on the single key of its records; raise `ConfigError` if it is invalid."""
         if type(offset) is not int or offset < NO_RECORD:
             raise ConfigError(
-                f"expected_key_offset={offset!r} is not valid: give the offset of the key's last record, -1 for none"
+                f"expected_key_offset={offset!r} is not valid: pass the offset of the key's last record, -1 for none"
             )
         raw = {None if key is None else self.serialize_key(key) for key in keys or (None,)}
         key = raw.pop()
         if raw or key is None:
-            raise ConfigError("expected_key_offset= is about one key: give key=, or keys= that are all the same")
+            raise ConfigError("expected_key_offset= applies to one key: pass key=, or keys= that are all the same")
         return Expectation(self.state, log_id, key, offset)
 
     def seal(
@@ -261,7 +260,7 @@ class TopicEncoder(Generic[K, V]):
         producer_epoch: int = -1,
         base_sequence: int = -1,
     ) -> SealedBatch:
-        """Seal columns with the compression and the kind of timestamp that the topic's settings ask for."""
+        """Seal columns with the compression and timestamp type configured for the topic."""
         settings, _, attributes, forced = self._plan
         if settings is not self.state.settings:
             _, _, attributes, forced = self._planned()
@@ -290,7 +289,7 @@ class TopicEncoder(Generic[K, V]):
         timestamps_ms: Iterable[int] | None,
         expected: int | None,
     ) -> list[tuple[int, SealedBatch]]:
-        """Batches of at most about 1 MiB, with their partitions, in the order of the records."""
+        """Return batches of at most about 1 MiB, with their partitions, in the order of the records."""
         if expected is not None:
             self.check_expected(expected, partition)
         if self._is_unused:
@@ -317,7 +316,7 @@ class TopicEncoder(Generic[K, V]):
     def _plain_bytes(self, values: Sequence[Any]) -> SealedBatch | None:
         """Seal values if all of them are bytes and fit into one batch; None for any others.
 
-        The calls that copy the column also check it, without a look at each type: `join` takes only buffers, and of
+        The calls that copy the column also check it, without inspecting each type: `join` takes only buffers, and of
         these msgpack takes only bytes, bytearray and memoryview.
         """
         count = len(values)
@@ -340,7 +339,7 @@ class TopicEncoder(Generic[K, V]):
         *,
         validate: bool = True,
     ) -> "RawColumns":
-        """Serialize and check whole columns; raises the error of the first record at fault."""
+        """Serialize and check whole columns; raises the error of the first invalid record."""
         given = values if isinstance(values, list | tuple) else list(values)
         count = len(given)
         raw = self._value.serialize_many(given)
@@ -406,7 +405,7 @@ class RawColumns:
         return self._size
 
     def sizes_over(self, most: int) -> Iterator[int]:
-        """The sizes of the records that have more than `most` bytes."""
+        """Yield the sizes of the records that have more than `most` bytes."""
         if self.headers is None and self.size <= most:
             return
         for number, value in enumerate(self.values):
@@ -417,14 +416,14 @@ class RawColumns:
                 yield size
 
     def rows(self) -> Iterator[tuple[int, bytes | None, bytes | None, HeaderTuple]]:
-        """Timestamp (0 if the batch is to get one), key, value and headers of each record."""
+        """Yield timestamp (0 if the batch is to get one), key, value and headers of each record."""
         return zip(
             self.stamps or repeat(0), self.keys or repeat(None), self.values, self.headers or repeat(NO_HEADERS),
             strict=False,
         )  # fmt: skip
 
     def pick(self, chosen: Sequence[int]) -> "RawColumns":
-        """The records at these places."""
+        """Return the records at these indexes."""
         return RawColumns(
             [self.values[number] for number in chosen],
             [self.keys[number] for number in chosen] if self.keys else None,
@@ -442,7 +441,7 @@ class RawColumns:
         return [self.slice(at, at + length) for at in range(0, count, length)]
 
     def slice(self, start: int, end: int) -> "RawColumns":
-        """The records from one place to another."""
+        """Return the records in the index range [start, end)."""
         return RawColumns(
             self.values[start:end],
             self.keys[start:end] if self.keys else None,
@@ -459,7 +458,7 @@ class RawColumns:
         Sequence[int] | None,
         Sequence[HeaderTuple | None] | None,
     ]:
-        """The arguments of `TopicEncoder.seal`."""
+        """Return the arguments of `TopicEncoder.seal`."""
         if self.stamps:
             base = self.stamps[0]
             if self.stamps.count(base) == len(self.stamps):
@@ -473,7 +472,7 @@ def _are_int64(numbers: Sequence[Any]) -> bool:
 
 
 def _bytes_of(column: Sequence[bytes | None]) -> int:
-    """The size of a column's values; nulls count as 0."""
+    """Return the size of a column's values; nulls count as 0."""
     try:
         if len(column) <= JOINED_VALUES:
             return len(b"".join(column))  # type: ignore[arg-type]
@@ -483,9 +482,9 @@ def _bytes_of(column: Sequence[bytes | None]) -> int:
 
 
 def _as_long(column: Iterable[Any], count: int, name: str) -> list[Any]:
-    """A column as a list, which must have one entry for each value."""
+    """Return a column as a list, which must have one entry for each value."""
     found = list(islice(column, count + 1))
     if len(found) != count:
         more = "more" if len(found) > count else len(found)
-        raise ConfigError(f"{name}= has {more} entries for {count} values: give one for each, which may be None")
+        raise ConfigError(f"{name}= has {more} entries for {count} values: pass one per value, which may be None")
     return found

@@ -131,11 +131,11 @@ class Engine:
 
         Return when they are appended, as durable as the store promises, and visible. With `waits=False` they are
         flushed with the next commit that waits, or after `flush_interval_ms`: use it for records that a power cut may
-        take.
+        lose.
 
         An operation may be committed again after an error: it is appended once.
 
-        Raises what keeps all of them from being appended or flushed: `StoreBusyError`, `StoreFullError`,
+        Raises errors that prevent all of them from being appended or flushed: `StoreBusyError`, `StoreFullError`,
         `StoreFailedError`, `OutcomeUnknownError`, `ClosedError`, `StorePermissionError`, `InterruptedCallError`.
         """
         if not self._is_ready:
@@ -167,19 +167,17 @@ class Engine:
                     if armed[append[0] & ARMED_MASK]:  # a reader waits, perhaps for this log
                         self.wakeup.poke([append.log_id for one in operations for append in one.appends])
                         return
-        except ValueError:  # closed meanwhile: no reader of this process waits any more
+        except ValueError:  # closed meanwhile: no reader of this process waits anymore
             pass
 
     def _make_writable(self) -> None:
         self.use()
         if self.is_read_only:
-            raise StorePermissionError(
-                f"{self.place.path} was opened for reading only: its files may not be written by this user"
-            )
+            raise StorePermissionError(f"{self.place.path} was opened read-only: this user may not write to its files")
 
     def _submit_again(self, operations: Sequence[Operation], error: Exception, deadline: Deadline) -> None:
         """Prepare a missing segment, or repair an earlier failed flush; then submit the operations again."""
-        has_mended = False
+        has_retried = False
         while True:
             if isinstance(error, NeedsSegment):
                 try:
@@ -189,17 +187,17 @@ class Engine:
                         raise
                     disk.release_files(full)  # it becomes the context of the next error
                     self._prepare(error.needed, deadline, smallest=True)  # this operation may free space
-            elif has_mended or not self._mend(deadline):
+            elif has_retried or not self._retry_failed_flush(deadline):
                 raise error
             else:
-                has_mended = True
+                has_retried = True
             try:
                 return self.committer.submit(operations, deadline.timeout())
             except (NeedsSegment, StoreFailedError) as again:
                 error = again
 
-    def _mend(self, deadline: Deadline) -> bool:
-        """After a failed flush, write the lost frames again and flush them; return False if no flush had failed."""
+    def _retry_failed_flush(self, deadline: Deadline) -> bool:
+        """After a failed flush, rewrite the unflushed frames and flush them; return False if no flush had failed."""
         positions = self.index.positions()
         if not positions.flush_failed:
             return False
@@ -207,7 +205,7 @@ class Engine:
         return True
 
     def flush(self, timeout: float | None = DEFAULT_TIMEOUT) -> None:
-        """Return when everything appended so far is on the disk and visible."""
+        """Return when everything appended so far is on disk and visible."""
         self.use()
         if not self.is_read_only:
             self._flush(Deadline(timeout))
@@ -243,7 +241,7 @@ class Engine:
             self._flush_later()
 
     def _task(self, method: Callable[["Engine"], None]) -> Callable[[], None]:
-        """A method as a task, which does nothing once the engine is closed or deleted."""
+        """Return a method as a task, which does nothing once the engine is closed or deleted."""
         reference = weakref.ref(self)
 
         def task() -> None:
@@ -257,12 +255,12 @@ class Engine:
 
     @property
     def replica(self) -> tuple[int, int]:
-        """This copy of a replicated store, and the highest epoch that it knows; zeros if it is not replicated."""
+        """Return this replica's id and the highest epoch that it knows; zeros if the store is not replicated."""
         return self._opened.superblock.copy, self._opened.superblock.epoch
 
-    def note_replica(self, copy: int, epoch: int) -> None:
-        """Change `replica`, durably. From then on only the cluster's leader appends."""
-        opening.note_copy(self.place, self._opened.fd, copy, epoch)
+    def set_replica(self, copy: int, epoch: int) -> None:
+        """Change `replica`, durably. From then on only the leader appends."""
+        opening.write_replica(self.place, self._opened.fd, copy, epoch)
         self._opened = self._opened._replace(superblock=self._opened.superblock._replace(copy=copy, epoch=epoch))
         if self.committer.leadership is None:
             self.locks.write.holding(DEFAULT_TIMEOUT, self.follow)
@@ -294,19 +292,19 @@ class Engine:
                 raise
 
     def _prepare_now(self) -> None:
-        """The background thread's task. If it fails, the commit that needs the segment tries again."""
+        """Prepare the next segment in the background thread. If that fails, the commit that needs it retries."""
         try:
             self._prepare(0, Deadline(DEFAULT_TIMEOUT))
             if self.committer.settings["durability"] != "none" and checkpoint.is_due(self.index, self.here()):
                 self._checkpoints.after(0, self._task(Engine._take_checkpoint))
         except Exception as error:
-            background.after(RETRY_SECONDS, self._task(Engine._prepare_is_over))
+            background.after(RETRY_SECONDS, self._task(Engine._finish_prepare))
             if not isinstance(error, (KafkaliteError, OSError)):
                 raise
         else:
-            self._prepare_is_over()
+            self._finish_prepare()
 
-    def _prepare_is_over(self) -> None:
+    def _finish_prepare(self) -> None:
         self._prepare_is_due = False
 
     def _take_checkpoint(self) -> None:
@@ -328,7 +326,7 @@ class Engine:
     def _prepare_next(self, needed: int, deadline: Deadline, smallest: bool) -> None:
         self.use()  # the engine may have been closed before the lock was free
         write = self.locks.write
-        # Read under WRITE: beside a fast writer, even a short snapshot makes the index grow by megabytes.
+        # Read under WRITE: next to a fast writer, even a short snapshot makes the index grow by megabytes.
         positions = write.holding(deadline.timeout(), self.index.positions)
         wanted = segment.HEADER_SIZE + needed + FRAME_HEADER_SIZE
         if positions.spare_size >= max(wanted, 1):
@@ -346,7 +344,7 @@ class Engine:
             self.schedule.on_new_segment(self)
 
     def announce_spare(self, number: int, size: int) -> bool:
-        """Note that the next segment is prepared, or with size 0 that it is not; False if it is not the next one."""
+        """Record that the next segment is prepared, or with size 0 that it is not; False if it is not the next one."""
         with self.index.writing() as transaction:
             now = index.read_positions(transaction)
             is_next = segment.number_of(now.tail) + 1 == number
@@ -369,14 +367,14 @@ class Engine:
                         self._attach(opened)
                     except BaseException:
                         self._needs_reopening = True
-                        opening.let_go(opened)
+                        opening.close_unused(opened)
                         raise
                     self._topics.clear()
                     if self.schedule is not None:
                         self.schedule.on_reopen(self)
 
     def _refuse_moved(self) -> None:
-        """In a forked child, before it opens the store by its path: refuse a path that means another store now."""
+        """In a forked child, before it opens the store by its path: refuse a path that now refers to another store."""
         identity = disk.path_identity(self.place.file)
         if identity is None or _engines.get(identity) is not self:
             raise StoreGoneError(
@@ -385,11 +383,11 @@ class Engine:
             )
 
     def opener(self) -> "Callable[[], Engine]":
-        """A function that opens this store in another process. It can be pickled."""
+        """Return a function that opens this store in another process. It can be pickled."""
         return partial(open_engine, str(self.here().path), create=False, read_only=False, durability=None, settings={})
 
     def here(self) -> Place:
-        """The store's present place: it may have been moved since it was opened. Raises `StoreGoneError`."""
+        """Return the store's current location: it may have been moved since it was opened. Raises `StoreGoneError`."""
         return resolve(self.journal.segments.root.current_path())
 
     def refuse_replaced(self) -> None:
@@ -401,7 +399,7 @@ class Engine:
         raise StoreGoneError(f"the store {self.place.path} was moved or replaced while it was open: open it again")
 
     def is_served(self) -> bool:
-        """Whether a server serves the store to Kafka clients, in this process or another."""
+        """Return whether a server serves the store to Kafka clients, in this process or another."""
         is_ours = not self.is_read_only and self.locks.server.is_held
         return is_ours or disk.is_locked(self._opened.fd, FIRST_BYTE + SERVER)
 
@@ -414,11 +412,11 @@ class Engine:
             return function(Snapshot(transaction, opened.seen(transaction)), *args)
 
     def positions(self) -> Positions:
-        """The journal's current positions; raises `ClosedError`."""
+        """Return the journal's current positions; raises `ClosedError`."""
         return self.index.positions()
 
     def can_read_now(self) -> bool:
-        """Whether `read` would start without waiting, for another thread or to reopen the store after a fork."""
+        """Return whether `read` would start without waiting, for another thread or to reopen the store after a fork."""
         return not self._needs_reopening and is_free_within(self.index.reading, 0)
 
     def wait_until_readable(self) -> None:
@@ -440,7 +438,7 @@ class Engine:
         return self.index.reading
 
     def snapshot(self) -> AbstractContextManager[lmdb.Transaction]:
-        """A short read transaction on the index, under `reading`; raises `ClosedError`."""
+        """Return a short read transaction on the index, under `reading`; raises `ClosedError`."""
         transaction = self.index.snapshot()
         return _Unlocked(transaction, self._refuse_changed) if self.is_read_only else transaction
 
@@ -448,14 +446,14 @@ class Engine:
         now = superblock.read(self._opened.fd, str(self.place.path))
         if now != self._opened.superblock:
             raise StoreFailedError(
-                f"{self.place.path} was opened for writing by another process since this one opened it without the "
-                "permission to write, and so without locks: open it again"
+                f"{self.place.path} was opened for writing by another process since this one opened it without write "
+                "permission, and so without locks: open it again"
             )
 
-    # The catalogue
+    # The catalog
 
     def topic(self, name: str) -> TopicState:
-        """A topic's current state; raises `UnknownTopicError`."""
+        """Return a topic's current state; raises `UnknownTopicError`."""
         with self.reading, self.snapshot() as transaction:
             positions = self.index.seen(transaction)
             known = self._topics.get(name)
@@ -491,7 +489,9 @@ class Engine:
         return self.topic(name)
 
     def current(self, topic: TopicState) -> TopicState:
-        """The topic's current state; raises `UnknownTopicError` if it was deleted, even if a new topic has its name."""
+        """Return the topic's current state; raises `UnknownTopicError` if it was deleted, even if a new topic has its
+        name.
+        """
         self.read(Snapshot.refresh, topic)
         return topic
 
@@ -518,7 +518,7 @@ class Engine:
             self.wakeup.poke(altered.log_ids[:1])  # readers of the whole topic wait for this log
 
     def choose_partitions(self, topic: TopicState, partitions: int) -> None:
-        """Give an empty topic this number of partitions, unless a caller has chosen one before.
+        """Set the partition count of an empty topic, unless a caller has chosen one before.
 
         The first call decides, in whichever process. Raises `UnknownTopicError`.
         """
@@ -542,7 +542,7 @@ class Engine:
         self.wakeup.poke(log_ids[: ARMED_MASK + 1])  # wake its readers, which then learn of it
 
     def settings(self) -> dict[str, Any]:
-        """The store's current settings."""
+        """Return the store's current settings."""
         with self.reading, self.snapshot() as transaction:
             return config.defaults("store") | (index.fact(transaction, "store") or {})
 
@@ -550,8 +550,8 @@ class Engine:
         """Change the store's settings for all processes. A change to `commit` first flushes everything."""
         if self.replica[0] and settings.get("durability", "commit") != "commit":
             raise UnsupportedError(
-                f"{self.place.path} is replicated, which needs durability='commit': the other hosts count on what is "
-                "on this one's disk"
+                f"{self.place.path} is replicated, which needs durability='commit': the other replicas rely on this "
+                "one's data being on disk"
             )
         if settings.get("durability") == "commit":
             self.flush()
@@ -560,7 +560,7 @@ class Engine:
             self.flush()
 
     def is_interrupted(self) -> bool:
-        """Whether a signal handler calls while it interrupts a call of the same thread that holds a lock."""
+        """Return whether a signal handler is interrupting a call in the same thread that holds a lock."""
         if self.is_read_only or not self.is_open or self._needs_reopening:
             return False
         locks = (self.locks.flush, self.locks.spare, self.locks.write)
@@ -600,14 +600,14 @@ class Engine:
 
     def _flush_at_last(self) -> None:
         deadline = Deadline(DEFAULT_TIMEOUT)
-        self.locks.write.holding(deadline.timeout(), bool)  # another thread's commit in progress ends first
+        self.locks.write.holding(deadline.timeout(), bool)  # let another thread's commit finish first
         self._flush(deadline)
         with contextlib.suppress(StoreFullError):  # then it is not sealed: the next opener reads the page
             self.flusher.settle(deadline)
 
     @contextlib.contextmanager
     def _quiet(self) -> Iterator[None]:
-        """A block in which no thread of this process appends, flushes or prepares a segment."""
+        """Provide a block in which no thread of this process appends, flushes or prepares a segment."""
         with self.locks.flush.threads, self.locks.spare.threads, self.locks.write.threads:
             yield
 
@@ -668,7 +668,7 @@ def open_engine(
     durability: str | None,
     settings: Mapping[str, Any],
 ) -> Engine:
-    """This process's engine of the store at `target`, opened if necessary. The caller counts as one user.
+    """Return this process's engine of the store at `target`, opened if necessary. The caller counts as one user.
 
     Raises `StoreSettingsError` when the store has other settings than the ones given.
     """
@@ -681,7 +681,7 @@ def open_engine(
             try:
                 engine = Engine(place, opened)
             except BaseException:
-                opening.let_go(opened)
+                opening.close_unused(opened)
                 raise
             _engines[disk.identity(opened.fd)] = engine
         engine.users += 1
@@ -707,8 +707,8 @@ def _compare_settings(engine: Engine, wanted: Mapping[str, Any]) -> None:
     for name, value in wanted.items():
         if has[name] != value:
             raise StoreSettingsError(
-                f"{name}={value!r} was given, and the store {engine.place.path} has {has[name]!r}: "
-                f"leave it out, or change it for all with store.alter({name}={value!r})"
+                f"{name}={value!r} was passed, but the store {engine.place.path} has {has[name]!r}: omit it, or "
+                f"change it for all processes with store.alter({name}={value!r})"
             )
 
 

@@ -1,6 +1,6 @@
 """Publish: one flush for all threads and processes that wait, outside the write lock.
 
-Two positions only ever rise: `durable`, which moves here, and `published`, up to which readers see. In a store of
+Two positions only increase: `durable`, which moves here, and `published`, which limits what readers see. In a store of
 durability `commit` they move together. A thread that wants its append published loops until `durable` has passed it:
 
     with FLUSH      it writes its expected finish time into the shared page, flushes every segment from `durable` to
@@ -11,10 +11,10 @@ So a durable commit is one transaction. The index has `durable` and `published` 
 the page says (`Index.seen`). The page survives when all processes are killed. The last process that closes the store
 copies the flushed position into the index. After a power cut neither is trusted.
 
-A failed flush is never simply repeated: the kernel may have dropped the pages and reported it once. The index notes the
-failure, and appends are refused. The next thread that flushes after a failure, or after a process died in a flush,
+A failed flush is never simply repeated: the kernel may have dropped the pages and reported it once. The index records
+the failure, and appends are refused. The next thread that flushes after a failure, or after a process died in a flush,
 verifies the frames of [durable, tail), writes the same bytes again and flushes them. If a frame no longer verifies, the
-store is marked as failed for good, in the superblock too.
+store is marked as permanently failed, in the superblock too.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,7 +31,7 @@ from kafkalite.errors import (
     StoreFullError,
 )
 from kafkalite.storage import index
-from kafkalite.storage.commit import FAILED_FOR_GOOD, flush_failed
+from kafkalite.storage.commit import FAILED_PERMANENTLY, flush_failed
 from kafkalite.storage.index import Index, Positions
 from kafkalite.storage.journal import Journal
 from kafkalite.system import clock, disk
@@ -39,16 +39,16 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Locks, is_free_within
 from kafkalite.system.shared_page import SharedPage
 
-LONGEST_PAUSE: Final = 0.010
-SHORTEST_PAUSE: Final = 50e-6
+MAX_PAUSE: Final = 0.010
+MIN_PAUSE: Final = 50e-6
 GRACE_AFTER_INTERRUPT: Final = 1.0
 NOT_FAILED, FAILED = 0, 1
 FIRST_GUESS_NS: Final = 200_000
-LONGEST_TRUST_NS: Final = 1_000_000_000
+MAX_TRUST_NS: Final = 1_000_000_000
 
 
 class Flusher:
-    """Flushes for one store in one process; `mark_failed` notes in the superblock that a flush cannot be repaired."""
+    """Flushes for one store in one process; `mark_failed` records in the superblock that a flush cannot be repaired."""
 
     def __init__(
         self, environment: Index, journal: Journal, locks: Locks, page: SharedPage, mark_failed: Callable[[], None]
@@ -61,7 +61,7 @@ class Flusher:
         self._last_ns = FIRST_GUESS_NS
 
     def wait(self, end: int, deadline: Deadline) -> None:
-        """Return when everything before position `end` is on the disk and published.
+        """Return when everything before position `end` is on disk and published.
 
         An interrupt (Ctrl-C) is raised only when that is known. After a second it is raised anyway, with
         `OutcomeUnknownError` as its context. Raises `StoreFailedError` when a flush failed, `OutcomeUnknownError` when
@@ -76,14 +76,14 @@ class Flusher:
                 left = deadline.left()
                 if not left:
                     raise OutcomeUnknownError(
-                        "the commit was appended, and not yet flushed when the time allowed ran out: a power cut may "
-                        f"lose it; {self._locks.flush.busy()}"
+                        "the commit was appended, but not flushed within the timeout: a power cut may lose it; "
+                        f"{self._locks.flush.busy()}"
                     )
-                clock.sleep(min(max(pause, SHORTEST_PAUSE), LONGEST_PAUSE, left))
+                clock.sleep(min(max(pause, MIN_PAUSE), MAX_PAUSE, left))
             except StoreFullError as error:
                 raise OutcomeUnknownError(
-                    f"the commit was appended, and could not be published: {error}. It will be, with the next one that "
-                    "can; read back before you append it again"
+                    f"the commit was appended, but could not be published: {error}. It will be published with the "
+                    "next successful commit; read the topic before you append it again"
                 ) from error
             except (OutcomeUnknownError, StoreBusyError) as error:
                 if interrupt is not None:
@@ -91,7 +91,7 @@ class Flusher:
                 if isinstance(error, OutcomeUnknownError):
                     raise
                 raise OutcomeUnknownError(
-                    f"the commit was appended, and could not be published in the time allowed: {error}"
+                    f"the commit was appended, but could not be published within the timeout: {error}"
                 ) from error
             except (KeyboardInterrupt, SystemExit) as error:
                 if interrupt is not None:
@@ -102,7 +102,7 @@ class Flusher:
             raise interrupt
 
     def _advance(self, end: int, deadline: Deadline) -> float | None:
-        """Return None when `end` is durable, else the seconds until the next look. Flushes unless another thread does.
+        """Return None when `end` is durable, else the seconds until the next check. Flushes unless another thread does.
 
         Until its announced finish time, assume that the flush leader is alive, even though it may have been killed.
         """
@@ -111,7 +111,7 @@ class Flusher:
             return None
         if due_ns:
             ahead = due_ns - clock.boot_ns()
-            if 0 < ahead < LONGEST_TRUST_NS:
+            if 0 < ahead < MAX_TRUST_NS:
                 return ahead * 1e-9
         flush, a_while = self._locks.flush, self._last_ns * 0.5e-9
         if flush.is_held and not is_free_within(flush.threads, min(a_while, deadline.left())):
@@ -122,7 +122,7 @@ class Flusher:
             return None if self._is_published(end) else a_while
 
     def _is_published(self, end: int) -> bool:
-        """Whether everything before `end` is durable and visible; raises if it never will be."""
+        """Return whether everything before `end` is durable and visible; raises if it never will be."""
         try:
             return _is_durable(self._index.positions(), end)
         except ClosedError as error:
@@ -143,7 +143,7 @@ class Flusher:
         self._page.set_flush_due(started + self._last_ns)
         self._flush(now.durable, now.tail, deadline, again=bool(is_suspect))
         if now.flush_failed:
-            self._change(deadline, _mended)
+            self._change(deadline, _recovered)
         took_ns = clock.boot_ns() - started
         self._page.set_flushed(now.tail, took_ns // 1000)
         disk.step("published")
@@ -157,7 +157,7 @@ class Flusher:
             self._change(deadline, Positions.after, self._page.flushed())
 
     def _flush(self, start: int, end: int, deadline: Deadline, *, again: bool) -> None:
-        """Flush [start, end), after writing it `again` if necessary; a failure is noted in the index."""
+        """Flush [start, end), after writing it `again` if necessary; a failure is recorded in the index."""
         try:
             if again:
                 self._journal.write_again(start, end)
@@ -165,11 +165,11 @@ class Flusher:
         except (OSError, StoreFailedError) as error:
             self._change(deadline, _failed, FAILED)
             raise StoreFailedError(
-                f"the disk could not be flushed ({error}): what was appended since the last good flush may be lost; "
-                "mend the disk and try again, the store then mends itself"
+                f"the disk could not be flushed ({error}): what was appended since the last successful flush may be "
+                "lost; check the disk and try again, and the store recovers automatically"
             ) from error
         except CorruptRecordError as error:
-            self._change(deadline, _failed, FAILED_FOR_GOOD)
+            self._change(deadline, _failed, FAILED_PERMANENTLY)
             self._mark_failed()
             raise flush_failed(self._index.positions()) from error
         disk.step("flushed")
@@ -189,8 +189,8 @@ class Flusher:
 
 
 def _is_durable(positions: Positions, end: int) -> bool:
-    """Whether everything before `end` is durable and visible; raises if it never will be."""
-    if positions.flush_failed == FAILED_FOR_GOOD:
+    """Return whether everything before `end` is durable and visible; raises if it never will be."""
+    if positions.flush_failed == FAILED_PERMANENTLY:
         raise flush_failed(positions)
     return positions.durable >= end and positions.published >= end
 
@@ -199,5 +199,5 @@ def _failed(now: Positions, how: int) -> Positions:
     return now._replace(flush_failed=how)
 
 
-def _mended(now: Positions) -> Positions:
+def _recovered(now: Positions) -> Positions:
     return now._replace(flush_failed=NOT_FAILED)

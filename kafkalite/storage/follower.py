@@ -1,15 +1,15 @@
-"""Follower: the journal of a copy that does not lead, and the index that follows it.
+"""Follower: the journal of a follower replica, and the index that follows it.
 
-The index ends where the journal is published. The journal may go on behind that, with commits that this copy has
-acknowledged and that may still be cut off. These are the *tail*, in memory as a list of parts: frames, and headers of
-new segments.
+The index ends where the journal is published. The journal may continue past that point, with commits that this replica
+has acknowledged and that may still be truncated. These are the *tail*, in memory as a list of parts: frames, and
+headers of new segments.
 
     append    takes bytes of the leader's journal, checks that they follow, and flushes them
-    publish   writes the rows of the index for what all hosts in sync have
+    publish   writes the rows of the index for what all in-sync replicas have
     cut       removes the end of the tail that another leader does not have
-    begin     begins the segment with which this copy starts to lead
+    begin     starts this replica's first segment as leader
 
-The caller calls one of them at a time. Other processes read meanwhile.
+The caller calls one of them at a time. Other processes read concurrently.
 """
 
 from collections import deque
@@ -46,7 +46,7 @@ class _Part(NamedTuple):
 
 
 class Follower:
-    """The tail of one copy."""
+    """The tail of one replica."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -56,16 +56,16 @@ class Follower:
         self.published = self.end = End(positions.tail, positions.chain)
         """Where the index ends, and where the journal ends."""
         self._indexed = (-1, frozenset[int]())
-        """The logs with a key index, as of an end of the catalogue."""
+        """The logs with a key index, as of an end of the catalog."""
         self._size = positions.segment_size
         self._is_clean = True
-        """Whether nothing is left behind `end` of an `append` or a `cut` that failed."""
+        """False if a failed `append` or `cut` may have left bytes after `end`."""
         self._load()
 
     # The journal
 
     def _load(self) -> None:
-        """Find the tail that an earlier process left, and make sure that it is on disk."""
+        """Find the tail that an earlier process left, and ensure that it is on disk."""
         while self._load_segment():
             pass
         for part in self._parts:  # the page cache may have what an earlier flush has not written
@@ -109,7 +109,7 @@ class Follower:
         return self._journal.header(segment.number_of(self.end.position)).era
 
     def boundaries(self) -> list[End]:
-        """The places at which the journal can be cut, from what is published to its end."""
+        """Return the positions at which the journal can be truncated, from the published position to its end."""
         return [self.published, *(part.end for part in self._parts if part.is_boundary)]
 
     def append(self, position: int, data: bytes) -> None:
@@ -153,16 +153,16 @@ class Follower:
         return CorruptRecordError(f"bytes for {position:#x} do not follow the journal, which ends at {self.end[0]:#x}")
 
     def begin(self, era: int) -> None:
-        """Begin the segment with which this copy starts to lead in epoch `era`."""
+        """Start this replica's first segment as the leader of epoch `era`."""
         self.cut(self.end.position)
-        self._engine.locks.spare.holding(DEFAULT_TIMEOUT, self._remove_behind)
+        self._engine.locks.spare.holding(DEFAULT_TIMEOUT, self._remove_later_segments)
         self._begin(self._journal.next_header(segment.FIRST_SIZE, era, *self.end))
 
     def _begin(self, header: Header) -> None:
         self._engine.locks.spare.holding(DEFAULT_TIMEOUT, self._begin_segment, header)
 
     def _begin_segment(self, header: Header) -> None:
-        """Under SPARE, so that nobody prepares a segment that is in use already."""
+        """Begin a segment under SPARE, so that no process prepares a segment that is already in use."""
         now = self._engine.index.positions()
         is_next = header.number == segment.number_of(now.tail) + 1
         if not is_next or now.spare_size < header.size:
@@ -174,31 +174,31 @@ class Follower:
         self._announce()
 
     def _announce(self) -> None:
-        """Note in the index that the segment behind it is in use, so that none is prepared there."""
+        """Record in the index that the next segment is in use, so that it is not prepared again."""
         header = next((part.header for part in self._parts if part.header), None)
         if header is not None:
             write = self._engine.locks.write
             write.holding(DEFAULT_TIMEOUT, self._engine.announce_spare, header.number, header.size)
 
     def cut(self, position: int) -> None:
-        """Remove everything behind a boundary of the tail. After this or `append` failed, call it before you append."""
+        """Remove everything after a boundary of the tail. After this or `append` failed, call it before you append."""
         if position == self.end.position and self._is_clean:
             return
         assert position in [end.position for end in self.boundaries()], "what is published stays"
         self._size = self._journal.header(segment.number_of(position)).size
-        self._is_clean = False  # from here on nobody counts on what is behind `position`, even if it is still there
+        self._is_clean = False  # nothing relies on data after `position` from here on
         while self._parts and self._parts[-1].end.position > position:
             self._parts.pop()
         self.end = self._parts[-1].end if self._parts else self.published
-        self._engine.locks.spare.holding(DEFAULT_TIMEOUT, self._remove_behind)
+        self._engine.locks.spare.holding(DEFAULT_TIMEOUT, self._remove_later_segments)
         room = min(HEAD_SIZE, self._size - segment.byte_of(position))
         if room:
             self._journal.write(position, [bytes(room)], room)
             self._journal.flush(position, position)
         self._is_clean = True
 
-    def _remove_behind(self) -> None:
-        """Remove later segments durably, before anything is acknowledged that takes their place. Under SPARE."""
+    def _remove_later_segments(self) -> None:
+        """Remove later segments durably, before anything is acknowledged that replaces them. Under SPARE."""
         last = segment.number_of(self.end.position)
         number = segment.number_of(self.published.position) + 1
         if number > last:
@@ -234,10 +234,10 @@ class Follower:
             with environment.begin(write=True) as transaction:
                 number = transaction.id()
                 now = index.read_positions(transaction)
-                self._look_for_key_indexes(transaction, now.catalogue)
+                self._update_key_indexes(transaction, now.catalogue)
                 for part in parts:
                     now = self._add_part(transaction, part, now)
-                self._look_for_key_indexes(transaction, now.catalogue)
+                self._update_key_indexes(transaction, now.catalogue)
                 (end, chain), size = parts[-1].end, now.spare_size if spare is None else spare
                 now = now._replace(tail=end, chain=chain, durable=end, published=end, spare_size=size)
                 index.write_positions(transaction, now)
@@ -249,8 +249,8 @@ class Follower:
             if isinstance(error, lmdb.Error):
                 raise environment.translated(error) from error
             raise
-        if not number % index.LOOK_EVERY:
-            environment.look_at_readers(number)
+        if not number % index.READER_CHECK_INTERVAL:
+            environment.check_readers(number)
         return True
 
     def _add_part(self, transaction: lmdb.Transaction, part: _Part, now: Positions) -> Positions:
@@ -274,7 +274,7 @@ class Follower:
         log_id = found.log_id
         end, latest = index.log_end(transaction, log_id)
         if batch.base_offset != end:
-            raise CorruptRecordError(f"log {log_id} goes on at offset {batch.base_offset} where {end} is next")
+            raise CorruptRecordError(f"log {log_id} continues at offset {batch.base_offset} instead of {end}")
         key = index.BATCH_KEY.pack(index.BATCH, log_id, batch.last_offset)
         row = index.BATCH_ROW.pack(found.position, found.length, max(latest, batch.max_timestamp))
         rows: list[tuple[bytes, bytes | None]] = [(key, row)]
@@ -288,7 +288,7 @@ class Follower:
             rows += key_index.rows(log_id, found.batch).items()
         _put(transaction, rows)
 
-    def _look_for_key_indexes(self, transaction: lmdb.Transaction, catalogue: int) -> None:
+    def _update_key_indexes(self, transaction: lmdb.Transaction, catalogue: int) -> None:
         """After a change of topics: if a key index was switched on, write the rows of earlier records."""
         known, before = self._indexed
         if known != catalogue:
@@ -301,8 +301,9 @@ class Follower:
 
 
 def _replace_batches(transaction: lmdb.Transaction, found: Frame, batch: Envelope) -> None:
-    """Put the cleaner's copy in the place of the batches that it replaces, unless they were removed meanwhile: this
-    host's cleaner may have deleted all rows of the log, and the copy's would take back its end.
+    """Replace batches with the cleaner's copy, unless they have been removed.
+
+    This host's cleaner may have deleted all rows of the log, and the copy's row would move the log end offset back.
     """
     if batch.last_offset < index.log_bounds(transaction, found.log_id)[0]:
         return

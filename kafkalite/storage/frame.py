@@ -1,4 +1,4 @@
-"""Frames: what the journal is made of. Each can be checked alone.
+"""Frames: the units of the journal. Each can be verified independently.
 
 A frame starts at a multiple of 8 bytes and holds a record batch, or nothing. Big-endian throughout:
 
@@ -15,7 +15,7 @@ A frame starts at a multiple of 8 bytes and holds a record batch, or nothing. Bi
     40        the batch
 
 A *position* is one 64-bit number: the segment's number in the high half, the byte within it in the low half. The chain
-covers the frame's position. So a frame that was copied to another place, or bytes inside a value that look like a
+covers the frame's position. So a frame that was copied to another position, or bytes inside a value that look like a
 frame, never pass the check. The chain also covers the predecessor's chain, so a run of frames is in order and complete.
 Every frame names both chains, so a damaged frame does not hide the ones after it. (A chain made only of running state
 cannot tell a torn tail from a flipped bit in the middle.)
@@ -47,7 +47,7 @@ MUST_UNDERSTAND: Final = 128
 KINDS: Final = (BATCH, END)
 NO_PREFIX: Final = bytes(PREFIX_SIZE)
 MOST_OVERHEAD: Final = HEADER_SIZE + BATCH_HEADER_SIZE + ALIGNMENT - 1
-"""Greatest number of bytes that a frame adds to its batch's payload."""
+"""Maximum number of bytes that a frame adds to its batch's payload."""
 PADDING: Final = tuple(bytes(-size % ALIGNMENT) for size in range(ALIGNMENT))
 
 _FIELDS: Final = HEADER_SIZE + PREFIX_SIZE
@@ -85,7 +85,7 @@ class Frame(NamedTuple):
 
 
 def padded_size(length: int) -> int:
-    """Bytes that a frame with a batch of `length` bytes takes in its segment."""
+    """Return the size in its segment of a frame with a batch of `length` bytes."""
     return HEADER_SIZE + length + (-length % ALIGNMENT)
 
 
@@ -99,7 +99,7 @@ def encode_batch(
     previous: int,
     position: int,
 ) -> tuple[bytes, int]:
-    """The bytes of a BATCH frame at `position` before the payload, and its chain."""
+    """Return the bytes of a BATCH frame at `position` before the payload, and its chain."""
     magic, checksum, fields, payload, digest, _, _, _, _, _, _ = batch  # half the cost of five attributes
     length = BATCH_HEADER_SIZE + len(payload)
     covered = _pack_covered(
@@ -124,16 +124,17 @@ def encode_batch(
 
 
 def encode_end(durable: int, previous: int, position: int) -> tuple[bytes, int]:
-    """The END frame at `position`, and its chain."""
+    """Return the END frame at `position`, and its chain."""
     head = _pack_head(MAGIC, END, COMMIT, 0, 0, 0, durable, previous)
     chain = hash64(head + NO_PREFIX + _pack_trailer(0, position))
     return head + _pack_chain(chain), chain
 
 
 def batch_of(data: bytes, position: int, log_id: int) -> memoryview | None:
-    """The batch of the frame in `data`, or None unless it is a BATCH frame of this log, written at this position.
+    """Return the batch of the frame in `data`, or None unless it is a BATCH frame of this log, written at this
+    position.
 
-    It checks the same as `decode`, but copies nothing and makes no object.
+    It makes the same checks as `decode`, but copies nothing and allocates no object.
     """
     magic, kind, _, _, owner, length, _, _ = HEAD.unpack_from(data)
     if magic != MAGIC or kind != BATCH or owner != log_id or len(data) != HEADER_SIZE + length:
@@ -145,7 +146,7 @@ def batch_of(data: bytes, position: int, log_id: int) -> memoryview | None:
 
 
 def decode(data: bytes | memoryview, at: int, position: int) -> Frame | None:
-    """The frame at `data[at:]`, whose place in the journal is `position`; None unless it passes its check.
+    """Return the frame at `data[at:]`, whose position in the journal is `position`; None unless it passes its check.
 
     Raises `StoreVersionError` for a frame of an unknown kind that must be understood.
     """

@@ -1,14 +1,14 @@
-"""The index: one LMDB tree, derived from the journal, from which every look-up starts.
+"""The index: one LMDB tree, derived from the journal, from which every lookup starts.
 
 A key's first byte is its table; all else is big-endian. One tree, because each further tree costs a commit two more
-pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is thrown away and built again.
+pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is discarded and rebuilt.
 
     table          key after the first byte      value
     1 logs         log id (4)                    log start offset (8), log end offset if no batch is left (8),
-                                                 greatest timestamp of what was removed (8)
+                                                 maximum timestamp of what was removed (8)
     2 topics       name                          msgpack map: the topic's state, as its record in log 0 says
     3 segments     number (8)                    size (8), era (4)
-    4 catalogue    name of a fact                msgpack: `store` (settings), `next_log` (first log id not given out)
+    4 catalog    name of a fact                msgpack: `store` (settings), `next_log` (first log id not allocated)
     5 batches      log id (4), last offset (8)   position (8), batch length (4), running maximum timestamp (8):
                                                  the offset index, one row a batch; one byte more (1) when it is the
                                                  cleaner's copy (`removal`)
@@ -25,10 +25,10 @@ pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is
                                                  derived
 
 The rows that every commit writes come last, side by side, so a commit copies fewer pages (this saves 0.6 µs). The end
-of a log is the last row of its batches, not a row of its own. The running maximum timestamp never falls along a log, so
-a time is found by bisecting offsets: there is no table of times.
+of a log is the last row of its batches, not a row of its own. The running maximum timestamp never decreases along a
+log, so a time is found by bisecting offsets: there is no table of times.
 
-Rows of batches before their log's start, and of logs that belong to no topic any more, have no effect. The cleaner
+Rows of batches before their log's start, and of logs that belong to no topic anymore, have no effect. The cleaner
 deletes them a few at a time (`removal`).
 
 LMDB has no checksums. So a reader checks each row against the frame that it names, and an index that is not trusted is
@@ -54,7 +54,7 @@ from kafkalite.system.shared_page import Flushed, SharedPage
 
 SCHEMA: Final = 6
 MAP_SIZE: Final = 1 << 34
-"""Address space that an open index reserves at least. A process has 2^47 bytes of it, enough for 8,000 stores."""
+"""Minimum address space reserved by an open index. A process has 2^47 bytes, enough for 8,000 stores."""
 BUILD_MAP_SIZE: Final = 1 << 40
 """Address space for an index while it is built, when it cannot be enlarged."""
 GROWTH: Final = 4
@@ -62,9 +62,9 @@ GROWTH: Final = 4
 MAX_READERS: Final = 1024
 LOCK_FILE_SIZE: Final = 128 + 64 * MAX_READERS
 """LMDB's header, and a cache line for each reader."""
-LOOK_EVERY: Final = 64
+READER_CHECK_INTERVAL: Final = 64
 """Transactions between two checks of the readers. Until a check, a killed reader costs 30 KB a transaction."""
-MOST_HELD: Final = 256 << 20
+MAX_HELD_BYTES: Final = 256 << 20
 """Free bytes of the index that a stopped reader may keep from reuse; beyond that, appends wait for its process."""
 READER_PAUSE: Final = 0.02
 ENLARGE_TIMEOUT: Final = 60.0
@@ -82,7 +82,7 @@ LOCKS: Final = b"\x09"
 CLEAN: Final = b"\x0a"
 KEYS: Final = b"\x0b"
 MEMBERS: Final = b"\x0c"
-"""As `LOCKS`."""
+"""Like `LOCKS`."""
 LOG, SEGMENT, BATCH, PRODUCER = LOGS[0], SEGMENTS[0], BATCHES[0], PRODUCERS[0]
 """The same tables as numbers, to pack keys with."""
 
@@ -104,14 +104,14 @@ NO_TIMESTAMP: Final = -(2**63)
 
 
 class Positions(NamedTuple):
-    """Where the journal ends. `durable` and `published` only ever rise; all but `chain` are positions or numbers."""
+    """Where the journal ends. `durable` and `published` only increase; all but `chain` are positions or numbers."""
 
     tail: int
     """Where the next frame goes."""
     chain: int
     """The chain of the frame before the tail."""
     durable: int
-    """Everything before this position is on the disk."""
+    """Everything before this position is on disk."""
     published: int
     """Everything before this position is visible."""
     flush_failed: int
@@ -135,7 +135,7 @@ class Positions(NamedTuple):
     """Time that the flushes took together, in microseconds."""
 
     def after(self, flushed: Flushed) -> "Positions":
-        """These positions, brought up to date with later flushes."""
+        """Return these positions, brought up to date with later flushes."""
         end = min(flushed.end, self.tail)
         return self._replace(
             durable=max(self.durable, end), published=max(self.published, end),
@@ -144,14 +144,14 @@ class Positions(NamedTuple):
 
 
 class BatchRow(NamedTuple):
-    """A batch in the offset index. `max_timestamp` is the greatest of its log up to and including it."""
+    """A batch in the offset index. `max_timestamp` is the maximum of its log up to and including it."""
 
     last_offset: int
     position: int
     length: int
     max_timestamp: int
     is_copy: bool = False
-    """Whether it is the cleaner's copy. A copy is visible wherever it lies: the batches it replaces were published."""
+    """Whether it is the cleaner's copy. A copy is visible wherever it is: the batches it replaces were published."""
 
     def encode(self) -> bytes:
         row = BATCH_ROW.pack(self.position, self.length, self.max_timestamp)
@@ -176,7 +176,7 @@ class Index:
     """The LMDB environment of one process.
 
     Reads go through `with index.reading, index.snapshot() as transaction`. The lock `reading` is held as long as the
-    transaction lasts, so a fork can wait until there is none. It stands in the `with` statement itself, because only C
+    transaction lasts, so a fork can wait until there is none. It appears in the `with` statement itself, because only C
     code is sure to release a lock when Ctrl-C interrupts. Writes go through `writing`, under WRITE.
     """
 
@@ -230,11 +230,11 @@ class Index:
         self.env.close()
 
     def last_positions(self) -> Positions | None:
-        """The journal's positions when this was closed; None while it is open."""
+        """Return the journal's positions when this was closed; None while it is open."""
         return self._last if self.is_closed else None
 
     def translated(self, error: lmdb.Error) -> Exception:
-        """LMDB's error as one of kafkalite's. A full disk shows as EIO or as a failed write."""
+        """Return LMDB's error as one of kafkalite's. A full disk shows as EIO or as a failed write."""
         if isinstance(error, lmdb.MapFullError) or disk.free_bytes(self.path.parent) < 1 << 20:
             return StoreFullError(f"the disk of {self.path.parent} is full: free space, then try again ({error})")
         return StoreFailedError(f"the index {self.path} failed: {error}; close the store everywhere and open it again")
@@ -249,7 +249,7 @@ class Index:
             self.env.set_mapsize(max(size, 2 * info["map_size"]))
 
     def positions(self) -> Positions:
-        """The journal's positions; raises `ClosedError`."""
+        """Return the journal's positions; raises `ClosedError`."""
         with self.reading, self.snapshot() as transaction:
             return self.seen(transaction)
 
@@ -258,7 +258,7 @@ class Index:
         self._page = page
 
     def seen(self, transaction: lmdb.Transaction) -> Positions:
-        """The journal's positions for readers: they include flushes that the index does not have yet."""
+        """Return the journal's positions for readers: they include flushes that the index does not have yet."""
         positions = read_positions(transaction)
         if self._page is None:
             return positions
@@ -269,7 +269,7 @@ class Index:
     def copy(self, fd: int) -> Positions:
         """Copy the index as of now to an empty file, while others read and append; return the journal's positions.
 
-        Not in the main thread: a signal handler could interrupt it between two of its locks.
+        Do not call this in the main thread: a signal handler could interrupt it between two of its locks.
         """
         self.reading.acquire()
         try:
@@ -289,7 +289,9 @@ class Index:
 
     @contextlib.contextmanager
     def writing(self) -> Iterator[lmdb.Transaction]:
-        """A write transaction, under WRITE, committed at the end of the block. Raises kafkalite's errors for LMDB's."""
+        """Provide a write transaction, under WRITE, committed at the end of the block. Raises kafkalite's errors for
+        LMDB's.
+        """
         try:
             with self.begin(write=True) as transaction:
                 yield transaction
@@ -297,7 +299,9 @@ class Index:
             raise self.translated(error) from error
 
     def snapshot(self) -> lmdb.Transaction:
-        """A read transaction, under `reading`. Keep it short: the index cannot reuse a page that it may still see."""
+        """Return a read transaction, under `reading`. Keep it short: the index cannot reuse a page that it may still
+        see.
+        """
         if self.is_closed:
             raise self._closed()
         try:
@@ -318,35 +322,36 @@ class Index:
                 clock.sleep(READER_PAUSE)
 
     def is_interrupted(self) -> bool:
-        """Whether a signal handler calls while it interrupts a read transaction of the same thread."""
+        """Return whether a signal handler is interrupting a read transaction in the same thread."""
         return is_own(self.reading)
 
     def _readers(self) -> list[Reader]:
-        """The read transactions of all processes."""
+        """Return the read transactions of all processes."""
         rows = [line.split() for line in self.env.readers().splitlines()[1:]]
         return [Reader(int(pid), int(number)) for pid, _, number in rows if number != "-"]
 
-    def look_at_readers(self, number: int) -> Reader | None:
-        """Check the readers every `LOOK_EVERY` transactions; `number` is the last transaction. Under WRITE.
+    def check_readers(self, number: int) -> Reader | None:
+        """Check the readers every `READER_CHECK_INTERVAL` transactions; `number` is the last transaction. Under WRITE.
 
         LMDB cannot reuse a page that a reader may still see. So this removes dead readers. It returns a reader whose
-        process is stopped, if the index grows because of it and `MOST_HELD` bytes are free but kept.
+        process is stopped, if the index grows because of it and `MAX_HELD_BYTES` bytes are free but kept.
         """
         self.env.reader_check()
         before, self._pages = self._pages, self.env.info()["last_pgno"]
         tree = self.env.stat()
         held = self._pages - tree["branch_pages"] - tree["leaf_pages"] - tree["overflow_pages"]
-        if self._pages <= before or held * tree["psize"] < MOST_HELD:
+        if self._pages <= before or held * tree["psize"] < MAX_HELD_BYTES:
             return None
-        old = [reader for reader in self._readers() if reader.transaction <= number - LOOK_EVERY]
+        old = [reader for reader in self._readers() if reader.transaction <= number - READER_CHECK_INTERVAL]
         return next((reader for reader in old if disk.is_stopped(reader.pid)), None)
 
     def wait_for_reader(self, reader: Reader, timeout: float | None) -> None:
         """Return when a stopped reader runs again, or is gone; raises `StoreBusyError` with its pid."""
         deadline = Deadline(timeout)
         problem = (
-            f"process {reader.pid} is stopped while it reads the store's index, which therefore cannot reuse its space "
-            f"and has grown by {MOST_HELD >> 20} MiB: continue or end that process (kill -CONT {reader.pid})"
+            f"process {reader.pid} is stopped while it reads the store's index, which therefore cannot reuse its "
+            f"space and has grown by {MAX_HELD_BYTES >> 20} MiB: resume or terminate that process "
+            f"(kill -CONT {reader.pid})"
         )
         is_told = False
         while True:
@@ -364,7 +369,7 @@ class Index:
             clock.sleep(min(READER_PAUSE, deadline.left()))
 
     def _closed(self) -> ClosedError:
-        return ClosedError(f"the store of {self.path} was closed meanwhile: open it again")
+        return ClosedError(f"the store of {self.path} has been closed: open it again")
 
     def sync(self) -> None:
         self.env.sync(True)
@@ -385,12 +390,12 @@ def _reserve_lock_file(index: Path) -> None:
 
 
 def get(transaction: lmdb.Transaction, key: bytes) -> bytes | None:
-    """A row's value, or None. (LMDB's types also allow buffers, which are never requested.)"""
+    """Return a row's value, or None. (LMDB's types also allow buffers, which are never requested.)"""
     return cast("bytes | None", transaction.get(key))
 
 
 def read_positions(transaction: lmdb.Transaction) -> Positions:
-    """The journal's positions at the last append; every index in use has this row."""
+    """Return the journal's positions at the last append; every index in use has this row."""
     row: Any = transaction.get(POSITIONS)
     return _new(Positions, _unpack_positions(row))
 
@@ -401,23 +406,23 @@ def write_positions(transaction: lmdb.Transaction, positions: tuple[int, ...]) -
 
 
 def _items(rows: Any) -> Iterator[tuple[bytes, bytes]]:
-    """A cursor's rows, from its present place on."""
+    """Yield a cursor's rows, from its current position on."""
     return cast("Iterator[tuple[bytes, bytes]]", iter(rows))
 
 
 def batch_row(key: bytes, value: bytes) -> BatchRow:
-    """A row of the table of batches."""
+    """Return a row of the table of batches."""
     position, length, latest = _unpack_batch_row(value)
     return BatchRow(_unpack_batch_key(key)[2], position, length, latest, len(value) > BATCH_ROW_SIZE)
 
 
 def batch_at(transaction: lmdb.Transaction, log_id: int, offset: int) -> BatchRow | None:
-    """The first batch of a log whose last offset is at or after `offset`."""
+    """Return the first batch of a log whose last offset is at or after `offset`."""
     return next(batches(transaction, log_id, offset), None)
 
 
 def batches(transaction: lmdb.Transaction, log_id: int, offset: int, end: int = OFFSET_MAX + 1) -> Iterator[BatchRow]:
-    """A log's batches in order, from the first whose last offset is at or after `offset` to those before `end`."""
+    """Yield a log's batches, from the first whose last offset is at or after `offset` to those before `end`."""
     cursor = transaction.cursor()
     if not cursor.set_range(_pack_batch_key(BATCH, log_id, offset)):
         return
@@ -429,7 +434,7 @@ def batches(transaction: lmdb.Transaction, log_id: int, offset: int, end: int = 
 
 
 def batches_backward(transaction: lmdb.Transaction, log_id: int, before: int = OFFSET_MAX) -> Iterator[BatchRow]:
-    """A log's batches whose last offset lies before `before`, from the last to the first."""
+    """Yield a log's batches whose last offset lies before `before`, from the last to the first."""
     cursor = transaction.cursor()
     found = cursor.set_range(_pack_batch_key(BATCH, log_id, before))
     if not (cursor.prev() if found else cursor.last()):
@@ -442,7 +447,7 @@ def batches_backward(transaction: lmdb.Transaction, log_id: int, before: int = O
 
 
 def log_bounds(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int]:
-    """A log's start offset, and its end offset if no batch is left."""
+    """Return a log's start offset, and its end offset if no batch is left."""
     start, end, _ = _log_row(transaction, log_id)
     return start, end
 
@@ -453,7 +458,7 @@ def _log_row(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int, int]
 
 
 def log_end(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int]:
-    """The end of a log, with what is not published yet: its next offset, and its greatest timestamp so far."""
+    """Return the end of a log, including unpublished batches: its next offset, and its maximum timestamp so far."""
     cursor = transaction.cursor()
     if cursor.prev() if cursor.set_range(_pack_batch_key(BATCH, log_id, OFFSET_MAX)) else cursor.last():
         table, owner, last_offset = (
@@ -466,13 +471,13 @@ def log_end(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int]:
 
 
 def latest_before(transaction: lmdb.Transaction, log_id: int, offset: int) -> int:
-    """The greatest timestamp of a log's batches that end before an offset."""
+    """Return the maximum timestamp of a log's batches that end before an offset."""
     row = next(batches_backward(transaction, log_id, offset), None)
     return row.max_timestamp if row else _log_row(transaction, log_id)[2]
 
 
 def next_log(transaction: lmdb.Transaction, table: bytes, log_id: int) -> int | None:
-    """The first log from `log_id` on that has a row in a table; None when there is none."""
+    """Return the first log from `log_id` on that has a row in a table; None when there is none."""
     if log_id >> 32:
         return None
     key, _ = next(rows(transaction, table, table + log_id.to_bytes(4, "big")), (None, b""))
@@ -482,7 +487,7 @@ def next_log(transaction: lmdb.Transaction, table: bytes, log_id: int) -> int | 
 def raise_timestamps(transaction: lmdb.Transaction, log_id: int, *, is_sorted: bool) -> None:
     """Correct a log's running maximum timestamps after a removal: they include what was removed before its start.
 
-    Unless `is_sorted`, some rows have the greatest timestamp of their own batch only.
+    Unless `is_sorted`, some rows have the maximum timestamp of their own batch only.
     """
     start, _, latest = _log_row(transaction, log_id)
     for row in batches(transaction, log_id, start):
@@ -495,7 +500,7 @@ def raise_timestamps(transaction: lmdb.Transaction, log_id: int, *, is_sorted: b
 
 
 def published_end(transaction: lmdb.Transaction, log_id: int, published: int) -> int:
-    """The end offset for readers. It walks back to the first batch that lies before `published`."""
+    """Return the end offset for readers. It walks back to the first batch that lies before `published`."""
     for row in batches_backward(transaction, log_id):
         if row.position < published or row.is_copy:
             return row.last_offset + 1
@@ -503,7 +508,7 @@ def published_end(transaction: lmdb.Transaction, log_id: int, published: int) ->
 
 
 def visible_bounds(transaction: lmdb.Transaction, logs: Iterable[int], published: int) -> Iterator[tuple[int, int]]:
-    """The first offset of each log, and its end offset for readers; for thousands of logs at once."""
+    """Yield the first offset of each log, and its end offset for readers; for thousands of logs at once."""
     cursor = transaction.cursor()
     for log_id in logs:
         start, end, _ = _log_row(transaction, log_id)
@@ -516,7 +521,7 @@ def visible_bounds(transaction: lmdb.Transaction, logs: Iterable[int], published
 
 
 def first_batch_since(transaction: lmdb.Transaction, log_id: int, timestamp_ms: int, end: int) -> BatchRow | None:
-    """The first batch of a log, below offset `end`, in which the log's maximum timestamp reaches `timestamp_ms`."""
+    """Return the first batch before offset `end` in which the log's maximum timestamp reaches `timestamp_ms`."""
     low, high = log_bounds(transaction, log_id)[0], end
     while low < high:
         middle = (low + high) // 2
@@ -550,13 +555,13 @@ def producer_state(transaction: lmdb.Transaction, log_id: int, producer_id: int)
 
 
 def remembered_batches(transaction: lmdb.Transaction, log_id: int) -> set[int]:
-    """The base offsets of the last batches of a log's producers."""
+    """Return the base offsets of the last batches of a log's producers."""
     states = (ProducerState.decode(row) for _, row in rows(transaction, LOG_KEY.pack(PRODUCER, log_id)))
     return {offset for state in states for _, _, offset in state.batches}
 
 
 class Cleaned(NamedTuple):
-    """What the cleaner remembers of a log."""
+    """The cleaner's state for a log."""
 
     end: int = 0
     """The offset up to which the log is compacted."""
@@ -578,13 +583,13 @@ def topic_key(name: str) -> bytes:
 
 
 def fact(transaction: lmdb.Transaction, name: str) -> Any:
-    """A fact of the catalogue, or None."""
+    """Return a fact of the catalog, or None."""
     row = get(transaction, CATALOGUE + name.encode())
     return None if row is None else msgpack.unpackb(row)
 
 
 def rows(transaction: lmdb.Transaction, table: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-    """All rows of a table, or those from the key `start` on."""
+    """Yield all rows of a table, or those from the key `start` on."""
     cursor = transaction.cursor()
     if cursor.set_range(start or table):
         for key, value in _items(cursor):

@@ -1,7 +1,7 @@
-"""The internal logs: what a record of one of them sets in the index, the same way at the commit and at a rebuild.
+"""The internal logs: the index rows that their records set, the same way at the commit and at a rebuild.
 
     log  topic                  its records                     its rows
-      0  __cluster_metadata     facts (`catalogue`)             topics, logs, catalogue
+      0  __cluster_metadata     facts (`catalogue`)             topics, logs, catalog
       1  __consumer_offsets     Kafka's, by group               state: the last value of every key
       2  __transaction_state    Kafka's, by transactional id    state
       3  __share_group_state    Kafka's, by group               state
@@ -32,7 +32,7 @@ KeyedRecord = tuple[bytes, bytes | None]
 
 
 def rows(log_id: int, batch: bytes) -> list[tuple[bytes, bytes | None]]:
-    """The rows of the index that a whole batch of an internal log sets, or removes where the value is None."""
+    """Return the rows of the index that a whole batch of an internal log sets, or removes where the value is None."""
     columns = native.decode(parse(batch), memoryview(batch)[HEADER_SIZE:])
     if log_id == CATALOGUE_LOG:
         return catalogue.rows(columns)
@@ -40,29 +40,29 @@ def rows(log_id: int, batch: bytes) -> list[tuple[bytes, bytes | None]]:
 
 
 def state_key(log_id: int, key: bytes) -> bytes:
-    """The row of a record's key."""
+    """Return the row of a record's key."""
     return index.STATE + bytes((log_id,)) + key
 
 
 def state(transaction: lmdb.Transaction, log_id: int, key: bytes) -> bytes | None:
-    """The last value of a key, published or not."""
+    """Return the last value of a key, published or not."""
     return index.get(transaction, state_key(log_id, key))
 
 
 def states(transaction: lmdb.Transaction, log_id: int, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Keys that begin with `prefix`, and their last values, by key."""
+    """Yield keys that begin with `prefix`, and their last values, by key."""
     start = state_key(log_id, b"")
     for key, value in index.rows(transaction, start + prefix):
         yield key[len(start) :], value
 
 
 def has_state(transaction: lmdb.Transaction, log_id: int) -> bool:
-    """Whether any key of a log has a value."""
+    """Return whether any key of a log has a value."""
     return next(states(transaction, log_id, b""), None) is not None
 
 
 def batch_of(records: Sequence[KeyedRecord]) -> SealedBatch:
-    """Records as a batch of log 1, 2 or 3."""
+    """Return records as a batch of log 1, 2 or 3."""
     return native.encode(
         [value for _, value in records], keys=[key for key, _ in records], base_timestamp=clock.now_ms()
     )

@@ -36,7 +36,7 @@ class _Map(NamedTuple):
     data: memoryview
 
     def file_size(self) -> int:
-        """The file's size, as `disk.file_size`; for a file that other processes may write to."""
+        """Return the file's size, as `disk.file_size`; for a file that other processes may write to."""
         file = self.file()
         return disk.map_of(self.data).size() if file is None else disk.file_size(file.fd)
 
@@ -62,12 +62,12 @@ class Journal:
     # Writing
 
     def write(self, position: int, buffers: Sequence[bytes | memoryview], size: int) -> None:
-        """Write buffers of `size` bytes in all from `position` on, within one segment; raises the disk's OSError."""
+        """Write buffers of `size` bytes in total from `position` on, within one segment; raises the disk's OSError."""
         fd, start, _held = self._files.get(position >> NUMBER_SHIFT) or self._file(position >> NUMBER_SHIFT)
         disk.write(fd, buffers, start + (position & BYTE_MASK), size)
 
     def _file(self, number: int) -> OpenSegment:
-        """A segment, open for writing. The caller holds it while it uses the descriptor."""
+        """Return a segment, open for writing. The caller holds it while it uses the descriptor."""
         found = self._files.get(number)
         if found is None:
             found = self.segments.open(number, write=True)
@@ -82,22 +82,22 @@ class Journal:
         self.write(segment.position_of(header.number, 0), [header.encode()], segment.HEADER_SIZE)
 
     def next_header(self, size: int, era: int, tail: int, chain: int, *, number: int | None = None) -> Header:
-        """The header of the segment that follows the journal's end at `tail`."""
+        """Return the header of the segment that follows the journal's end at `tail`."""
         number = segment.number_of(tail) + 1 if number is None else number
         return Header(self.store_id, number, size, era, clock.now_ms(), tail, chain)
 
     def flush(self, start: int, end: int) -> None:
-        """Return when all of [start, end) is on the disk; raises OSError if the flush fails."""
+        """Return when all of [start, end) is on disk; raises OSError if the flush fails."""
         first = segment.number_of(end if self.segments.is_single_file else start)
         for number in range(first, segment.number_of(end) + 1):
             fd, _, _held = self._file(number)
             disk.flush(fd)
-        self.segments.root.look()  # raises if the store was deleted, before anything is acknowledged
+        self.segments.root.check_exists()  # raises if the store was deleted, before anything is acknowledged
 
     def write_again(self, start: int, end: int) -> None:
         """Write the bytes of [start, end) again, after verifying each frame; raises `CorruptRecordError`.
 
-        After a failed flush, the page cache may hold bytes that are not on the disk and that no later flush would
+        After a failed flush, the page cache may hold bytes that are not on disk and that no later flush would
         write.
         """
         at = start
@@ -122,14 +122,14 @@ class Journal:
     # Reading
 
     def header(self, number: int) -> Header:
-        """The header of a segment; raises `CorruptRecordError`."""
+        """Return the header of a segment; raises `CorruptRecordError`."""
         start = segment.position_of(number, 0)
         header = segment.decode_header(self.read(start, segment.HEADER_SIZE), self.store_id)
         assert header is not None, "a map is made only of a segment with a valid header"
         return header
 
     def mark(self, header: Header, end: int, chain: int) -> Mark:
-        """The mark of a segment whose frames, by the next header, ended at `end` with `chain`."""
+        """Return the mark of a segment whose frames, by the next header, ended at `end` with `chain`."""
         start = segment.position_of(header.number, segment.MARK_AT)
         found = self.read(start, segment.HEADER_SIZE - segment.MARK_AT)
         if found.strip(b"\0"):
@@ -146,7 +146,7 @@ class Journal:
         disk.flush(fd)
 
     def read(self, position: int, length: int) -> bytes:
-        """A copy of `length` bytes; raises `CorruptRecordError` if the file does not have them (any more)."""
+        """Return a copy of `length` bytes; raises `CorruptRecordError` if the file does not have them (anymore)."""
         at = position & BYTE_MASK
         data = self._whole(position)[at : at + length].tobytes()
         if len(data) != length:
@@ -154,7 +154,7 @@ class Journal:
         return data
 
     def _whole(self, position: int) -> memoryview:
-        """The map of the segment that a position lies in, after a check that the file is as long as the map."""
+        """Return the map of the segment that a position lies in, after a check that the file is as long as the map."""
         found = self._maps.get(position >> NUMBER_SHIFT) or self._map(position)
         if found.file_size() < found.end:
             raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} was truncated below its size while in use")
@@ -181,7 +181,7 @@ class Journal:
     # Replication
 
     def chain_at(self, position: int, end: int, end_chain: int) -> int | None:
-        """The chain of a journal that ends at `end` before a position; None if no commit can end there.
+        """Return the chain of a journal that ends at `end` before a position; None if no commit can end there.
 
         Two journals of a store with the same chain at a position have the same bytes before it.
         """
@@ -194,9 +194,10 @@ class Journal:
         return found.previous if found else None
 
     def commits(self, position: int, end: int, most: int) -> tuple[int, bytes, int]:
-        """The next whole commits for a copy that ends at `position`: where they begin, their bytes, and their end.
+        """Return the next whole commits for a replica that ends at `position`: where they begin, their bytes, and their
+        end.
 
-        They lie in one segment, whose header comes first if the copy does not have it. They have about `most` bytes.
+        They lie in one segment, whose header comes first if the replica does not have it. They have about `most` bytes.
         Raises `CorruptRecordError` if the journal no longer has them.
         """
         start, following = position, self._following(position, end)
@@ -217,7 +218,7 @@ class Journal:
         return position, data, whole
 
     def _following(self, position: int, end: int) -> Header | None:
-        """The header of the next segment of a journal that ends at `end`."""
+        """Return the header of the next segment of a journal that ends at `end`."""
         for number in range(segment.number_of(position) + 1, segment.number_of(end) + 1):
             try:
                 return self.header(number)
@@ -226,13 +227,13 @@ class Journal:
         return None
 
     def frame(self, position: int, length: int) -> Frame | None:
-        """The frame with a batch of `length` bytes at `position`, verified; None if other bytes are there."""
+        """Return the frame with a batch of `length` bytes at `position`, verified; None if other bytes are there."""
         data = self.read(position, frame.HEADER_SIZE + length)
         found = frame.decode(data, 0, position)
         return found if found and found.length == length else None
 
     def frames(self, start: int, previous: int, end: int | None = None) -> Iterator[Frame]:
-        """Frames in order from `start`, as long as each follows the one before. An END frame is the last one."""
+        """Yield frames in order from `start`, as long as each follows the one before. An END frame is the last one."""
         number = segment.number_of(start)
         data = self._whole(start)
         at = segment.byte_of(start)
@@ -247,18 +248,18 @@ class Journal:
             previous, at = found.chain, segment.byte_of(found.end)
 
     def search(self, start: int) -> Iterator[Frame]:
-        """Every valid frame of a segment from `start` on, whatever lies between."""
+        """Yield every valid frame of a segment from `start` on, whatever lies between."""
         number = segment.number_of(start)
         return valid_frames(self._whole(start), number, segment.byte_of(start))
 
     def search_headless(self, extent: Extent) -> Iterator[Frame]:
-        """Every valid frame in a range whose segment header is damaged."""
+        """Yield every valid frame in a range whose segment header is damaged."""
         fd, _, _held = self.segments.open(extent.number, write=False)
         size = min(extent.size, max(0, disk.file_size(fd) - extent.start))
         data = disk.map_read_only(fd, extent.start, size) if size else b""
         return valid_frames(data, extent.number)
 
-    # Life
+    # Lifecycle
 
     def forget(self, number: int) -> None:
         """Close a segment that was removed."""
@@ -273,7 +274,10 @@ class Journal:
 
 
 def _make_room() -> None:
-    """Close old maps until there is room for one more: the oldest of the journal with most. Each keeps its newest."""
+    """Unmap segments until there is room for one more.
+
+    The oldest map of the journal with the most maps goes first. Each journal keeps its newest map.
+    """
     journals = [maps for reference in _all_maps.valuerefs() if (maps := reference()) is not None]
     while sum(map(len, journals)) >= MAX_MAPS:
         most = max(journals, key=len)
@@ -284,7 +288,7 @@ def _make_room() -> None:
 
 
 def valid_frames(data: bytes | memoryview, number: int, at: int = segment.HEADER_SIZE) -> Iterator[Frame]:
-    """Every valid frame of a segment, whatever lies between."""
+    """Yield every valid frame of a segment, whatever lies between."""
     while (at := disk.find(data, frame.MAGIC, at)) >= 0:
         found = None
         if at % frame.ALIGNMENT == 0:

@@ -3,7 +3,7 @@
 It is a table of the index (`index.KEYS`) with one row for each key of a partition. The commit that appends a record
 writes the row of its key.
 
-    key     log id (4), the record's key. Of a key longer than `LONGEST_KEY` bytes the first ones, then its digest
+    key     log id (4), the record's key. Of a key longer than `MAX_KEY_BYTES` bytes the first ones, then its digest
     value   offset of the key's last record (8, signed); when that record has no value (a tombstone), -1 - offset
 
 The digest is BLAKE2b with 256 bits, which has no known collisions, so none are handled.
@@ -36,37 +36,37 @@ if TYPE_CHECKING:
 
 NO_RECORD: Final = -1
 """In place of an offset: the key has no record, or its last record is a tombstone."""
-LONGEST_KEY: Final = 255
+MAX_KEY_BYTES: Final = 255
 """Bytes of a key that a row holds as it is. A longer key takes one byte more, so no row can mean two keys."""
 DIGEST_SIZE: Final = 32
 ROW: Final = Struct(">q")
 WRITE_SECONDS: Final = 0.005
-"""Time that one step of `Builder` may keep others from appending; each step takes at least one batch."""
+"""Time that one step of `Builder` may block appends; each step indexes at least one batch."""
 
 _pack = ROW.pack
 
 
 def row_key(log_id: int, key: bytes) -> bytes:
-    """The key of the row that belongs to a record's key."""
-    if len(key) > LONGEST_KEY:
-        key = key[: LONGEST_KEY + 1 - DIGEST_SIZE] + blake2b(key, digest_size=DIGEST_SIZE).digest()
+    """Return the key of the row that belongs to a record's key."""
+    if len(key) > MAX_KEY_BYTES:
+        key = key[: MAX_KEY_BYTES + 1 - DIGEST_SIZE] + blake2b(key, digest_size=DIGEST_SIZE).digest()
     return index.LOG_KEY.pack(index.KEYS[0], log_id) + key
 
 
 def rows(log_id: int, whole: bytes | memoryview) -> dict[bytes, bytes]:
-    """The rows that a whole batch sets. Raises `UnsupportedError` for a batch of an undecided transaction."""
+    """Return the rows that a whole batch sets. Raises `UnsupportedError` for a batch of an undecided transaction."""
     return _rows(log_id, *batch.decode(whole))
 
 
 def _rows(log_id: int, envelope: Envelope, columns: Columns) -> dict[bytes, bytes]:
     if envelope.is_transactional or envelope.is_control:
         raise UnsupportedError(
-            "a topic with key_index=True takes no transactions of Kafka clients, since a record counts before its "
-            "transaction is decided: use store.transaction(), or topic.alter(key_index=False)"
+            "a topic with key_index=True does not accept transactions from Kafka clients, because records are "
+            "indexed before their transaction completes: use store.transaction(), or topic.alter(key_index=False)"
         )
     log = row_key(log_id, b"")
     return {
-        (log + key if len(key) <= LONGEST_KEY else row_key(log_id, key)): _pack(
+        (log + key if len(key) <= MAX_KEY_BYTES else row_key(log_id, key)): _pack(
             offset if value is not None else -1 - offset
         )
         for key, value, offset in zip(columns.keys, columns.values, columns.offsets, strict=True)
@@ -75,13 +75,13 @@ def _rows(log_id: int, envelope: Envelope, columns: Columns) -> dict[bytes, byte
 
 
 def offset_of(row: bytes) -> int:
-    """The offset of the key's last record, tombstone or not."""
+    """Return the offset of the key's last record, tombstone or not."""
     offset: int = ROW.unpack(row)[0]
     return offset if offset >= 0 else -1 - offset
 
 
 def latest(transaction: lmdb.Transaction, log_id: int, key: bytes) -> int:
-    """The offset of a key's last record, published or not; `NO_RECORD` if there is none, or it is a tombstone."""
+    """Return the offset of a key's last record, published or not; `NO_RECORD` for none, or a tombstone."""
     row = index.get(transaction, row_key(log_id, key))
     if row is None:
         return NO_RECORD
@@ -92,13 +92,11 @@ def latest(transaction: lmdb.Transaction, log_id: int, key: bytes) -> int:
 def refuse_missing(topic: TopicState) -> None:
     """Raise `TopicSettingsError` unless the topic has a key index."""
     if not topic.settings["key_index"]:
-        raise TopicSettingsError(
-            f"topic {topic.name!r} has no index of its keys: topic.alter(key_index=True) builds it"
-        )
+        raise TopicSettingsError(f"topic {topic.name!r} has no key index: topic.alter(key_index=True) builds it")
 
 
 class Expectation(NamedTuple):
-    """What a commit depends on: the offset of a key's last record, or `NO_RECORD`."""
+    """A commit's precondition: the offset of a key's last record, or `NO_RECORD`."""
 
     topic: TopicState
     log_id: int
@@ -120,7 +118,7 @@ class Expectation(NamedTuple):
             partition = self.topic.log_ids.index(self.log_id)
             raise OffsetConflictError(
                 f"key {self.key!r} of topic {self.topic.name!r}, partition {partition}, has "
-                f"{_difference(self.offset, actual)}: read what is new, then try again",
+                f"{_difference(self.offset, actual)}: read the new records, then try again",
                 self.offset,
                 actual,
             )
@@ -137,7 +135,7 @@ def _difference(expected: int, actual: int) -> str:
 class Builder:
     """Writes the rows of logs that have none yet, a few batches in each transaction.
 
-    With `partition_of`, raises `TopicSettingsError` for a key in a partition that it does not belong to: a look-up
+    With `partition_of`, raises `TopicSettingsError` for a key in a partition that it does not belong to: a lookup
     would not find it there.
     """
 
@@ -171,7 +169,7 @@ class Builder:
         self._next = reached
 
     def _take(self, transaction: lmdb.Transaction, partition: int, deadline: Deadline) -> bool:
-        """Index batches of one log; return whether some may be left because the time is over."""
+        """Index batches of one log; return whether some may be left because the deadline has passed."""
         log_id = self._log_ids[partition]
         start = max(self._next[partition], index.log_bounds(transaction, log_id)[0])
         while (row := index.batch_at(transaction, log_id, start)) is not None:
@@ -183,7 +181,7 @@ class Builder:
         return False
 
     def _rows(self, partition: int, log_id: int, row: BatchRow) -> dict[bytes, bytes]:
-        """The rows of a batch. An unreadable batch has none: reads and `check` report it."""
+        """Return the rows of a batch. An unreadable batch has none: reads and `check` report it."""
         with contextlib.suppress(CorruptRecordError):
             data = self._journal.read(row.position, frame.HEADER_SIZE + row.length)
             view = frame.batch_of(data, row.position, log_id)
@@ -200,14 +198,14 @@ class Builder:
         for key in {key for key in keys if key is not None}:
             if partition_of(key) != partition:
                 raise TopicSettingsError(
-                    f"key {key!r} has records in partition {partition}, and a key index would look for it in partition "
-                    f"{partition_of(key)}: partitions were added, or a sender chose one. topic.repartition(), to more "
-                    "partitions, puts each key where it belongs"
+                    f"key {key!r} has records in partition {partition}, but a key index would expect it in partition "
+                    f"{partition_of(key)}: partitions were added, or a producer chose one explicitly. Use "
+                    "topic.repartition() with more partitions to move each key to its partition"
                 )
 
 
 def log_ids(transaction: lmdb.Transaction) -> set[int]:
-    """The logs of all topics that have a key index."""
+    """Return the logs of all topics that have a key index."""
     topics = [catalogue.read_topic(transaction, name, -1) for name in catalogue.topic_names(transaction)]
     return {log_id for topic in topics if topic and topic.settings["key_index"] for log_id in topic.log_ids}
 

@@ -4,7 +4,7 @@ The superblock and the locks decide this, under RECOVER, before LMDB is opened:
 
     others have it open                       join them; nothing is rebuilt under them
     alone, sealed, everything matches         trust the index
-    alone, open, same boot, mount and inodes  a process crashed: trust the index; records behind its tail were never
+    alone, open, same boot, mount and inodes  a process crashed: trust the index; records after its tail were never
                                               acknowledged
     alone, anything else                      rebuild the index from the journal
     nothing there                             create the store; the superblock is written last
@@ -49,8 +49,8 @@ from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, l
 NO_BOOT_ID: Final = bytes(16)
 OPEN_TIMEOUT: Final = 60.0
 NEW_STORE_MODE: Final = 0o664
-"""Less the umask. All other files of a store get their access from this first one (`Place.access`)."""
-MOST_DIGESTED: Final = 64 * MIB
+"""Before the umask is applied. All other files of a store get their access from this first one (`Place.access`)."""
+MAX_DIGESTED_BYTES: Final = 64 * MIB
 """An index up to this size is compared with the seal's digest. That takes about 20 ms for some 800,000 batches."""
 
 
@@ -88,7 +88,7 @@ def open_store(
             except BaseException:
                 disk.close(fd)
                 raise
-            disk.close(fd)  # the path names another file by now: begin again with that file
+            disk.close(fd)  # the path now refers to another file: retry with that one
 
 
 def _check_location(place: Place) -> None:
@@ -108,8 +108,8 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
         others = sorted(entry.name for entry in place.path.iterdir())
         if others and SUPERBLOCK_NAME not in others:  # if it exists by now, another process is creating the store
             raise NotAStoreError(
-                f"{place.path} is a directory with {others[0]!r} in it and no store of kafkalite: choose an "
-                "absent or empty path"
+                f"{place.path} is a directory that contains {others[0]!r}, not a kafkalite store: choose a new or "
+                "empty path"
             )
     if place.file.exists():
         _check_is_store_file(place)
@@ -131,13 +131,15 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
 
 def _check_is_store_file(place: Place) -> None:
     if not place.file.is_file():
-        raise NotAStoreError(f"{place.file} is not a regular file: choose an absent or empty path")
+        raise NotAStoreError(f"{place.file} is not a regular file: choose a new or empty path")
     if not place.is_directory and place.file.name == SUPERBLOCK_NAME:
         raise NotAStoreError(f"{place.file} is a part of the store {place.directory}: open that")
 
 
 def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any] | None) -> Opened:
-    """Under RECOVER: decide, and return with OPEN shared. Without `settings` no store is created."""
+    """Under RECOVER: decide how to open the store, and return holding OPEN shared. Without `settings` no store is
+    created.
+    """
     found = superblock.read(fd, str(place.path))
     access = place.access()
     if found is not None:
@@ -155,7 +157,7 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
                 with contextlib.suppress(StorePermissionError):
                     disk.unlink(derived)
         is_known = is_trusted(place, fd, found)
-        page = _new_page(place, goes_on=is_known and found.state is not State.SEALED)
+        page = _new_page(place, is_same_boot=is_known and found.state is not State.SEALED)
         locks.attach(page)
         opened = _reopen(place, fd, found if is_known else _rebuild(place, fd, found))
         environment = Index(place.index)
@@ -186,7 +188,7 @@ def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Open
     try:
         if found is None:
             raise StoreFailedError(
-                f"{place.path} is being created by a process that cannot finish: end it and try again"
+                f"{place.path} is being created by a process that cannot finish: terminate it and try again"
             )
         if found.pid_namespace != disk.pid_namespace():
             raise StoreLocationError(
@@ -196,7 +198,9 @@ def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Open
         if identity is None or identity[1] != found.index_inode:
             raise _replaced(place.index)
         if found.state is State.FAILED:
-            raise StoreFailedError(f"{place.path} failed: close it everywhere, then open it again, which rebuilds it")
+            raise StoreFailedError(
+                f"{place.path} failed: close it in all processes, then open it again, which rebuilds it"
+            )
         page = SharedPage(place.run)
         locks.attach(page)
         environment = Index(place.index)
@@ -222,9 +226,9 @@ def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Open
 
 
 def _open_journal(place: Place, fd: int, found: Superblock) -> Journal:
-    """The journal. From here on no file is reached by its path, so the store may be moved.
+    """Return the journal. From here on no file is reached by its path, so the store may be moved.
 
-    The path meant this store before the other files were opened. If it still does, they all belong to this store.
+    The path referred to this store before the other files were opened. If it still does, they all belong to this store.
     """
     journal = Journal(place.segments(found.store_id), found.store_id)
     if disk.identity(fd) != disk.path_identity(place.file):
@@ -234,8 +238,8 @@ def _open_journal(place: Place, fd: int, found: Superblock) -> Journal:
 
 def _replaced(path: Path) -> StoreFailedError:
     return StoreFailedError(
-        f"{path}, a part of the index, was removed or replaced while the store is open: close the store everywhere, "
-        "then open it again, which mends that"
+        f"{path}, a part of the index, was removed or replaced while the store is open: close the store in all "
+        "processes, then reopen it to rebuild the index"
     )
 
 
@@ -244,21 +248,21 @@ def _inode(path: Path) -> int:
     return identity[1] if identity else 0
 
 
-def _new_page(place: Place, *, goes_on: bool) -> SharedPage:
-    """A page in an empty `run/`. If the machine `goes_on` since the last use, keep what killed processes left there."""
-    left = left_behind(place.run) if goes_on else b""
-    disk.remove_files(place.run, but=member_file.DIRECTORY if goes_on else "")
+def _new_page(place: Place, *, is_same_boot: bool) -> SharedPage:
+    """Return a page in an empty `run/`. With `is_same_boot`, keep what killed processes left there."""
+    left = left_behind(place.run) if is_same_boot else b""
+    disk.remove_files(place.run, but=member_file.DIRECTORY if is_same_boot else "")
     disk.make_directory(place.run, 0o700)
     disk.make_directory(place.run / member_file.DIRECTORY, 0o700)
     permissions.correct(place.run, place.access())
     page = SharedPage(place.run, left or EMPTY)
-    if goes_on and not left:
+    if is_same_boot and not left:
         page.set_flush_due(LONG_AGO)  # the last flush may have failed without a report
     return page
 
 
 def _here(place: Place, fd: int, found: Superblock, **changes: Any) -> Superblock:
-    """The superblock that this process writes next: open, with this boot and place, and the next generation."""
+    """Return the superblock that this process writes next: open, with this boot and place, and the next generation."""
     device, inode = disk.identity(fd)
     fields: dict[str, Any] = {
         "state": State.OPEN,
@@ -281,19 +285,19 @@ def _here(place: Place, fd: int, found: Superblock, **changes: Any) -> Superbloc
 
 
 def new_copy() -> int:
-    """A new name for a copy of a replicated store."""
+    """Return a new replica id."""
     return int.from_bytes(disk.random_bytes(8)) | 1
 
 
-def note_copy(place: Place, fd: int, copy: int, epoch: int) -> None:
-    """Note durably which copy of a replicated store this is, and the highest epoch in which it took part."""
+def write_replica(place: Place, fd: int, copy: int, epoch: int) -> None:
+    """Durably record this replica's id and the highest epoch in which it participated."""
     now = superblock.read(fd, str(place.path))
     assert now is not None, "an open store has a superblock"
     superblock.write(fd, now._replace(generation=now.generation + 1, copy=copy, epoch=epoch))
 
 
 def adopt(place: Place, epoch: int) -> None:
-    """Make a backup that was moved here a copy of a replicated store, with the index that came with it."""
+    """Turn a backup that was moved here into a replica, keeping the index that came with it."""
     fd = disk.open_file(place.file, write=True)
     try:
         found = superblock.read(fd, str(place.path))
@@ -305,8 +309,8 @@ def adopt(place: Place, epoch: int) -> None:
 
 
 def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
-    """Create a store, or begin an unfinished creation anew. `_reopen` then writes the superblock."""
-    _check_holds_nothing(place, fd)
+    """Create a store, or restart an unfinished creation. `_reopen` then writes the superblock."""
+    _check_is_empty(place, fd)
     _remove_index(place)
     disk.unlink(place.checkpoint)
     store_id = disk.random_bytes(16)
@@ -334,14 +338,14 @@ def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
     return _here(place, fd, empty, state=State.SEALED, tail=end.position, tail_chain=end.chain)
 
 
-def _check_holds_nothing(place: Place, fd: int) -> None:
+def _check_is_empty(place: Place, fd: int) -> None:
     """Refuse to create a store over an existing one. An unfinished creation leaves one segment, with at most the
     settings in it. A single file has its full length before any byte of it differs from zero.
     """
     begin = disk.read(fd, superblock.SIZE, 0)
     if not place.is_directory and len(begin) < superblock.SIZE and begin.strip(b"\0"):
         raise CorruptRecordError(
-            f"{place.file} begins as a store and ends within its superblock, at byte {len(begin)}: restore a backup"
+            f"{place.file} is truncated within its superblock, at byte {len(begin)}: restore a backup"
         )
     if not place.is_directory:
         _check_is_ours(place, fd)
@@ -358,13 +362,12 @@ def _check_holds_nothing(place: Place, fd: int) -> None:
 
 
 def _check_is_ours(place: Place, fd: int) -> None:
-    """Refuse a file that begins with zeros but is no unfinished store, such as a disk image."""
+    """Refuse a file that begins with zeros but is not an unfinished store, such as a disk image."""
     size = disk.file_size(fd)
     rest = disk.read(fd, segment.FIRST_SIZE, superblock.SIZE)
     if size > superblock.SIZE + segment.FIRST_SIZE or (rest.strip(b"\0") and not rest.startswith(segment.MAGIC)):
         raise NotAStoreError(
-            f"{place.file} begins with zeros, and is no store whose creation was cut short: choose an absent or empty "
-            "path"
+            f"{place.file} begins with zeros, but is not a partially created store: choose a new or empty path"
         )
 
 
@@ -420,16 +423,16 @@ def is_trusted(place: Place, fd: int, found: Superblock) -> bool:
         return False
     if found.state is State.SEALED:
         return end == (found.tail, found.tail_chain)
-    return bool(found.copy) or not _is_journal_ahead(place, found, *end)  # a copy's index may lie behind its journal
+    return bool(found.copy) or not _is_journal_ahead(place, found, *end)  # a replica's index may lag its journal
 
 
 def _is_cache_kept(fd: int, found: Superblock) -> bool:
-    """Whether the page cache still has unflushed writes: only in the same mount of the same boot."""
+    """Return whether the page cache still has unflushed writes: only in the same mount of the same boot."""
     return found.boot_id == disk.boot_id() != NO_BOOT_ID and found.mount == disk.mount_number(fd)
 
 
 def _is_journal_ahead(place: Place, found: Superblock, tail: int, chain: int) -> bool:
-    """Whether a frame behind the index's tail says that the journal was durable beyond that tail.
+    """Return whether a frame after the index's tail says that the journal was durable beyond that tail.
 
     Then the index is an older one. A killed process may also leave frames there, but none of them says so.
     """
@@ -443,18 +446,18 @@ def _is_journal_ahead(place: Place, found: Superblock, tail: int, chain: int) ->
 
 
 def _digest(path: Path) -> int:
-    """XXH3 of an index, which has no checksums of its own; 0 when it is too large to read at every opening."""
-    if not 0 < disk.path_size(path) <= MOST_DIGESTED:
+    """Return the XXH3 of an index, which has no checksums of its own; 0 when it is too large to read on every open."""
+    if not 0 < disk.path_size(path) <= MAX_DIGESTED_BYTES:
         return 0
     fd = disk.open_file(path, write=False)
     try:
-        return hash64(disk.read(fd, MOST_DIGESTED, 0))
+        return hash64(disk.read(fd, MAX_DIGESTED_BYTES, 0))
     finally:
         disk.close(fd)
 
 
 def _end_in_index(place: Place) -> tuple[int, int] | None:
-    """Tail and chain in the index; None if it is not an index, or shorter than the pages that it counts."""
+    """Return the tail and chain in the index; None if it is not an index, or shorter than the pages that it counts."""
     try:
         environment = Index(place.index, read_only=True)
     except StoreFailedError:  # not an LMDB file
@@ -480,7 +483,7 @@ def _rebuild(place: Place, fd: int, found: Superblock) -> Superblock:
     was_cut = _was_cut(place, fd, found)
     _remove_index(place)
     try:
-        recovered = _go_on_from_checkpoint(place, found) if was_cut else None
+        recovered = _resume_from_checkpoint(place, found) if was_cut else None
         if recovered is None:
             disk.unlink(place.checkpoint)  # it does not fit the journal, or was copied from a wrong index
             recovered = _derive(place, found)
@@ -496,14 +499,14 @@ def _rebuild(place: Place, fd: int, found: Superblock) -> Superblock:
 
 
 def _was_cut(place: Place, fd: int, found: Superblock) -> bool:
-    """Whether the index is untrusted only because the machine stopped. A deleted index needs a scan of the whole
+    """Return whether the index is untrusted only because the machine stopped. A deleted index needs a scan of the whole
     journal.
     """
     return found.state is State.OPEN and not _is_cache_kept(fd, found) and disk.path_size(place.index) > 0
 
 
-def _go_on_from_checkpoint(place: Place, found: Superblock) -> Recovered | None:
-    """Recover from the checkpoint and the journal behind it; None if that is impossible."""
+def _resume_from_checkpoint(place: Place, found: Superblock) -> Recovered | None:
+    """Recover from the checkpoint and the journal after it; None if that is impossible."""
     try:
         if checkpoint.restore(place):
             return _derive(place, found)
@@ -531,9 +534,8 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
     found = superblock.read(fd, str(place.path))
     if found is None or found.state is not State.SEALED or not is_trusted(place, fd, found):
         raise StorePermissionError(
-            f"{place.file} may only be read, and the store was not closed cleanly or was copied: opening it "
-            "needs to write. "
-            "Grant the permission, or copy it to where you may write"
+            f"{place.file} is read-only, but the store was copied or not closed cleanly, so opening it requires write "
+            "access. Grant the permission, or copy it to a writable location"
         )
     return Opened(
         fd,
@@ -547,7 +549,7 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
     )
 
 
-def let_go(opened: Opened) -> None:
+def close_unused(opened: Opened) -> None:
     """Close what was opened and never used."""
     opened.environment.close()
     opened.journal.close()
@@ -559,7 +561,7 @@ def let_go(opened: Opened) -> None:
 def close_store(opened: Opened, flush: Callable[[], None], quiet: Callable[[], AbstractContextManager[object]]) -> None:
     """Close everything. The last process also flushes and seals the store, unless that flush fails.
 
-    `quiet` gives a block in which no thread of this process appends, flushes or prepares a segment.
+    `quiet` returns a block in which no thread of this process appends, flushes or prepares a segment.
     """
     locks = opened.locks
     is_sealed = False
@@ -598,7 +600,7 @@ def close_store(opened: Opened, flush: Callable[[], None], quiet: Callable[[], A
 
 
 def _place_now(opened: Opened) -> Place | None:
-    """The present place of an open store; None if it was deleted or cannot be found."""
+    """Return the current location of an open store; None if it was deleted or cannot be found."""
     try:
         return resolve(opened.journal.segments.root.current_path())
     except StoreGoneError:
@@ -608,7 +610,7 @@ def _place_now(opened: Opened) -> Place | None:
 def _seal(place: Place, opened: Opened) -> bool:
     """As the last process: make the index durable, then seal the superblock. Returns False if the store needs recovery.
 
-    A single file may have been moved without its index. Then the files beside it belong to another store, and stay as
+    A single file may have been moved without its index. Then the files next to it belong to another store, and stay as
     they are.
     """
     with opened.environment.reading, opened.environment.snapshot() as transaction:
@@ -637,7 +639,7 @@ def _seal(place: Place, opened: Opened) -> bool:
 
 
 def mark_failed(place: Place, fd: int) -> None:
-    """Note durably that a failed flush cannot be repaired: the next process to open the store alone rebuilds it."""
+    """Durably record that a failed flush cannot be repaired: the next process to open the store alone rebuilds it."""
     now = superblock.read(fd, str(place.path))
     assert now is not None, "an open store has a superblock"
     superblock.write(fd, now._replace(state=State.FAILED, generation=now.generation + 1))

@@ -1,4 +1,4 @@
-"""A store's place: its layout and the names of its files, from the path that a user gave.
+"""A store's location: its layout and the names of its files, from the path passed by the user.
 
 data/superblock                    shop.klite              superblock, then segments one after another
 data/000…01.segment …
@@ -19,9 +19,9 @@ from kafkalite.system.disk import Access
 
 SUPERBLOCK_NAME: Final = "superblock"
 BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
-"""What Kafka's clients take for `bootstrap.servers`."""
+"""The format of `bootstrap.servers` in Kafka clients."""
 URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):/|(file|kafka):|[\w.-]+@[\w.-]+:")
-"""The beginning of a URL, also after a `Path` has made one slash of two, or of an address for `scp`."""
+"""The beginning of a URL, also after a `Path` has collapsed its double slash, or of an address for `scp`."""
 
 
 class Place(NamedTuple):
@@ -52,7 +52,7 @@ class Place(NamedTuple):
         return self.index.with_name(self.index.name + "-checkpoint")
 
     def access(self) -> Access:
-        """The mode, owner and group that all files of the store have. Raises `OSError` if there is no store."""
+        """Return the mode, owner and group that all files of the store have. Raises `OSError` if there is no store."""
         if not self.is_directory:
             return Access.of(self.file)
         directory = Access.of(self.path)
@@ -62,7 +62,7 @@ class Place(NamedTuple):
             return permissions.of_directory_store(directory, Access.of(min(self.path.iterdir(), default=self.path)))
 
     def correct_access(self, access: Access) -> None:
-        """Give the store's existing files this access, as far as this user may."""
+        """Apply these permissions to the store's existing files, as far as this user is allowed to."""
         files = [self.index, self.index_lock, self.checkpoint, self.run]
         if self.is_directory:
             files += self.path.glob("*.segment")
@@ -73,19 +73,22 @@ class Place(NamedTuple):
             permissions.correct(path, access)
 
     def segments(self, store_id: bytes | None) -> Segments:
-        """The segments of the store with this id, or of any store when the id is None. The store's file must exist."""
+        """Return the segments of the store with this id, or of any store when the id is None. The store's file must
+        exist.
+        """
         return (DirectorySegments if self.is_directory else SingleFileSegments)(self.file, store_id)
 
 
 def resolve(target: str | os.PathLike[str]) -> Place:
-    """Find the store that a path means. A directory store: an existing directory, or a path that ends in a separator or
-    has no suffix. Any other path is a single file. Links are followed, so two names of a store are one place.
+    """Find the store that a path refers to. A directory store: an existing directory, or a path that ends in a
+    separator or has no suffix. Any other path is a single file. Links are followed, so two names of a store resolve to
+    the same location.
 
     Raises `ConfigError` for an empty path, a URL, and the address of a Kafka cluster.
     """
     text = os.fspath(target)
     if not text:
-        raise ConfigError("the path '' is empty: give a file, a directory, or ':memory:'")
+        raise ConfigError("the path '' is empty: pass a file, a directory, or ':memory:'")
     path = Path(os.path.realpath(text))
     if "://" in text or not path.exists():
         _refuse_non_path(text)
@@ -100,7 +103,7 @@ def resolve(target: str | os.PathLike[str]) -> Place:
 def _refuse_non_path(text: str) -> None:
     """Refuse what would silently become a local directory with a strange name."""
     if text.startswith("kafka://"):
-        raise ConfigError(f"{text!r} is a Kafka cluster, and this works only on a local store: give a path")
+        raise ConfigError(f"{text!r} is a Kafka cluster, and this works only on a local store: pass a path")
     if BOOTSTRAP.fullmatch(text) or text.startswith("kafka:"):
         hosts = text if BOOTSTRAP.fullmatch(text) else text.removeprefix("kafka:").lstrip("/")
         raise ConfigError(
@@ -109,7 +112,7 @@ def _refuse_non_path(text: str) -> None:
         )
     if URL.match(text) or "://" in text:
         raise ConfigError(
-            f"{text!r} is a URL with an unsupported scheme: give a local path, or 'kafka://HOST:PORT' for a cluster "
+            f"{text!r} is a URL with an unsupported scheme: pass a local path, or 'kafka://HOST:PORT' for a cluster "
             "(TLS and SASL are chosen by security_protocol)"
         )
     if text.startswith("~/"):

@@ -1,6 +1,6 @@
-"""Quotas of a served store: how many bytes a second its clients may send and receive. Facts of the catalogue.
+"""Quotas of a served store: the bytes per second that its clients may send and receive, stored as catalog facts.
 
-An entity is a user, a client id, or both; None in the place of a name means all that have no quota of their own.
+An entity is a user, a client id, or both. None instead of a name is the default for those without their own quota.
 """
 
 import hashlib
@@ -33,7 +33,7 @@ Quotas = Mapping[Entity, Mapping[str, float]]
 def alter_quotas(
     engine: Engine, entity: Entity, changes: Mapping[str, float | None], *, is_trial: bool = False
 ) -> None:
-    """Set quotas of an entity, and remove those that are None. Raises `ConfigError` for what is not valid."""
+    """Set quotas of an entity, and remove those that are None. Raises `ConfigError` for invalid values."""
     _check(entity, changes)
 
     def decide(snapshot: Snapshot) -> list[Append]:
@@ -49,12 +49,12 @@ def alter_quotas(
 
 
 def quotas_of(engine: Engine) -> Quotas:
-    """All quotas."""
+    """Return all quotas."""
     return engine.read(read_quotas)
 
 
 def read_quotas(snapshot: Snapshot) -> Quotas:
-    """All quotas."""
+    """Return all quotas."""
     found = (msgpack.unpackb(row, use_list=False) for _, row in index.rows(snapshot.lmdb_transaction, _QUOTAS))
     return dict(found)
 
@@ -65,6 +65,6 @@ def _check(entity: Entity, changes: Mapping[str, float | None]) -> None:
         raise ConfigError(f"a quota cannot be for {dict(entity)!r}: name a {USER}, a {CLIENT_ID}, or one of each")
     for name, rate in changes.items():
         if name not in (PRODUCER, CONSUMER):
-            raise ConfigError(f"there is no quota {name!r} here: use {PRODUCER} or {CONSUMER}, in bytes a second")
+            raise ConfigError(f"there is no quota {name!r} here: use {PRODUCER} or {CONSUMER}, in bytes per second")
         if rate is not None and not (rate > 0 and math.isfinite(rate)):
-            raise ConfigError(f"{name}={rate!r} is not valid: give a number of bytes a second, more than 0")
+            raise ConfigError(f"{name}={rate!r} is not valid: pass a positive number of bytes per second")

@@ -1,15 +1,15 @@
 """Recovery: read the journal from end to end, and derive the index from it.
 
-`Scan` finds which frames count; `Derivation` turns them into the index's rows. Both serve the rebuild after a crash of
-the machine, and `check`, which compares the result with the index in use.
+`Scan` finds the valid frames; `Derivation` turns them into the index's rows. Both serve the rebuild after a machine
+crash, and `check`, which compares the result with the index in use.
 
-Which frames count:
+The rules:
 
 - Segments form a path: each header names where its predecessor ends, by position and chain. The newest segment is the
   one with the highest number whose path is complete. If a header names an end that its predecessor does not have, its
   roll was never committed.
-- If the cleaner removed a segment's frames, a mark in its header confirms where they ended. Recovery continues behind
-  it. Such a mark may also say that the journal begins behind the segment (`segment.FIRST`).
+- If the cleaner removed a segment's frames, a mark in its header confirms where they ended. Recovery continues after
+  it. Such a mark may also say that the journal begins after the segment (`segment.FIRST`).
 - Within a segment, frames are followed by their chains to that end. Frames beyond it, which an earlier recovery cut
   off, do not count.
 - Frames at the journal's end without a COMMIT frame are dropped.
@@ -55,7 +55,7 @@ class End(NamedTuple):
 
 
 class SegmentPath(NamedTuple):
-    """The segments that make up a journal, oldest first, and the places of those that do not belong to it: prepared
+    """The segments that make up a journal, oldest first, and the extents of those that do not belong to it: prepared
     segments, rolls that were never committed, and segments with a damaged header.
     """
 
@@ -64,7 +64,7 @@ class SegmentPath(NamedTuple):
 
 
 class Scan:
-    """One pass over a journal. Iterate `frames()`; afterwards `end`, `durable` and `entered` have the results."""
+    """One pass over a journal. Iterate `frames()`; afterward `end`, `durable` and `entered` have the results."""
 
     def __init__(self, journal: Journal, path: SegmentPath, end: End | None, start: End | None = None) -> None:
         self._journal = journal
@@ -77,10 +77,10 @@ class Scan:
         self.end = End(self._path[0].start, self._path[0].checksum)
         self.durable = end.position if end else 0
         self.awaited = start
-        """Where the checkpoint was taken, until the scan reaches it. Earlier frames are passed over."""
+        """Where the checkpoint was taken, until the scan reaches it. Earlier frames are skipped."""
 
     def frames(self) -> Iterator[Frame]:
-        """The frames of all complete commits, in order; raises `CorruptRecordError` for damage."""
+        """Yield the frames of all complete commits, in order; raises `CorruptRecordError` for damage."""
         for number, header in enumerate(self._path):
             following = self._path[number + 1] if number + 1 < len(self._path) else None
             bound = End(following.predecessor, following.predecessor_chain) if following else self._must_end
@@ -113,7 +113,7 @@ class Scan:
 
     def _segment(self, bound: End | None) -> Iterator[Frame]:
         group: list[Frame] = []
-        self._look_for_start()
+        self._check_start()
         for found in self._journal.frames(*self.end):
             if bound == (found.position, found.previous):
                 break
@@ -123,10 +123,10 @@ class Scan:
                 self.durable = max(self.durable, found.durable)
                 if self.awaited is None:
                     yield from (one for one in group if one.kind == frame.BATCH)
-                self._look_for_start()
+                self._check_start()
                 group.clear()
 
-    def _look_for_start(self) -> None:
+    def _check_start(self) -> None:
         if self.end == self.awaited:
             self.durable = max(self.durable, self.end.position)
             self.awaited = None
@@ -139,10 +139,9 @@ class Scan:
         for found in chain.from_iterable(later):
             if found.durable > end:
                 raise CorruptRecordError(
-                    f"segment {segment.number_of(end)} is damaged at byte {segment.byte_of(end)}, or the "
-                    "one after it is: "
-                    f"the frame at {found.position:#x} witnesses that data beyond it was acknowledged. "
-                    "Nothing was changed: restore a backup, or keep what is whole with `kafkalite repair`"
+                    f"segment {segment.number_of(end)} is damaged at byte {segment.byte_of(end)}, or the one after it "
+                    f"is: the frame at {found.position:#x} proves that data beyond it was acknowledged. Nothing was "
+                    "changed: restore a backup, or salvage the intact records with `kafkalite repair`"
                 )
 
 
@@ -170,18 +169,18 @@ def find_path(journal: Journal, era_segment: int, sealed_at: End | None = None) 
         return SegmentPath(path, [one for one in extents if one.header is None or one.number > newest])
     raise CorruptRecordError(
         f"segment {era_segment}, with which the journal's era began, is missing or damaged, or one between it and the "
-        "newest: restore it, or a backup, or keep what is whole with `kafkalite repair`"
+        "newest: restore it, or a backup, or salvage the intact records with `kafkalite repair`"
     )
 
 
 def _check_has_no_gap(extents: Sequence[Extent]) -> None:
-    """In a single file, only segments behind all others may lack a header: a prepared one, or the rest of one."""
+    """Check that, in a single file, only trailing segments lack a header: a prepared one, or the remains of one."""
     last = max((extent.start for extent in extents if extent.header), default=0)
     for gap in extents:
         if gap.header is None and gap.start < last:
             raise CorruptRecordError(
-                f"the {gap.size} bytes from byte {gap.start} of the file on have no segment header, and a segment lies "
-                "behind them: the header was damaged or misplaced. nothing was changed: restore a backup"
+                f"the {gap.size} bytes from byte {gap.start} of the file on have no segment header, and a segment "
+                "follows them: the header was damaged or misplaced. Nothing was changed: restore a backup"
             )
 
 
@@ -200,7 +199,7 @@ def _path_from(journal: Journal, headers: dict[int, Header], newest: int) -> lis
 
 
 def _ends_at(journal: Journal, header: Header, end: End) -> bool:
-    """Whether a frame of the segment ends at `end`: the last one before a roll, or before a recovery's cut."""
+    """Return whether a frame of the segment ends at `end`: the last one before a roll, or before a recovery's cut."""
     if end == (header.start, header.checksum):
         return True
     with contextlib.suppress(CorruptRecordError):
@@ -209,7 +208,7 @@ def _ends_at(journal: Journal, header: Header, end: End) -> bool:
 
 
 def _last_frames(journal: Journal, end: End) -> Iterator[Frame]:
-    """Candidates for the frame before `end`: the END frame just before it, then all frames of the segment."""
+    """Yield candidates for the frame before `end`: the END frame just before it, then all frames of the segment."""
     at = end.position - frame.HEADER_SIZE
     data = journal.read(at, frame.HEADER_SIZE)
     found = frame.decode(data, 0, at)
@@ -219,7 +218,7 @@ def _last_frames(journal: Journal, end: End) -> Iterator[Frame]:
 
 
 def whole_path(journal: Journal, tail: int) -> SegmentPath:
-    """The path of a journal whose tail is known."""
+    """Return the path of a journal whose tail is known."""
     headers = [journal.header(segment.number_of(tail))]
     while headers[-1].predecessor:
         end = End(headers[-1].predecessor, headers[-1].predecessor_chain)
@@ -232,7 +231,7 @@ def whole_path(journal: Journal, tail: int) -> SegmentPath:
 class Derivation:
     """Derives the index's tables from the journal's frames, and writes them into an empty index.
 
-    With a checkpoint, it adds only the frames behind `start`, where the checkpoint was taken.
+    With a checkpoint, it adds only the frames after `start`, where the checkpoint was taken.
     """
 
     def __init__(self, target: Index) -> None:
@@ -257,9 +256,9 @@ class Derivation:
         self.start: End | None = None
         with target.writing() as transaction:
             if index.get(transaction, index.POSITIONS) is not None:
-                self._go_on_from(transaction)
+                self._resume_from(transaction)
 
-    def _go_on_from(self, transaction: lmdb.Transaction) -> None:
+    def _resume_from(self, transaction: lmdb.Transaction) -> None:
         """Load a checkpoint's rows, and delete from it those that may still change."""
         positions = index.read_positions(transaction)
         self.start = End(positions.tail, positions.chain)
@@ -302,7 +301,7 @@ class Derivation:
         end = self.ends.get(log_id, 0)
         if envelope.base_offset < end:
             raise _gap(log_id, end, envelope.base_offset, found.position)
-        self._go_on(log_id, end, envelope, found.position)
+        self._check_continues(log_id, end, envelope, found.position)
         self._latest[log_id] = latest
         if envelope.producer_id >= 0 and envelope.base_sequence >= 0:
             key = (log_id, envelope.producer_id)
@@ -314,7 +313,7 @@ class Derivation:
             self._rows.update(rows)
             self._states.update((key, envelope.base_offset) for key, _ in rows)
 
-    def _go_on(self, log_id: int, end: int, envelope: Envelope, position: int) -> None:
+    def _check_continues(self, log_id: int, end: int, envelope: Envelope, position: int) -> None:
         if envelope.base_offset > end:
             self._missing.setdefault(log_id, []).append((end, envelope.base_offset, position))
         self.ends[log_id] = envelope.last_offset + 1
@@ -325,7 +324,7 @@ class Derivation:
         self._copied.add(log_id)
         self._replaced.append((log_id, first, end - 1))
         if end > self.ends.get(log_id, 0):
-            self._go_on(log_id, self.ends.get(log_id, 0), envelope, position)
+            self._check_continues(log_id, self.ends.get(log_id, 0), envelope, position)
         _fill(self._missing.get(log_id, []), first, end)
         if envelope.count < end - first:  # without some records, perhaps a key's last one
             self.indexed.pop(log_id, None)
@@ -334,7 +333,7 @@ class Derivation:
             self._producers[key] = state_with_copy(self._producers.get(key), sealed(envelope), first)
 
     def finish(self, headers: Sequence[Header]) -> None:
-        """Write the tables that are complete only at the end: segments, producers, and the catalogue in its log's
+        """Write the tables that are complete only at the end: segments, producers, and the catalog in its log's
         order.
 
         Raises `CorruptRecordError` when batches are missing that were never removed.
@@ -351,7 +350,7 @@ class Derivation:
                     if end > removed.starts.get(log_id, 0) and not removed.is_deleted(log_id):
                         raise _gap(log_id, first, end, position)
             for key, offset in self._states.items():
-                if offset < removed.starts.get(key[1], 0):  # rewritten behind the start, or removed since
+                if offset < removed.starts.get(key[1], 0):  # rewritten after the start, or removed since
                     transaction.delete(key)
             for (log_id, producer_id), state in self._producers.items():
                 if state.batches[-1][2] < removed.starts.get(log_id, 0):  # its later batches may be gone already
@@ -363,7 +362,9 @@ class Derivation:
                 index.raise_timestamps(transaction, log_id, is_sorted=log_id not in self._copied)
 
     def _catalogue_rows(self) -> dict[bytes, bytes | None]:
-        """The rows that the records of log 0 set, from the log's start on. Its last records tell that start."""
+        """Return the rows that the records of log 0 set, from the log's start on. Its last records determine that
+        start.
+        """
         batches = sorted(self._catalogue, key=itemgetter(0))
         key = index.LOG_KEY.pack(index.LOG, CATALOGUE_LOG)
         row = dict(chain.from_iterable(rows for _, rows in batches)).get(key)
@@ -375,7 +376,9 @@ class Derivation:
         self._rows.update([segment_row(header)])
 
     def positions(self, header: Header, end: End) -> Positions:
-        """The positions of a journal that ends at `end`, in the segment of `header`, all of it durable and visible."""
+        """Return the positions of a journal that ends at `end`, in the segment of `header`, all of it durable and
+        visible.
+        """
         return Positions(
             tail=end.position, chain=end.chain, durable=end.position, published=end.position,
             flush_failed=0, era=header.era, catalogue=self.ends.get(CATALOGUE_LOG, 0), segment_size=header.size,
@@ -401,7 +404,7 @@ def delete_batches(transaction: lmdb.Transaction, log_id: int, first: int, end: 
 
 
 def _gap(log_id: int, end: int, found: int, position: int) -> CorruptRecordError:
-    return CorruptRecordError(f"log {log_id} goes on at offset {found} where {end} is next (frame at {position:#x})")
+    return CorruptRecordError(f"log {log_id} continues at offset {found} instead of {end} (frame at {position:#x})")
 
 
 def _fill(missing: list[tuple[int, int, int]], first: int, end: int) -> None:
@@ -420,7 +423,7 @@ def _put_all(transaction: lmdb.Transaction, rows: Mapping[bytes, bytes | None]) 
 
 
 def sealed(envelope: Envelope) -> SealedBatch:
-    """What the table of producers needs of a batch in the journal."""
+    """Return the fields of a journal batch that the producers table needs."""
     return SealedBatch(
         envelope.magic,
         envelope.checksum,
@@ -446,7 +449,7 @@ class Recovered(NamedTuple):
 def rebuild(journal: Journal, target: Path, *, era: int, era_segment: int, sealed_at: End | None) -> Recovered:
     """Build the index at `target` from the journal, and begin the next era. No other process has the store open.
 
-    `target` is absent, or a checkpoint: then only the journal behind it is read.
+    `target` is absent, or a checkpoint: then only the journal after it is read.
 
     Raises `CorruptRecordError` if acknowledged records are damaged, before it changes anything.
     """
@@ -472,9 +475,9 @@ def rebuild(journal: Journal, target: Path, *, era: int, era_segment: int, seale
 
 
 def rebuild_copy(journal: Journal, target: Path, *, era_segment: int, sealed_at: End | None) -> Recovered:
-    """As `rebuild`, for a copy of a replicated store: it begins no era, since only the cluster gives out epochs.
+    """Like `rebuild`, for a replica. It starts no new era, because only leader elections assign epochs.
 
-    The index ends where the frames say that the journal was published. `storage.follower` goes on from there.
+    The index ends where the frames say that the journal was published. `storage.follower` continues from there.
     """
     path = find_path(journal, era_segment, sealed_at)
     built = Index(target, create=True)
@@ -519,7 +522,7 @@ def derive_first(journal: Journal, target: Path, header: Header, end: End) -> No
 
 
 def _begin_era(journal: Journal, scan: Scan, era: int) -> Header:
-    """Make the accepted frames durable, begin a new segment behind them, then remove the segments that do not count."""
+    """Make the accepted frames durable, begin a new segment after them, then remove the segments that do not count."""
     for header, end in scan.entered:
         if end > scan.durable:
             journal.begin_segment(header)

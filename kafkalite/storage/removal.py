@@ -1,8 +1,8 @@
-"""Removal: which rows of the index have no effect any more.
+"""Removal: which rows of the index have no effect anymore.
 
-A removal is a record of log 0: it raises a log's start, or deletes a topic. It counts at once. The cleaner deletes the
-index rows of the removed batches later, a few at a time, so no append waits for long. What is removed stays removed: a
-log's start only rises, and a log id is never used again.
+A removal is a record of log 0: it raises a log's start, or deletes a topic. It takes effect immediately. The cleaner
+deletes the index rows of the removed batches later, a few at a time, so no append waits for long. What is removed stays
+removed: a log's start only increases, and a log id is never used again.
 
 Idle producers are forgotten without a record. Deriving the index again brings them back, which does no harm. So rows of
 producers are compared only for batches in the newest segment, since their producers cannot be idle.
@@ -25,8 +25,8 @@ TABLES: Final = (index.BATCHES, index.PRODUCERS, index.LOGS, index.CLEAN)
 """The tables whose rows belong to a log. Its id is the first field of the key. The rows of `index.KEYS` belong to a log
 too, but are deleted separately: they change as long as the log exists.
 """
-ROWS_AT_ONCE: Final = 500
-LOGS_AT_ONCE: Final = 1000
+ROWS_PER_STEP: Final = 500
+LOGS_PER_STEP: Final = 1000
 
 
 class _Logs:
@@ -43,7 +43,7 @@ class _Logs:
 
 
 class Removed:
-    """Tells which rows have an effect, as of one moment of the index."""
+    """Determines which rows have an effect, as of one moment of the index."""
 
     def __init__(self, transaction: lmdb.Transaction) -> None:
         next_log = index.fact(transaction, "next_log") or FIRST_USER_LOG
@@ -65,11 +65,11 @@ class Removed:
         }
 
     def is_deleted(self, log_id: int) -> bool:
-        """Whether the topic that a log belonged to was deleted."""
+        """Return whether the topic that a log belonged to was deleted."""
         return log_id not in self._logs
 
     def effect(self, key: bytes, value: bytes) -> bytes | None:
-        """The part of a row's value that has an effect; None if it has none."""
+        """Return the part of a row's value that has an effect; None if it has none."""
         log_id = int.from_bytes(key[1:5], "big")
         if key[:1] == index.KEYS:
             (offset,) = key_index.ROW.unpack(value)
@@ -88,17 +88,17 @@ class Removed:
         return state._replace(batches=known).encode() if known else None
 
     def _is_in_newest_segment(self, log_id: int, offset: int) -> bool:
-        """Whether the newest segment has this batch. Only valid while the transaction is open."""
+        """Return whether the newest segment has this batch. Only valid while the transaction is open."""
         row = index.batch_at(self._transaction, log_id, offset)
         return row is not None and row.position >= self._newest_segment and not row.is_copy
 
     def keys(self, transaction: lmdb.Transaction, table: bytes, log_id: int) -> tuple[list[bytes], int | None]:
-        """Keys of rows to delete, beginning at a log, and the log to continue with; None at the table's end.
+        """Return keys of rows to delete, beginning at a log, and the log to continue with; None at the table's end.
 
         A producer's last batches stay known as long as the log exists, so that the producer can still repeat them.
         """
         found: list[bytes] = []
-        for _ in range(LOGS_AT_ONCE):
+        for _ in range(LOGS_PER_STEP):
             following = index.next_log(transaction, table, log_id)
             if following is None:
                 return found, None
@@ -111,13 +111,13 @@ class Removed:
                     if not is_deleted and int.from_bytes(key[5:], "big") >= start:
                         break
                     found.append(key)
-                    if len(found) >= ROWS_AT_ONCE:
+                    if len(found) >= ROWS_PER_STEP:
                         return found, log_id
             log_id += 1
         return found, log_id
 
     def stale_key_rows(self, transaction: lmdb.Transaction, start: bytes) -> tuple[list[bytes], bytes | None]:
-        """Rows of the key index without effect, from the row `start` on, and the next row; None at the end."""
-        rows = list(islice(index.rows(transaction, index.KEYS, start), ROWS_AT_ONCE))
+        """Return rows of the key index without effect, from the row `start` on, and the next row; None at the end."""
+        rows = list(islice(index.rows(transaction, index.KEYS, start), ROWS_PER_STEP))
         found = [key for key, value in rows if self.effect(key, value) is None]
-        return found, rows[-1][0] + b"\0" if len(rows) == ROWS_AT_ONCE else None
+        return found, rows[-1][0] + b"\0" if len(rows) == ROWS_PER_STEP else None

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from kafkalite.storage.maintenance.cleaner import Cleaner
 
 POLL_SECONDS: Final = 60.0
-"""The longest time between two checks of whether a cleaning is due. Another process may change the interval."""
+"""Maximum time between two checks of whether a cleaning is due. Another process may change the interval."""
 
 
 def schedule_of(engine: Engine) -> "Schedule":
-    """The engine's schedule, which does nothing until it is started."""
+    """Return the engine's schedule, which does nothing until it is started."""
     if engine.schedule is None:
         created = Schedule(engine)
         engine.schedule = engine.schedule or created  # another thread may have been faster
@@ -34,7 +34,7 @@ def schedule_of(engine: Engine) -> "Schedule":
 
 
 def cleaner_of(engine: Engine) -> "Cleaner":
-    """The engine's cleaner."""
+    """Return the engine's cleaner."""
     return schedule_of(engine).cleaner(engine)
 
 
@@ -51,7 +51,7 @@ class Schedule:
         engine.after_fork(self._reset)
 
     def cleaner(self, engine: Engine) -> "Cleaner":
-        """The cleaner, imported and created on first use."""
+        """Return the cleaner, imported and created on first use."""
         if self._cleaner is None:
             from kafkalite.storage.maintenance.cleaner import Cleaner  # noqa: PLC0415  (slow to import)
 
@@ -67,18 +67,18 @@ class Schedule:
         self._start_timer(engine)
 
     def on_reopen(self, engine: Engine) -> None:
-        """A forked child has reopened the store."""
+        """Handle a forked child reopening the store."""
         if self._expire_groups is not None:
             self._start_timer(engine)
 
     def on_new_segment(self, engine: Engine) -> None:
-        """The journal needs another segment."""
+        """Handle the journal needing another segment."""
         if self._expire_groups is not None:
             with contextlib.suppress(ImportError, OSError):  # the append must not fail; the timer reports it
                 self.cleaner(engine).clean_for_space()
 
     def before_close(self, engine: Engine) -> None:
-        """The last handle is about to close: finish a deferred cleaning, or run one that the timer had no time for."""
+        """Before the last handle closes, finish a deferred cleaning, or run one that the timer has not started yet."""
         if self._cleaner is not None and self._cleaner.has_deferred:
             self._cleaner.catch_up()
         elif self._first_tail is not None:
@@ -132,7 +132,7 @@ def _interval(engine: Engine) -> float:
 
 
 def _seconds_until_due(engine: Engine) -> float:
-    """The time until the next regular cleaning. The first one counts from the beginning of the journal."""
+    """Return the time until the next regular cleaning. The first one counts from the beginning of the journal."""
     with engine.reading, engine.snapshot() as transaction:
         last_ms = index.cleaned(transaction, CATALOGUE_LOG).time_ms
         first_segment = index.SEGMENT_KEY.unpack(next(index.rows(transaction, index.SEGMENTS))[0])[1]

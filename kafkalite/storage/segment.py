@@ -1,4 +1,4 @@
-"""Segments: where the journal's bytes are. Only this module knows their file and their place in it.
+"""Segments: where the journal's bytes are. Only this module knows their file and their position in it.
 
 The journal is cut into segments, numbered from 1 and never renumbered. A segment starts with a header (big-endian):
 
@@ -9,7 +9,7 @@ The journal is cut into segments, numbered from 1 and never renumbered. A segmen
     16    16  store id
     32     8  number
     40     8  size               bytes of the segment, this header included; a multiple of 4096
-    48     4  era                of the store when the segment was begun
+    48     4  era                of the store when the segment was started
     52     4  zero
     56     8  created            ms since 1970 UTC
     64     8  predecessor        position at which the segment before ends; 0 for the first
@@ -18,7 +18,7 @@ The journal is cut into segments, numbered from 1 and never renumbered. A segmen
     88     8  mark               0, or that the segment's frames were removed (`mark_of`)
 
 and frames follow at 96. In a directory a segment is the file NUMBER.segment (20 digits). In a single-file store
-segments are ranges, one after another behind the superblock. The next segment is prepared ahead, filled with zeros, so
+segments are ranges, one after another after the superblock. The next segment is prepared ahead, filled with zeros, so
 a roll only writes.
 """
 
@@ -79,7 +79,7 @@ class Header(NamedTuple):
 
 
 def decode_header(data: bytes, store_id: bytes | None = None) -> Header | None:
-    """The header at the start of `data`; None if it fails its check, or is not of the store with this id."""
+    """Return the header at the start of `data`; None if it fails its check, or is not of the store with this id."""
     if len(data) < HEADER_SIZE or not data.startswith(MAGIC):
         return None
     fields = data[: _LAYOUT.size]
@@ -94,13 +94,13 @@ Mark = Literal[0, 1, 2]
 """What a segment's header says of its frames: `IN_USE`, `REMOVED`, or `FIRST`."""
 IN_USE: Final = 0
 REMOVED: Final = 1
-"""The segment's frames were removed. The journal goes on behind its end."""
+"""The segment's frames were removed. The journal continues after its end."""
 FIRST: Final = 2
-"""As `REMOVED`, and all earlier segments were removed as well: the journal begins behind this one."""
+"""Like `REMOVED`, and all earlier segments were removed as well: the journal begins after this one."""
 
 
 def mark_of(header: Header, kind: Mark, end: int, chain: int) -> bytes:
-    """The mark for a segment that ended at position `end` with `chain`, as the next segment's header says.
+    """Return the mark for a segment that ended at position `end` with `chain`, as the next segment's header says.
 
     It confirms that end after the frames are gone.
     """
@@ -109,7 +109,7 @@ def mark_of(header: Header, kind: Mark, end: int, chain: int) -> bytes:
 
 
 def position_of(number: int, byte: int) -> int:
-    """The position of a byte in a segment."""
+    """Return the position of a byte in a segment."""
     return number << NUMBER_SHIFT | byte
 
 
@@ -122,7 +122,9 @@ def byte_of(position: int) -> int:
 
 
 def next_size(current: int, needed: int, greatest: int) -> int:
-    """Size of the segment after one of `current` bytes: twice as large, up to the greatest, or as large as needed."""
+    """Return the size of the segment after one of `current` bytes: twice as large, up to the maximum, or as large as
+    needed.
+    """
     size = max(FIRST_SIZE, min(2 * current, greatest), HEADER_SIZE + needed)
     return -(-size // UNIT) * UNIT
 
@@ -152,7 +154,7 @@ class Segments(Protocol):
     """Whether flushing one segment flushes all."""
 
     def extents(self) -> list[Extent]:
-        """All segments of the store, by number. `header` is None where there is no valid header of this store."""
+        """Return all segments of the store, by number. `header` is None without a valid header of this store."""
 
     def open(self, number: int, *, write: bool) -> OpenSegment:
         """Open a segment; raises `StoreGoneError`, and `FileNotFoundError` when only the segment is missing."""
@@ -173,8 +175,8 @@ class Segments(Protocol):
 class Root:
     """The open directory or single file through which an open store is reached.
 
-    A path is not reliable: while a store is open, its path may come to mean another store. The descriptor always means
-    the store that was opened, wherever it was moved.
+    A path is not reliable: while a store is open, its path may come to refer to another store. The descriptor always
+    refers to the store that was opened, wherever it was moved.
     """
 
     def __init__(self, path: Path, fd: int, is_there: Callable[[int], bool]) -> None:
@@ -184,14 +186,14 @@ class Root:
         self._known_path = disk.known_path(fd)
 
     def file(self) -> disk.OpenFile:
-        """The open directory or file. The caller holds it while it uses the descriptor. Raises `ClosedError`."""
+        """Return the open directory or file. The caller holds it while it uses the descriptor. Raises `ClosedError`."""
         file = self._file
         if file is None:
-            raise ClosedError(f"the store {self.path} was closed meanwhile: open it again")
+            raise ClosedError(f"the store {self.path} has been closed: open it again")
         return file
 
     def verified(self) -> disk.OpenFile:
-        """The same, after a check that the store still exists; raises `StoreGoneError`."""
+        """Like `file`, but first check that the store still exists; raise `StoreGoneError` otherwise."""
         file = self.file()
         if not self._is_there(file.fd):
             raise StoreGoneError(
@@ -200,7 +202,7 @@ class Root:
             )
         return file
 
-    def look(self) -> None:
+    def check_exists(self) -> None:
         """Check that the store exists, but only if its name has changed: cheap enough for every flush."""
         file = self.file()
         known_path = disk.known_path(file.fd)
@@ -209,7 +211,7 @@ class Root:
             self._known_path = known_path
 
     def current_path(self) -> Path:
-        """The store's present path; raises `StoreGoneError`."""
+        """Return the store's current path; raises `StoreGoneError`."""
         file = self.verified()
         for path in (self.path, Path(disk.known_path(file.fd))):
             if disk.is_at(file.fd, path):
@@ -220,12 +222,12 @@ class Root:
         )
 
     def close(self) -> None:
-        """Drop the descriptor. It is closed when no thread uses it any more."""
+        """Drop the descriptor. It is closed when no thread uses it anymore."""
         self._file = None
 
 
 class DirectorySegments:
-    """A file for each segment, beside the store's file."""
+    """A file for each segment, next to the store's file."""
 
     is_single_file = False
 
@@ -303,17 +305,17 @@ class DirectorySegments:
                 disk.unlink(self._directory / name, root.fd)
 
     def path(self, number: int) -> Path:
-        """A segment's path, unless the store was moved since it was opened."""
+        """Return a segment's path, unless the store was moved since it was opened."""
         return self._directory / file_name(number)
 
 
 def file_name(number: int) -> str:
-    """The name of a segment's file in a directory store."""
+    """Return the name of a segment's file in a directory store."""
     return f"{number:020d}.segment"
 
 
 class SingleFileSegments:
-    """Ranges of one file behind the superblock, found by walking from header to header."""
+    """Ranges of one file after the superblock, found by walking from header to header."""
 
     is_single_file = True
 
@@ -331,8 +333,8 @@ class SingleFileSegments:
         return sorted(found)
 
     def _walk(self, fd: int) -> Iterator[Extent]:
-        """Segments, and the ranges without a valid header between and behind them: a prepared segment, or one with a
-        damaged header. Such a range has the number that the segment would have.
+        """Yield segments, and the ranges without a valid header between and after them: a prepared segment, or one with
+        a damaged header. Such a range has the number that the segment would have.
         """
         end, at, number = disk.file_size(fd), superblock.SIZE, 0
         gap = at
@@ -365,12 +367,12 @@ class SingleFileSegments:
         return file.fd, self._start_of(number), file
 
     def _start_of(self, number: int) -> int:
-        """The byte at which a segment starts: at its header, or behind all others if it does not exist yet."""
+        """Return the byte at which a segment starts: at its header, or after all others if it does not exist yet."""
         known = self._found.get(number)
         return known.start if known is not None else self._find_start(number)
 
     def _find_start(self, number: int) -> int:
-        """As `_start_of`, by a walk. It does not read `_found`: another thread may put an older walk there."""
+        """Like `_start_of`, by a walk. It does not read `_found`: another thread may put an older walk there."""
         start = superblock.SIZE
         for extent in self.extents():
             if extent.header is not None:

@@ -26,17 +26,19 @@ class Snapshot:
         """Where the journal ends, and how much of it is published."""
 
     def version(self) -> int:
-        """A number that grows with every change of the index. Under the write lock, that of the change in progress."""
+        """Return a number that grows with every change of the index. Under the write lock, that of the change in
+        progress.
+        """
         return self.lmdb_transaction.id()
 
     # Topics
 
     def topic(self, name: str) -> TopicState | None:
-        """A topic's state, or None if it does not exist."""
+        """Return a topic's state, or None if it does not exist."""
         return catalogue.read_topic(self.lmdb_transaction, name, self.positions.catalogue)
 
     def topic_names(self) -> dict[bytes, str]:
-        """The name of every topic, by topic id."""
+        """Return the name of every topic, by topic id."""
         return catalogue.names_by_id(self.lmdb_transaction)
 
     def refresh(self, topic: TopicState) -> None:
@@ -48,35 +50,35 @@ class Snapshot:
     # Logs
 
     def log_start_offset(self, log_id: int) -> int:
-        """The first offset that has not been removed."""
+        """Return the first offset that has not been removed."""
         return index.log_bounds(self.lmdb_transaction, log_id)[0]
 
     def log_end_offset(self, log_id: int) -> int:
-        """The offset of the next record to be appended."""
+        """Return the offset of the next record to be appended."""
         return index.log_end(self.lmdb_transaction, log_id)[0]
 
     def high_watermark(self, log_id: int) -> int:
-        """The end offset of the published records."""
+        """Return the end offset of the published records."""
         return index.published_end(self.lmdb_transaction, log_id, self.positions.published)
 
     def bounds(self, log_ids: Iterable[int]) -> Iterator[tuple[int, int]]:
-        """The log start offset and the high watermark of each log; efficient for thousands of logs."""
+        """Yield the log start offset and the high watermark of each log; efficient for thousands of logs."""
         return index.visible_bounds(self.lmdb_transaction, log_ids, self.positions.published)
 
     def batches(self, log_id: int, offset: int) -> Iterator[BatchRow]:
-        """A log's batches in order, starting with the first whose last offset is at or after `offset`."""
+        """Yield a log's batches in order, starting with the first whose last offset is at or after `offset`."""
         return index.batches(self.lmdb_transaction, log_id, offset)
 
     def first_batch_since(self, log_id: int, timestamp_ms: int, end: int) -> BatchRow | None:
-        """The first batch before offset `end` in which the log's maximum timestamp reaches `timestamp_ms`."""
+        """Return the first batch before offset `end` in which the log's maximum timestamp reaches `timestamp_ms`."""
         return index.first_batch_since(self.lmdb_transaction, log_id, timestamp_ms, end)
 
     def max_timestamp(self, log_id: int, end: int) -> int:
-        """The greatest timestamp of the batches before offset `end`, in milliseconds."""
+        """Return the maximum timestamp of the batches before offset `end`, in milliseconds."""
         return index.latest_before(self.lmdb_transaction, log_id, end)
 
     def producers(self, log_id: int) -> dict[int, ProducerState]:
-        """The state of a log's idempotent producers, by producer id."""
+        """Return the state of a log's idempotent producers, by producer id."""
         rows = index.rows(self.lmdb_transaction, index.LOG_KEY.pack(index.PRODUCER, log_id))
         return {index.PRODUCER_KEY.unpack(key)[2]: ProducerState.decode(value) for key, value in rows}
 
@@ -87,16 +89,17 @@ class Snapshot:
     # The key index
 
     def key_offset(self, log_id: int, key: bytes) -> int:
-        """The offset of a key's last record; `NO_RECORD` if there is none, or it is a tombstone."""
+        """Return the offset of a key's last record; `NO_RECORD` if there is none, or it is a tombstone."""
         return key_index.latest(self.lmdb_transaction, log_id, key)
 
     def key_end_offset(self, log_id: int, key: bytes) -> int | None:
-        """The offset after a key's last record, tombstone or not; None if the index does not have the key."""
+        """Return the offset after a key's last record, tombstone or not; None if the index does not have the key."""
         row = index.get(self.lmdb_transaction, key_index.row_key(log_id, key))
         return None if row is None else key_index.offset_of(row) + 1
 
     def key_offsets(self, log_id: int, start: bytes = b"") -> Iterator[tuple[int, bytes]]:
-        """For each key, the offset of its last record (negative for a tombstone) and a token that stands for the key.
+        """Return, for each key, the offset of its last record (negative for a tombstone) and a token that stands for
+        the key.
 
         They are sorted by token, and begin at the token `start`.
         """
@@ -107,25 +110,25 @@ class Snapshot:
     # The internal logs
 
     def state(self, log_id: int, key: bytes) -> bytes | None:
-        """The last value of a key in an internal log."""
+        """Return the last value of a key in an internal log."""
         return internal.state(self.lmdb_transaction, log_id, key)
 
     def states(self, log_id: int, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The keys of an internal log that start with `prefix`, in order, with their last values."""
+        """Yield the keys of an internal log that start with `prefix`, in order, with their last values."""
         return internal.states(self.lmdb_transaction, log_id, prefix)
 
     # The volatile state of share groups, which is not in the journal
 
     def share_locks(self, key: bytes) -> bytes | None:
-        """The encoded acquisition locks of the share partition with this record key."""
+        """Return the encoded acquisition locks of the share partition with this record key."""
         return index.get(self.lmdb_transaction, LOCKS + key)
 
     def locked_share_partitions(self, prefix: bytes) -> list[bytes]:
-        """The record keys that start with `prefix`, of the share partitions that have acquisition locks."""
+        """Return the record keys that start with `prefix`, of the share partitions that have acquisition locks."""
         return [key[len(LOCKS) :] for key, _ in index.rows(self.lmdb_transaction, LOCKS + prefix)]
 
     def share_members(self, prefix: bytes) -> list[tuple[bytes, bytes]]:
-        """The record keys that start with `prefix`, and the values, of the members of share groups."""
+        """Return the record keys that start with `prefix`, and the values, of the members of share groups."""
         return [(key[len(MEMBERS) :], value) for key, value in index.rows(self.lmdb_transaction, MEMBERS + prefix)]
 
 

@@ -1,30 +1,30 @@
 """The superblock: identifies a store, and says whether its index may be trusted, before LMDB is opened.
 
 Two slots of 4 KiB at the start of the file `superblock`, or of a single-file store, are written in turn. The valid slot
-with the higher generation counts, so after a torn write the other slot is used. Big-endian:
+with the higher generation wins, so after a torn write the other slot is used. Big-endian:
 
     at    size  field
        0     8  magic             b"kafkalit"
        8     2  format version    1; a newer one is refused
-      10     1  state             1 open, 2 sealed (closed cleanly), 3 failed (a failed flush was beyond rewriting)
+      10     1  state             1 open, 2 sealed (closed cleanly), 3 failed (a failed flush could not be rewritten)
       11     5  zero
       16     8  generation        raised with each write; the slot is generation mod 2
-      24    16  store id          drawn at creation, stands in every segment's header
+      24    16  store id          random, repeated in every segment's header
       40    16  boot id           of the machine when it was opened; zeros where the system has none
       56     8  device            of the journal's file
       64     8  PID namespace     of the processes that have it open
       72     8  journal inode     of this file: a copy has another
       80     8  index inode       of the index that belongs to it; 0 while there is none
       88     4  index schema      version of the index's tables
-      92     4  era               raised by each rebuild: in a store that is no cluster's, the leader epoch
+      92     4  era               raised by each rebuild: in a store that is not replicated, the leader epoch
       96     8  era segment       the segment that the era began with: a journal without it is damaged
      104     8  tail              position at which the journal ends, when sealed
      112     8  tail chain        the chain there, when sealed
-     120     8  index size        least size of the index's file, which never shrinks: a shorter one was cut
+     120     8  index size        minimum size of the index's file, which never shrinks: a shorter one was truncated
      128     8  index digest      XXH3 of the index's file, when sealed; 0 when it was not taken
      136     8  mount             number of the file system's mount when it was opened; 0 when unknown
-     144     8  copy              names this copy of a replicated store; 0 in a store that is not replicated
-     152     8  epoch             highest epoch of the cluster in which this copy took part
+     144     8  copy              the id of this replica; 0 in a store that is not replicated
+     152     8  epoch             highest leader epoch in which this replica participated
     4088     8  checksum          XXH3 of bytes 0 to 4088
 
 A creation writes both slots before it returns. So a creation was not finished if the file is empty, if both slots are
@@ -84,13 +84,13 @@ class Superblock(NamedTuple):
 
 
 def encode(superblock: Superblock) -> bytes:
-    """One slot."""
+    """Return one slot."""
     slot = _LAYOUT.pack(MAGIC, FORMAT_VERSION, *superblock).ljust(_CHECKED, b"\0")
     return slot + _CHECKSUM.pack(hash64(slot))
 
 
 def decode(slot: bytes, name: str = "the store") -> Superblock | None:
-    """A slot's superblock; None if it fails its check. Raises `StoreVersionError` for a newer format."""
+    """Return a slot's superblock; None if it fails its check. Raises `StoreVersionError` for a newer format."""
     if len(slot) != SLOT_SIZE or _CHECKSUM.unpack_from(slot, _CHECKED)[0] != hash64(slot[:_CHECKED]):
         return None
     magic, version, state, *rest = _LAYOUT.unpack_from(slot)
@@ -98,7 +98,7 @@ def decode(slot: bytes, name: str = "the store") -> Superblock | None:
         return None
     if version > FORMAT_VERSION:
         raise StoreVersionError(
-            f"{name} has format {version}, this kafkalite knows {FORMAT_VERSION}: upgrade kafkalite"
+            f"{name} has format {version}, but this version supports {FORMAT_VERSION}: upgrade kafkalite"
         )
     if state not in STATES:
         return None
@@ -106,14 +106,14 @@ def decode(slot: bytes, name: str = "the store") -> Superblock | None:
 
 
 def write(fd: int, superblock: Superblock) -> None:
-    """Write a superblock into its slot, and return when it is on the disk."""
+    """Write a superblock into its slot, and return when it is on disk."""
     with disk.translated("cannot write the superblock"):
         disk.write(fd, [encode(superblock)], (superblock.generation % 2) * SLOT_SIZE, SLOT_SIZE)
         disk.flush(fd)
 
 
 def read(fd: int, name: str) -> Superblock | None:
-    """The store's superblock; None for a creation that was not finished.
+    """Return the store's superblock; None for a creation that was not finished.
 
     Raises `NotAStoreError`, `StoreVersionError`, or `CorruptRecordError` when both slots are damaged.
     """
@@ -125,16 +125,16 @@ def read(fd: int, name: str) -> Superblock | None:
     if not data.strip(b"\0") or _is_first_write_torn(slots):
         return None
     if not any(slot.startswith(MAGIC) for slot in slots):
-        raise NotAStoreError(f"{name} is not a store of kafkalite: choose an absent or empty path")
+        raise NotAStoreError(f"{name} is not a kafkalite store: choose a new or empty path")
     raise CorruptRecordError(
-        f"both superblocks of {name} are damaged: restore the file from a backup, or let `kafkalite repair` keep "
-        "what is whole"
+        f"both superblocks of {name} are damaged: restore the file from a backup, or salvage the intact records with "
+        "`kafkalite repair`"
     )
 
 
 def _is_first_write_torn(slots: list[bytes]) -> bool:
-    """Whether only one slot was ever written, and only one of its two sectors that are not zeros: the fields or the
-    checksum.
+    """Return whether only one slot was ever written, and only one of its two sectors that are not zeros: the fields or
+    the checksum.
     """
     written = [slot for slot in slots if slot.strip(b"\0")]
     if len(written) != 1:

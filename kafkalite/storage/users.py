@@ -1,4 +1,4 @@
-"""Users of a served store: facts of the catalogue, so that backups and recovery keep them.
+"""Users of a served store: facts of the catalog, so that backups and recovery keep them.
 
 The store keeps no password. As in Kafka, each SCRAM mechanism (RFC 5802) has a random salt, a number of iterations, and
 two keys that are derived from the password. With them a server can check a password, but a client cannot log in with
@@ -26,7 +26,7 @@ from kafkalite.system import disk
 MECHANISMS: Final[Mapping[str, str]] = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 """The mechanisms, and the hash function of each."""
 ITERATIONS: Final = 16_384
-"""The greatest number of iterations that Kafka allows: a guess then costs about 10 ms."""
+"""The maximum number of iterations that Kafka allows: a guess then costs about 10 ms."""
 SALT_SIZE: Final = 24
 _NAME: Final = re.compile(r"[!-~]{1,249}")
 _USERS: Final = index.CATALOGUE + msgpack.packb(("user", ""))[:-1]
@@ -34,7 +34,7 @@ _USERS: Final = index.CATALOGUE + msgpack.packb(("user", ""))[:-1]
 
 
 class Credential(NamedTuple):
-    """What the store keeps of a password, for one mechanism. The order of the fields is that of `scramp`."""
+    """The stored form of a password, for one mechanism. The field order matches `scramp`."""
 
     salt: bytes
     stored_key: bytes
@@ -45,19 +45,19 @@ class Credential(NamedTuple):
         return "<Credential>"
 
     def fits(self, password: bytes, mechanism: str) -> bool:
-        """Whether this is the right password. The check takes milliseconds, and always the same time."""
+        """Return whether this is the right password. The check takes milliseconds, and runs in constant time."""
         found = derived(password, mechanism, self.salt, self.iterations)
         return hmac.compare_digest(found.stored_key, self.stored_key)
 
 
 def derived(password: bytes, mechanism: str, salt: bytes, iterations: int = ITERATIONS) -> Credential:
-    """The credential of a password."""
+    """Return the credential of a password."""
     salted = hashlib.pbkdf2_hmac(MECHANISMS[mechanism], password, salt, iterations)
     return of_salted(salted, mechanism, salt, iterations)
 
 
 def of_salted(salted: bytes, mechanism: str, salt: bytes, iterations: int) -> Credential:
-    """The credential of a password that was already salted, as Kafka's administrators send it."""
+    """Return the credential of a password that was already salted, as Kafka's administrators send it."""
     function = MECHANISMS[mechanism]
     stored_key = hashlib.new(function, hmac.digest(salted, b"Client Key", function)).digest()
     return Credential(salt, stored_key, hmac.digest(salted, b"Server Key", function), iterations)
@@ -82,7 +82,9 @@ def check_password(name: str, password: str) -> None:
 def check_user_name(name: str) -> None:
     """Raise `ConfigError` for a name that is not valid."""
     if not isinstance(name, str) or not _NAME.fullmatch(name):
-        raise ConfigError(f"the user name {name!r} is not valid: use 1 to 249 ASCII letters, digits or signs")
+        raise ConfigError(
+            f"the user name {name!r} is not valid: use 1 to 249 ASCII letters, digits or punctuation characters"
+        )
 
 
 def delete_user(engine: Engine, name: str) -> None:
@@ -108,18 +110,18 @@ def change_user(engine: Engine, name: str, changes: Mapping[str, Credential | No
 
 
 def user_names(engine: Engine) -> list[str]:
-    """The names of all users, sorted."""
+    """Return the names of all users, sorted."""
     with engine.reading, engine.snapshot() as transaction:
         return sorted(msgpack.unpackb(row[1:])[1] for row, _ in index.rows(transaction, _USERS))
 
 
 def first_credentials(snapshot: Snapshot, count: int) -> list[dict[str, Credential]]:
-    """The credentials of up to `count` users, by mechanism; empty if the store has no user."""
+    """Return the credentials of up to `count` users, by mechanism; empty if the store has no user."""
     return [_decoded(row) for _, row in islice(index.rows(snapshot.lmdb_transaction, _USERS), count)]
 
 
 def credentials(engine: Engine, name: str) -> dict[str, Credential]:
-    """A user's credentials by mechanism; empty if the user does not exist."""
+    """Return a user's credentials by mechanism; empty if the user does not exist."""
     with engine.reading, engine.snapshot() as transaction:
         return _read(transaction, name)
 
@@ -136,5 +138,5 @@ def _decoded(row: bytes) -> dict[str, Credential]:
 
 
 def is_secret(key: bytes | None) -> bool:
-    """Whether a record of log 0 with this key holds credentials: they could be used to guess passwords."""
+    """Return whether a record of log 0 with this key holds credentials: they could be used to guess passwords."""
     return (key or b"").startswith(_USERS[1:])

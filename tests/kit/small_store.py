@@ -138,7 +138,7 @@ def derive(path: Path, *, sealed: bool | None = None) -> Answer:
     try:
         found = superblock.read(fd, str(path))
         if found is None:  # as a creation that was not finished: begun anew if nothing is in it
-            opening._check_holds_nothing(place, fd)
+            opening._check_is_empty(place, fd)
             return {}
     finally:
         disk.close(fd)

@@ -102,7 +102,7 @@ LIMITS = (
           "more is reserved as the index grows; it takes no disk. A process has room for 8,000 open stores"),
     Limit("read snapshots at one time, of all processes", "kafkalite.storage.index:MAX_READERS", "",
           "`StoreFailedError`; the place of a process that was killed is free again after at most 64 commits"),
-    Limit("space of the index that is kept for a stopped reader", "kafkalite.storage.index:MOST_HELD", "bytes",
+    Limit("space of the index that is kept for a stopped reader", "kafkalite.storage.index:MAX_HELD_BYTES", "bytes",
           "appends wait for that process; `StoreBusyError` names it"),
     Limit("first segment", "kafkalite.storage.segment:FIRST_SIZE", "bytes",
           "each next one is twice as large, up to `segment_bytes`"),
@@ -207,7 +207,7 @@ def errors_page() -> str:
         own = row.fix or "Each has its own."
         rows.append(
             (f"`{row.__name__}`", ", ".join(f"`{name}`" for name in parents if name != "Exception"), code,
-             "yes" if row.retriable else "no", inspect.cleandoc(row.__doc__ or ""), own)
+             "yes" if row.retriable else "no", inspect.cleandoc(row.__doc__ or "").replace("Attributes:", ""), own)
         )  # fmt: skip
     return f"""# Errors
 

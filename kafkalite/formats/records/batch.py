@@ -1,4 +1,4 @@
-"""Decodes a whole record batch into columns. The magic in the envelope tells the kind of payload.
+"""Decodes a whole record batch into columns. The magic in the envelope identifies the kind of payload.
 
 No checksum is verified here: the frame around a batch in the journal covers every byte of it, and was verified already.
 Batches from elsewhere must pass `envelope.verify` first.
@@ -18,20 +18,20 @@ from kafkalite.formats.records.native import Columns
 
 
 def decode(batch: bytes | memoryview) -> tuple[Envelope, Columns]:
-    """The header and columns of a batch; raises `CorruptRecordError` if the bytes are not a batch."""
+    """Return the header and columns of a batch; raises `CorruptRecordError` if the bytes are not a batch."""
     envelope = parse(batch)
     return envelope, columns(envelope, memoryview(batch)[HEADER_SIZE:])
 
 
 def columns(envelope: Envelope, payload: bytes | memoryview) -> Columns:
-    """The columns of a payload, after its header was read; raises `CorruptRecordError`."""
+    """Return the columns of a payload, after its header was read; raises `CorruptRecordError`."""
     if envelope.magic == MAGIC_NATIVE:
         return native.decode(envelope, payload)
     return kafka_v2.decode(envelope, payload)
 
 
 def opened(batch: SealedBatch, base_offset: int = 0) -> tuple[Envelope, Columns]:
-    """The same of a sealed batch, as if it began at an offset."""
+    """Return the header and columns of a sealed batch, as if it started at `base_offset`."""
     size = HEADER_SIZE + len(batch.payload) - LENGTH_FIELD_END
     envelope = Envelope(base_offset, size, 0, batch.magic, batch.checksum, *FIELDS.unpack(batch.fields))
     return envelope, columns(envelope, batch.payload)

@@ -1,7 +1,7 @@
 """The checksums of the format.
 
 `batch_digest` is the 64-bit digest of a record batch from its attributes on, where Kafka's own CRC starts too. So base
-offset and leader epoch can be assigned later, without another look at the records. The header's fields are the seed:
+offset and leader epoch can be assigned later, without rereading the records. The header's fields are the seed:
 the payload, which may be large and is in a buffer of its own, is hashed once and never copied.
 """
 
@@ -16,7 +16,7 @@ MASK32: Final = 0xFFFF_FFFF
 
 
 def batch_digest(fields: bytes, payload: bytes | memoryview) -> int:
-    """64-bit digest of a batch: XXH3 of the payload, seeded with XXH3 of the 40 header bytes before it."""
+    """Return the 64-bit digest of a batch: XXH3 of the payload, seeded with XXH3 of the 40 header bytes before it."""
     return hash64(payload, hash64(fields))
 
 

@@ -1,7 +1,7 @@
 """Compression of payloads, by Kafka's codec numbers. In-process producers write none or zstd; all five can be read.
 
-For any input, decompressing returns at most `MAX_PAYLOAD_BYTES`, and no more than the codec can make of that many
-bytes. Some payloads state their size (zstd as written here, snappy): one that is too large is refused before memory is
+For any input, decompressing returns at most `MAX_PAYLOAD_BYTES`, and no more than the codec can produce from that many
+bytes. Some payloads state their size (zstd as written here, snappy): one that is too large is rejected before memory is
 allocated. The others are decompressed piece by piece, up to the limit. A caller may set a lower limit.
 
 Snappy comes in two forms. librdkafka and Kafka's newer clients in C write one raw block. Java's library writes a
@@ -30,7 +30,7 @@ CODECS: Final = {name: codec for codec, name in CODEC_NAMES.items()}
 
 MAX_PAYLOAD_BYTES: Final = GIB
 MAX_EXPANSION: Final = {GZIP: 1032, SNAPPY: 32, LZ4: 256, ZSTD: 128 * KIB // 4}
-"""The most bytes that each codec makes of one. A zstd block returns up to 128 KiB and takes at least 4 bytes."""
+"""The maximum expansion ratio of each codec. A zstd block yields up to 128 KiB and takes at least 4 bytes."""
 SMALLEST_LIMIT: Final = 4 * KIB
 PIECE_BYTES: Final = MIB
 MAX_FRAMES: Final = 1000
@@ -78,7 +78,7 @@ def decompress(codec: int, payload: bytes | memoryview, most_bytes: int = MAX_PA
     if codec == NONE:
         return payload
     if codec not in _DECOMPRESS:
-        raise UnsupportedError(f"a batch is compressed with codec {codec}, which Kafka does not have")
+        raise UnsupportedError(f"a batch is compressed with codec {codec}, which Kafka does not define")
     possible = min(MAX_PAYLOAD_BYTES, max(SMALLEST_LIMIT, len(payload) * MAX_EXPANSION[codec]))
     try:
         return _DECOMPRESS[codec](payload, min(possible, most_bytes))

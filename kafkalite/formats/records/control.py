@@ -6,7 +6,7 @@ one record, big-endian:
     key      int16 version, 0     int16 type: 0 abort, 1 commit
     value    int16 version, 0     int32 coordinator epoch
 
-It takes an offset, and users never see it. A later version may only add fields at the end, so bytes behind the known
+It occupies an offset, and users never see it. A later version may only add fields at the end, so bytes after the known
 fields are ignored. An unknown type is returned as its number, and the reader skips it.
 """
 
@@ -35,7 +35,7 @@ class Marker(NamedTuple):
 def encode(
     kind: int, *, producer_id: int, producer_epoch: int, coordinator_epoch: int, timestamp_ms: int
 ) -> SealedBatch:
-    """The sealed batch of one marker, `ABORT` or `COMMIT`."""
+    """Return the sealed batch of one marker, `ABORT` or `COMMIT`."""
     assert kind in (ABORT, COMMIT)
     return native.encode(
         [VALUE.pack(VERSION, coordinator_epoch)],
@@ -48,12 +48,12 @@ def encode(
 
 
 def decode(envelope: Envelope, payload: bytes | memoryview) -> Marker:
-    """The marker of a control batch, native or v2; raises `CorruptRecordError` for anything else."""
+    """Return the marker of a control batch, native or v2; raises `CorruptRecordError` for anything else."""
     columns = batch.columns(envelope, payload)
     if not envelope.is_control or len(columns.keys) != 1:
         raise CorruptRecordError(
-            f"the batch at offset {envelope.base_offset} is no control batch of one record: attributes"
-            f" {envelope.attributes:#x}, {len(columns.keys)} records"
+            f"the batch at offset {envelope.base_offset} is not a control batch of one record: attributes "
+            f"{envelope.attributes:#x}, {len(columns.keys)} records"
         )
     key, value = columns.keys[0] or b"", columns.values[0] or b""
     try:
@@ -68,6 +68,6 @@ def decode(envelope: Envelope, payload: bytes | memoryview) -> Marker:
 
 def _unreadable(envelope: Envelope, key: bytes, value: bytes) -> CorruptRecordError:
     return CorruptRecordError(
-        f"the control record at offset {envelope.base_offset} is no marker of a transaction:"
-        f" key {key[:16].hex()}, value {value[:16].hex()}"
+        f"the control record at offset {envelope.base_offset} is not a transaction marker: key {key[:16].hex()}, "
+        f"value {value[:16].hex()}"
     )

@@ -8,7 +8,7 @@
     17     4  checksum                     magic 2: CRC-32C from 21 on; native: low half of `batch_digest`
     21     2  attributes                   bits 0-2 codec, 3 log-append time, 4 transactional, 5 control,
                                            6 delete horizon
-    23     4  last offset delta            last offset - base offset: compaction keeps it when records go
+    23     4  last offset delta            last offset - base offset: compaction keeps it when it removes records
     27     8  base timestamp               of the first record, ms
     35     8  max timestamp                ms; the timestamp of all records when bit 3 is set
     43     8  producer id                  -1 without idempotence
@@ -51,7 +51,7 @@ CONTROL: Final = 0x20
 DELETE_HORIZON: Final = 0x40
 NO_PRODUCER: Final = -1
 MAX_BATCH_RECORDS: Final = 100_000
-LEAST_RECORD_SIZE: Final = 7
+MIN_RECORD_SIZE: Final = 7
 """Bytes of a record of magic 2 without key, value and headers."""
 
 _pack_prefix = PREFIX.pack
@@ -80,7 +80,7 @@ class SealedBatch(NamedTuple):
         return HEADER_SIZE + len(self.payload)
 
     def prefix(self, base_offset: int, leader_epoch: int) -> bytes:
-        """The first 21 bytes, once the batch has its offset."""
+        """Return the first 21 bytes, once the batch has its offset."""
         return _pack_prefix(base_offset, LENGTH_OVERHEAD + len(self.payload), leader_epoch, self.magic, self.checksum)
 
 
@@ -108,7 +108,7 @@ class Envelope(NamedTuple):
 
     @property
     def codec(self) -> int:
-        """Kafka's number of the payload's compression."""
+        """Kafka's id of the payload's compression codec."""
         return self.attributes & CODEC_BITS
 
     @property
@@ -118,7 +118,7 @@ class Envelope(NamedTuple):
 
     @property
     def is_transactional(self) -> bool:
-        """Whether a control batch decides about its records."""
+        """Whether a control batch commits or aborts its records."""
         return bool(self.attributes & TRANSACTIONAL)
 
     @property
@@ -173,8 +173,8 @@ def parse(batch: bytes | memoryview) -> Envelope:
         )
     if not 0 <= envelope.count <= envelope.last_offset_delta + 1 or envelope.base_offset < 0:
         raise CorruptRecordError(
-            f"a record batch says {envelope.count} records from offset {envelope.base_offset},"
-            f" the last {envelope.last_offset_delta} behind it"
+            f"a record batch says {envelope.count} records from offset {envelope.base_offset}, the last "
+            f"{envelope.last_offset_delta} after it"
         )
     return envelope
 
@@ -194,7 +194,7 @@ def to_bytes(batch: SealedBatch, base_offset: int = 0, leader_epoch: int = 0) ->
 
 
 def codec_of(batch: SealedBatch) -> int:
-    """Kafka's number of the payload's compression."""
+    """Return Kafka's id of the payload's compression codec."""
     return batch.fields[1] & CODEC_BITS
 
 
@@ -207,8 +207,8 @@ def verify(batch: bytes | memoryview) -> Envelope:
     checksum = batch_digest(fields, payload) & MASK32 if native else crc32c(fields, payload)
     if checksum != envelope.checksum:
         raise CorruptRecordError(
-            f"the batch at offset {envelope.base_offset} has checksum {envelope.checksum:#x},"
-            f" its bytes give {checksum:#x}"
+            f"the batch at offset {envelope.base_offset} has checksum {envelope.checksum:#x}, but the computed one is "
+            f"{checksum:#x}"
         )
     return envelope
 
@@ -229,7 +229,7 @@ def from_client(batch: bytes | memoryview) -> SealedBatch:
 
 
 def sealed(envelope: Envelope, batch: bytes | memoryview) -> SealedBatch:
-    """A whole batch whose bytes were verified, for another place. Its payload is not copied."""
+    """Seal a whole, verified batch for another log, without copying its payload."""
     fields, payload = bytes(batch[PREFIX_SIZE:HEADER_SIZE]), memoryview(batch)[HEADER_SIZE:]
     return SealedBatch(
         envelope.magic,
@@ -247,19 +247,19 @@ def sealed(envelope: Envelope, batch: bytes | memoryview) -> SealedBatch:
 
 
 def _not_allowed(envelope: Envelope, payload_size: int) -> str:
-    """What is wrong with an undamaged batch of a client; empty if nothing is."""
+    """Describe what is wrong with an undamaged batch from a client; return "" if nothing is."""
     if envelope.magic != MAGIC_V2:
         return f"of magic {envelope.magic}: Kafka's format is {MAGIC_V2}"
     if envelope.count != envelope.last_offset_delta + 1 or not envelope.count:
         return f"of {envelope.count} records, numbered 0 to {envelope.last_offset_delta}"
     if envelope.codec > ZSTD:
         return f"compressed with codec {envelope.codec}: use none, gzip, snappy, lz4 or zstd"
-    if envelope.codec == NONE and envelope.count * LEAST_RECORD_SIZE > payload_size:
+    if envelope.codec == NONE and envelope.count * MIN_RECORD_SIZE > payload_size:
         return f"of {envelope.count} records in {payload_size} bytes"
     if envelope.is_control:
         return "of control records: only the store writes these"
     if envelope.is_log_append_time:
-        return "with the time of the append: only the store knows that, set message_timestamp_type of the topic"
+        return "with LogAppendTime: only the store assigns that; set the topic's message_timestamp_type instead"
     if envelope.producer_id >= 0 and (envelope.base_sequence < 0 or envelope.producer_epoch < 0):
         return (
             f"of producer {envelope.producer_id} with epoch {envelope.producer_epoch} and sequence"

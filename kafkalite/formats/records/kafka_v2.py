@@ -1,13 +1,13 @@
-"""The v2 payload: Kafka's own records, as Kafka's clients write and read them over the wire (KIP-98).
+"""The v2 payload: Kafka's own records, as Kafka clients write and read them over the wire (KIP-98).
 
-The records of a batch stand one after another, compressed together when the attributes name a codec. A varint
+The records of a batch are concatenated, compressed together when the attributes name a codec. A varint
 is zigzag (0, -1, 1, -2 … become 0, 1, 2, 3 …), then seven bits a byte, low ones first, the top bit set on all
 bytes but the last:
 
     length            varint    bytes of this record after this field
     attributes        1 byte    none is defined; written 0, ignored when read
     timestamp delta   varlong   ms after the base timestamp (may be negative)
-    offset delta      varint    offset - base offset, rising (compaction leaves gaps)
+    offset delta      varint    offset - base offset, increasing (compaction leaves gaps)
     key length        varint    -1 is Kafka's null; then the key
     value length      varint    -1 is Kafka's null; then the value
     header count      varint    then each: length, UTF-8 of its name, length (-1 is null), bytes of its value
@@ -16,7 +16,7 @@ Key `k`, value `hi` at base offset and base timestamp: `12 00 00 00 02 6b 04 68 
 
 Clients send such records, and they are stored unchanged after `check`. In-process producers write `native`, which is
 far cheaper in Python. For any input, decoding returns columns or raises `CorruptRecordError`, and takes memory in
-proportion to the payload: a record count that the payload cannot hold is refused.
+proportion to the payload: a record count that the payload cannot hold is rejected.
 """
 
 from collections.abc import Iterable, Sequence
@@ -29,9 +29,9 @@ from kafkalite.errors import CorruptRecordError, InvalidRecordError, RecordTooLa
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.envelope import (
     FIELDS,
-    LEAST_RECORD_SIZE,
     LOG_APPEND_TIME,
     MAGIC_V2,
+    MIN_RECORD_SIZE,
     Envelope,
     SealedBatch,
     codec_of,
@@ -39,9 +39,9 @@ from kafkalite.formats.records.envelope import (
 )
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 
-LEAST_HEADER_SIZE: Final = 2
+MIN_HEADER_SIZE: Final = 2
 MAX_HEADERS: Final = 100_000
-"""Headers of a client's record."""
+"""Maximum number of headers in a client's record."""
 UINT32_MAX: Final = 2**32 - 1
 UINT64_MAX: Final = 2**64 - 1
 LATEST_TIMESTAMP: Final = 2**61
@@ -116,7 +116,7 @@ def pack(
     headers: Sequence[HeaderTuple | None] | None = None,
     offset_deltas: Sequence[int] | None = None,
 ) -> bytes:
-    """The records of a batch, one after another, not compressed; raises as `encode` does."""
+    """Return the records of a batch, one after another, not compressed; raises as `encode` does."""
     columns = (keys, timestamp_deltas, headers, offset_deltas)
     assert all(column is None or len(column) == len(values) for column in columns)
     pieces: list[bytes] = []
@@ -156,10 +156,10 @@ def _pack_headers(headers: HeaderTuple) -> bytes:
 
 
 def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
-    """The columns of a v2 batch, with absolute offsets and timestamps; raises `CorruptRecordError`."""
+    """Return the columns of a v2 batch, with absolute offsets and timestamps; raises `CorruptRecordError`."""
     if envelope.codec:
         payload = compression.decompress(envelope.codec, payload)
-    if envelope.count * LEAST_RECORD_SIZE > len(payload):
+    if envelope.count * MIN_RECORD_SIZE > len(payload):
         raise _corrupt(envelope, f"says {envelope.count} records, its payload has {len(payload)} bytes")
     try:
         # Records need slices of bytes; slices of a view would have to be copied again.
@@ -172,7 +172,7 @@ def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
 
 
 class Checked(NamedTuple):
-    """What the records of a client's batch say, whatever its header claims."""
+    """The properties of a client's batch according to its records, regardless of its header."""
 
     have_keys: bool
     max_timestamp: int
@@ -212,7 +212,9 @@ def check(batch: SealedBatch, most_bytes: int = compression.MAX_PAYLOAD_BYTES, b
 
 
 def _over_budget(what: str) -> RecordTooLargeError:
-    return RecordTooLargeError(f"a request holds too many {what} for its size: let the producer make smaller batches")
+    return RecordTooLargeError(
+        f"a request holds too many {what} for its size: configure the producer to send smaller batches"
+    )
 
 
 def _spend(budget: Budget, entries: int) -> None:
@@ -222,7 +224,7 @@ def _spend(budget: Budget, entries: int) -> None:
 
 
 def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Checked:  # noqa: PLR0915  (as `_records`)
-    """Follow the lengths in the records as `_records` does, without taking anything out."""
+    """Follow the lengths in the records as `_records` does, without extracting anything."""
     _spend(budget, min(count, len(data)))
     have_keys = True
     timestamp_deltas = set[int]()  # in zigzag form
@@ -284,9 +286,9 @@ def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Chec
         else:
             at += 1
         if at != end or length & 1:
-            raise ValueError(f"has a record of another length than the {length >> 1} bytes it says")
+            raise ValueError(f"has a record whose length differs from the declared {length >> 1} bytes")
     if at != len(data):
-        raise ValueError(f"has {len(data) - at} bytes behind its {count} records")
+        raise ValueError(f"has {len(data) - at} bytes after its {count} records")
     return Checked(have_keys, _max_timestamp(base_timestamp, timestamp_deltas))
 
 
@@ -302,10 +304,10 @@ _Records = tuple[list[int], list[int], list[bytes | None], list[bytes | None], l
 
 
 def _records(data: bytes, count: int) -> _Records:  # noqa: PLR0915  (one loop, varints read in place: calls cost more)
-    """Timestamp deltas, offset deltas, keys, values and headers.
+    """Return the timestamp deltas, offset deltas, keys, values and headers.
 
     Varints of one and two bytes are read in place: a call for each field takes twice as long. A slice beyond the
-    payload's end is silently short, but reading the header count behind it then raises `IndexError`. A slice beyond its
+    payload's end is silently short, but reading the header count after it then raises `IndexError`. A slice beyond its
     record's end is noticed at the end of the record.
     """
     timestamps: list[int] = []
@@ -365,20 +367,20 @@ def _records(data: bytes, count: int) -> _Records:  # noqa: PLR0915  (one loop, 
             at += 1
             headers.append(NO_HEADERS)
         if at != end or length & 1:
-            raise ValueError(f"has a record of another length than the {length >> 1} bytes it says")
+            raise ValueError(f"has a record whose length differs from the declared {length >> 1} bytes")
     if at != len(data):
-        raise ValueError(f"has {len(data) - at} bytes behind its {count} records")
+        raise ValueError(f"has {len(data) - at} bytes after its {count} records")
     return timestamps, offsets, keys, values, headers
 
 
 def _headers(data: bytes, at: int, end: int, budget: Budget | None = None) -> tuple[HeaderTuple, int]:
     """Read the headers that start with their count at `at`; return them and their end, which is not beyond `end`."""
     number, at = _varint(data, at, UINT32_MAX)
-    if number & 1 or (number >> 1) * LEAST_HEADER_SIZE > end - at:
+    if number & 1 or (number >> 1) * MIN_HEADER_SIZE > end - at:
         raise ValueError(f"has a record of {number >> 1} headers in {end - at} bytes")
     if budget is not None:
         if number >> 1 > MAX_HEADERS:
-            raise RecordTooLargeError(f"a record has {number >> 1} headers, where {MAX_HEADERS} are allowed")
+            raise RecordTooLargeError(f"a record has {number >> 1} headers, but at most {MAX_HEADERS} are allowed")
         _spend(budget, number >> 1)
     headers: list[tuple[str, bytes | None]] = []
     for _ in range(number >> 1):
@@ -391,7 +393,7 @@ def _headers(data: bytes, at: int, end: int, budget: Budget | None = None) -> tu
         start, at = at, at + (size >> 1)
         headers.append((name, data[start:at] if not size & 1 else None if size == 1 else _refuse(size)))
     if at > min(end, len(data)):
-        raise ValueError("has headers that end behind their record")
+        raise ValueError("has headers that extend past their record")
     return tuple(headers), at
 
 
@@ -403,7 +405,7 @@ def _varint(data: bytes, at: int, greatest: int) -> tuple[int, int]:
         at += 1
         number |= (group & 0x7F) << shift
         if number > greatest or shift >= greatest.bit_length():
-            raise ValueError(f"has a varint that goes beyond {greatest}")
+            raise ValueError(f"has a varint that exceeds {greatest}")
         if group < 0x80:
             return number, at
         shift += 7
@@ -419,7 +421,7 @@ def _offsets(envelope: Envelope, deltas: list[int]) -> Sequence[int]:
     if deltas == list(range(len(deltas))):
         return range(base, base + len(deltas))
     if deltas[0] < 0 or deltas[-1] > envelope.last_offset_delta or not all(map(lt, deltas, deltas[1:])):
-        raise _corrupt(envelope, f"has offset deltas that do not rise from 0 to {envelope.last_offset_delta}")
+        raise _corrupt(envelope, f"has offset deltas that do not increase from 0 to {envelope.last_offset_delta}")
     return [base + delta for delta in deltas]
 
 

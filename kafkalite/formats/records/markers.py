@@ -1,4 +1,4 @@
-"""Markers of a log: what ended each producer's transactions, and so which batches were committed."""
+"""The transaction markers of a log, which determine the batches that were committed."""
 
 from bisect import bisect_left
 
@@ -7,12 +7,12 @@ from kafkalite.formats.records.envelope import HEADER_SIZE, Envelope, parse
 
 
 class Markers:
-    """The control batches of a log up to an offset, by producer. Batches are added in the order of the log."""
+    """The control batches of a log up to an offset, by producer. Batches are added in log order."""
 
     def __init__(self, first: Envelope) -> None:
-        """For decisions about this batch, and later ones."""
+        """Track the markers for this batch and later ones."""
         self.start = first.base_offset
-        self.end = first.last_offset + 1  # its first records may be removed by now, so that nobody can begin there
+        self.end = first.last_offset + 1  # its first records may be removed by now, so a read cannot start there
         self._by_producer: dict[int, list[tuple[int, bool]]] = {}
         self.count = 0
         """The number of control batches."""
@@ -30,7 +30,9 @@ class Markers:
             self.count += 1
 
     def verdict(self, envelope: Envelope) -> bool | None:
-        """The type of the producer's first control batch behind a batch: commit or abort; None if there is none yet."""
+        """Return the type of the producer's first control batch after a batch: commit or abort; None if there is none
+        yet.
+        """
         found = self._by_producer.get(envelope.producer_id, ())
         at = bisect_left(found, (envelope.base_offset, False))
         return found[at][1] if at < len(found) else None

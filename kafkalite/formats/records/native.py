@@ -8,7 +8,7 @@ A msgpack array of five, compressed when the attributes name a codec:
     keys              nil when all are null, else array of bin or nil
     timestamp deltas  nil when all are 0, else array of int: ms after the base timestamp (may be negative)
     headers           nil when none has any, else array of nil or array of [str, bin or nil]
-    offset deltas     nil when they are 0, 1, 2 …, else array of int: offset - base offset, rising (compaction
+    offset deltas     nil when they are 0, 1, 2 …, else array of int: offset - base offset, increasing (compaction
                       leaves gaps)
 
 Packing a record takes 51 ns in columns, 128 ns in rows, and microseconds with Kafka's varints.
@@ -31,7 +31,7 @@ COLUMN_COUNT: Final = 5
 
 _pack: Callable[[object], bytes] = msgpack.Packer().pack
 """All threads share it: packing bytes and numbers runs no Python code, so no other thread can interrupt it."""
-MOST_KEPT: Final = 4 * MIB
+MAX_KEPT_BYTES: Final = 4 * MIB
 """A packer keeps the memory of its largest payload. After a larger one than this, it is replaced."""
 
 
@@ -46,7 +46,7 @@ class Columns(NamedTuple):
 
 
 def pick(columns: Columns, places: Sequence[int]) -> Columns:
-    """The records at these places."""
+    """Return the records at these indexes."""
     chosen: list[Any] = [[column[place] for place in places] for column in columns]
     return Columns(*chosen)
 
@@ -91,7 +91,7 @@ def encode(
         payload = _pack((values, keys, timestamp_deltas, headers, offset_deltas))
     except UnicodeEncodeError as error:
         raise _no_text(error) from error
-    if len(payload) > MOST_KEPT:
+    if len(payload) > MAX_KEPT_BYTES:
         _replace_packer()
     if codec:
         payload = compression.compress(codec, payload)
@@ -116,7 +116,7 @@ def encode_one(
         )
     except UnicodeEncodeError as error:
         raise _no_text(error) from error
-    if len(payload) > MOST_KEPT:
+    if len(payload) > MAX_KEPT_BYTES:
         _replace_packer()
     if codec:
         payload = compression.compress(codec, payload)
@@ -133,7 +133,7 @@ def _no_text(error: UnicodeEncodeError) -> SerializationError:
 
 
 def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
-    """The columns of a native batch, offsets and timestamps absolute; raises `CorruptRecordError`."""
+    """Return the columns of a native batch, offsets and timestamps absolute; raises `CorruptRecordError`."""
     if envelope.codec:
         payload = compression.decompress(envelope.codec, payload)
     try:
@@ -141,7 +141,7 @@ def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
         values, keys, timestamp_deltas, headers, offset_deltas = columns
         count = len(values)
     except (ValueError, TypeError, msgpack.exceptions.UnpackException) as error:
-        raise CorruptRecordError(_where(envelope, f"is no msgpack array of columns: {error}")) from error
+        raise CorruptRecordError(_where(envelope, f"is not a msgpack array of columns: {error}")) from error
     if count != envelope.count:
         raise CorruptRecordError(_where(envelope, f"has {count} values, its header says {envelope.count}"))
     base = envelope.base_offset
@@ -164,7 +164,7 @@ def _offsets(envelope: Envelope, deltas: Any) -> list[int]:
         span = f"0 to {envelope.last_offset_delta}"
         raise CorruptRecordError(_where(envelope, f"has offset deltas beyond {span}"))
     if not all(map(lt, offsets, offsets[1:])):
-        raise CorruptRecordError(_where(envelope, "has offset deltas that do not rise"))
+        raise CorruptRecordError(_where(envelope, "has offset deltas that do not increase"))
     return offsets
 
 
@@ -183,7 +183,7 @@ def _shifted(envelope: Envelope, name: str, base: int, deltas: Any) -> list[int]
             return [base + delta for delta in column]
     except TypeError:
         pass
-    raise CorruptRecordError(_where(envelope, f"has {name} deltas that are no integers"))
+    raise CorruptRecordError(_where(envelope, f"has {name} deltas that are not integers"))
 
 
 def _column(envelope: Envelope, name: str, column: Any) -> Sequence[Any]:

@@ -14,7 +14,7 @@ from kafkalite.formats.records.partitioner import KeyPartitions
 
 
 class Part(NamedTuple):
-    """The records of a batch that go to one partition: the batch that they make, and the offsets that they had."""
+    """The records of a batch that go to one partition, as a new batch, with their original offsets."""
 
     partition: int
     batch: SealedBatch
@@ -30,7 +30,7 @@ def split(
     start: int = 0,
     left_out: Container[bytes | None] = (),
 ) -> list[Part]:
-    """The parts of a batch of a partition, without records before offset `start`, and without those of the keys
+    """Return the parts of a batch of a partition, without records before offset `start`, and without those of the keys
     `left_out`. Raises `CorruptRecordError`.
     """
     envelope, columns = opened(batch, base_offset)

@@ -22,7 +22,7 @@ CORRELATION_ID_SIZE: Final = 4
 
 
 class Api(NamedTuple):
-    """A row of the protocol: a request and its response."""
+    """One API of the protocol: a request and its response."""
 
     key: int
     request: type[Struct]
@@ -34,11 +34,11 @@ class Api(NamedTuple):
     """The first flexible version."""
 
     def decode_request(self, frame: bytes | memoryview, at: int, version: int) -> Any:
-        """The body of a request, behind its header; raises `InvalidRequestError` for bytes that are none."""
+        """Return the body of a request, after its header; raises `InvalidRequestError` if it is malformed."""
         return self.decode_counting(frame, at, version, MAX_ITEMS)[0]
 
     def decode_counting(self, frame: bytes | memoryview, at: int, version: int, max_items: int) -> tuple[Any, int]:
-        """As `decode_request`, for at most `max_items` array items and tagged fields. Also returns their number."""
+        """Like `decode_request`, for at most `max_items` array items and tagged fields. Also returns their number."""
         assert self.first <= version <= self.last, f"{self.request.__name__} has no version {version}"
         request = object.__new__(self.request)
         try:
@@ -48,8 +48,10 @@ class Api(NamedTuple):
         return request, items
 
     def encode_response(self, response: Struct, version: int, correlation_id: int) -> list[Chunk]:
-        """A whole response, its size in front."""
-        assert type(response) is self.response, f"{type(response).__name__} answers no {self.request.__name__}"
+        """Encode a whole response, including its size prefix."""
+        assert type(response) is self.response, (
+            f"{type(response).__name__} is not the response to {self.request.__name__}"
+        )
         is_flexible = version >= self.flexible
         no_tagged_fields = b"\0" if is_flexible and self.key != API_VERSIONS else b""
         chunks = encode(response, version, is_flexible=is_flexible)
@@ -59,7 +61,7 @@ class Api(NamedTuple):
 
 
 def invalid(what: str, frame: bytes | memoryview, error: ValueError) -> InvalidRequestError:
-    """The error for bytes that are no request. It does not show them, since there may be a password among them."""
+    """Return the error for a malformed request. It omits the bytes, which may contain a password."""
     return InvalidRequestError(
         f"the {what} of a request of {len(frame)} bytes cannot be read: {error}. Check that the client speaks Kafka's "
         "protocol"

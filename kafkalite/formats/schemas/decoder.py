@@ -1,12 +1,12 @@
 """Compiles a struct's table into a function that reads it.
 
-The function reads `raw` from the position `at`, sets the fields of `value`, and returns the position behind them.
-Neighbouring fields of fixed size are unpacked by one call: they wait in `_fixed` until something of variable size
+The function reads `raw` from the position `at`, sets the fields of `value`, and returns the position after them.
+Adjacent fields of fixed size are unpacked by one call: they wait in `_fixed` until something of variable size
 follows. The first byte of a varint is such a field too, since most varints have only one.
 
-Reading trusts nothing. Bytes that are no message raise `ValueError`, `IndexError` or `struct.error`. A length is
-compared with the bytes that are there before anything is allocated. Small items grow when they become objects, so their
-number is limited too: the caller gives the limit, and tagged fields count as items.
+Reading trusts nothing. Bytes that are not a valid message raise `ValueError`, `IndexError` or `struct.error`. A length
+is compared with the bytes that remain before anything is allocated. Small items grow when they become objects, so their
+number is limited too: the caller passes the limit, and tagged fields count as items.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -24,11 +24,11 @@ MAX_ITEMS: Final = 1 << 21
 """Items in all arrays of one message, by default. A struct of two bytes on the wire takes a hundred in memory."""
 
 Decoder = Callable[[Struct, bytes | memoryview, int, int], tuple[int, int]]
-"""Takes the value, the bytes, a position and the most items. Returns the end and the number of items read."""
+"""Takes the value, the bytes, a position and the item limit. Returns the end and the number of items read."""
 
 
 def compile_decoder(struct: type[Struct], version: int, is_flexible: bool) -> Decoder:
-    """A function that reads a struct in this version."""
+    """Return a function that reads a struct in this version."""
     source = _Decoding(version, is_flexible)
     source.line("end = len(raw); left = limit")
     source.take_struct(fields_of(struct), "value")
@@ -47,7 +47,7 @@ class _Decoding(Source):
         self._fixed: list[tuple[str, str]] = []
 
     def unpack(self) -> None:
-        """Read the fixed fields that wait."""
+        """Read the pending fixed-size fields."""
         if [code for code, _ in self._fixed] == ["B"]:
             self.line(f"{self._fixed.pop()[1]} = raw[at]; at += 1")
         elif self._fixed:
@@ -104,7 +104,9 @@ class _Decoding(Source):
         self.line(f"else: {target} = {content.format(end)}; at = {end}")
 
     def _take_count(self, target: str, is_nullable: bool, size: int = 1) -> str:
-        """Read how many items an array has, each of at least `size` bytes; what reads them has to be an `else`."""
+        """Read how many items an array has, each of at least `size` bytes; the code that reads them must follow in an
+        `else`.
+        """
         count = self._take_length(self.is_flexible)
         if is_nullable:
             self.line(f"if {count} == -1: {target} = None")
@@ -114,7 +116,7 @@ class _Decoding(Source):
 
     @contextmanager
     def _items(self, target: str, is_nullable: bool, empty: str, whole: str) -> Iterator[str]:
-        """What is appended meanwhile reads one item into the collection that is yielded."""
+        """Emit a loop; the code emitted inside the block reads one item into the yielded collection."""
         count, items = self._take_count(target, is_nullable), self.name()
         with self.block("else:"):
             self.line(f"left -= {count}; {items} = {empty}")
@@ -184,7 +186,7 @@ class _Decoding(Source):
 
 
 def varint(raw: bytes | memoryview, at: int) -> tuple[int, int]:
-    """An unsigned varint of 32 bits, and the position behind it; `ValueError` if it is longer."""
+    """Return an unsigned varint of 32 bits, and the position after it; `ValueError` if it is longer."""
     value = 0
     for shift in range(0, 7 * MAX_VARINT_SIZE, 7):
         byte = raw[at]
@@ -196,7 +198,7 @@ def varint(raw: bytes | memoryview, at: int) -> tuple[int, int]:
 
 
 def _skip_tagged(raw: bytes | memoryview, at: int, end: int, count: int) -> int:
-    """Pass over fields that this version does not know."""
+    """Skip fields that this version does not know."""
     for _ in range(count):
         _, at = varint(raw, at)
         size, at = varint(raw, at)

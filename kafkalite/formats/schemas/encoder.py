@@ -1,8 +1,8 @@
 """Compiles a struct's table into a function that writes it.
 
-The function appends to `out`, the last of `chunks`. Neighbouring fields of fixed size are packed by one call: they wait
+The function appends to `out`, the last of `chunks`. Adjacent fields of fixed size are packed by one call: they wait
 in `_fixed` until something of variable size follows. Pieces of records go into `chunks` as they are, and a new `out`
-begins behind them.
+begins after them.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,7 +33,7 @@ Encoder = Callable[[Struct, list[bytearray | bytes | memoryview]], None]
 
 
 def compile_encoder(struct: type[Struct], version: int, is_flexible: bool) -> Encoder:
-    """A function that writes a struct in this version."""
+    """Return a function that writes a struct in this version."""
     source = _Encoding(version, is_flexible)
     source.line("out = chunks[-1]")
     source.put_struct(fields_of(struct), "value")
@@ -50,7 +50,7 @@ class _Encoding(Source):
         self._out = "out"
 
     def pack(self) -> None:
-        """Write the fixed fields that wait."""
+        """Write the pending fixed-size fields."""
         if self._fixed:
             layout = Layout(">" + "".join(code for code, _ in self._fixed))
             values = ", ".join(value for _, value in self._fixed if value)
@@ -92,7 +92,7 @@ class _Encoding(Source):
         self.line(f"{self._out} += {text}")
 
     def _put_length(self, value: str, is_nullable: bool, measure: str = "len") -> str:
-        """Write the length of a value; the name of the value, or of an empty one in the place of null."""
+        """Write the length of a value; return the name of the value, or of an empty one that stands in for null."""
         content, length = self._measure(value, is_nullable, "{0}", measure)
         self._put_measured(length, self.is_flexible, "i")
         return content
@@ -117,7 +117,7 @@ class _Encoding(Source):
             self.pack()
 
     def _put_chunks(self, value: str, is_nullable: bool) -> None:
-        assert self._out == "out", "records never stand in a tagged field"
+        assert self._out == "out", "records never appear in a tagged field"
         content = self._put_length(value, is_nullable, self.constant(lambda pieces: sum(map(len, pieces))))
         with self.block(f"if {content}:"):
             self.line(f"chunks += {content}; out = bytearray(); chunks.append(out)")

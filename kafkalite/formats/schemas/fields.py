@@ -5,11 +5,11 @@
         current_leader_epoch: Int32 = field("9+", default=-1)
         high_watermark: Int64 = field("18+", tag=1, default=2**63 - 1)
 
-The fields stand in the order of the wire. The annotation is the type; `| None` allows null. `field` says which versions
+The fields are in wire order. The annotation is the type; `| None` allows null. `field` says which versions
 have the field, in Kafka's notation: "9+", "0-12" or "4". In the other versions its value is the default. With a `tag`
-it is a tagged field, which is written only when it is not at its default. What is not said applies to all versions.
+it is a tagged field, which is written only when it is not at its default. By default, a field applies to all versions.
 
-An instance takes its fields by keyword. A field without a default has to be given. A subclass is a table of its own,
+An instance takes its fields by keyword. A field without a default is required. A subclass is a table of its own,
 without the fields that it inherits: records of the internal logs inherit those of their key.
 """
 
@@ -36,7 +36,7 @@ class Fixed(NamedTuple):
 
     @property
     def is_number(self) -> bool:
-        """Whether it is one; the only other value of fixed size is a UUID."""
+        """Whether it is a number; the only other fixed-size value is a UUID."""
         return len(self.code) == 1
 
 
@@ -90,7 +90,7 @@ RecordChunks = Annotated[Sequence[bytes | memoryview], Chunks()]
 
 
 class Versions(NamedTuple):
-    """What `field` says."""
+    """The arguments of `field`."""
 
     versions: range
     default: Any
@@ -104,7 +104,7 @@ def field(versions: str = "0+", *, default: Any = MISSING, tag: int | None = Non
 
 
 def versions_of(text: str) -> range:
-    """The versions that "9+", "0-12" or "4" mean."""
+    """Return the versions that "9+", "0-12" or "4" mean."""
     first, dash, last = text.removesuffix("+").partition("-")
     return range(int(first), (NEWEST if text.endswith("+") else int(last if dash else first)) + 1)
 
@@ -115,7 +115,7 @@ _versions: dict[type, dict[str, Versions]] = {}
 
 @dataclass_transform(kw_only_default=True, field_specifiers=(field,))
 class Struct:
-    """A message of Kafka's, or a part of one."""
+    """A Kafka message, or a part of one."""
 
     def __init_subclass__(cls) -> None:
         declared = _versions[cls] = {}
@@ -129,7 +129,7 @@ class Struct:
                     setattr(cls, name, value.default)
 
     def __init__(self, **values: Any) -> None:
-        """Compile the constructor of this class, which takes its place, and call it."""
+        """Compile the constructor of this class, which replaces this one, and call it."""
         cls, source, parameters = type(self), Source(), []
         for name in _names(cls):
             default = getattr(cls, name, MISSING)
@@ -173,7 +173,7 @@ _FIELDS: Final[dict[type[Struct], tuple[Field, ...]]] = {}
 
 
 def fields_of(struct: type[Struct]) -> tuple[Field, ...]:
-    """The fields of a struct, in the order of the wire."""
+    """Return the fields of a struct, in wire order."""
     fields = _FIELDS.get(struct)
     if fields is None:
         hints = get_annotations(struct).items()
@@ -203,5 +203,5 @@ def _type_of(hint: Any) -> Type:
         return Array(_type_of(arguments[0]))
     if origin is Mapping:
         return Table(_type_of(arguments[0]), _type_of(arguments[1]))
-    assert isinstance(hint, type) and issubclass(hint, Struct), f"{hint} is no type of Kafka's"  # noqa: PT018
+    assert isinstance(hint, type) and issubclass(hint, Struct), f"{hint} is not a Kafka type"  # noqa: PT018
     return hint

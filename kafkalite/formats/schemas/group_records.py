@@ -1,4 +1,4 @@
-"""The records of `__consumer_offsets` that say what a group is: epoch, members, who is to have what, who has it.
+"""The records of `__consumer_offsets` that describe a group: its epoch, members and assignments.
 
 Kinds 2 to 16 of the table in `internal_records`, which reads them. Consumer groups are KIP-848's, share groups are
 KIP-932's. One group is several records, each with one concern, so that a change writes only what it changes:
@@ -6,8 +6,8 @@ KIP-932's. One group is several records, each with one concern, so that a change
     metadata                    the group's epoch: raised with every change
     member metadata             a member and its subscription
     target assignment metadata  the epoch for which the target was computed
-    target assignment member    what a member is to have in the end
-    current member assignment   what it has now, and at which epoch
+    target assignment member    the partitions that a member should eventually own
+    current member assignment   the partitions that it owns now, and at which epoch
 
 Topics in assignments are Kafka's topic ids of 16 bytes; `groups/group_log.py` translates them to log ids. Partition
 numbers keep their order, and so do topics: to get equal bytes for equal groups, sort them.
@@ -84,7 +84,7 @@ class TopicMetadata(Struct):
 
 
 class ConsumerGroupPartitionMetadata(GroupKey):
-    """The topics of a group, as Kafka kept them before 4.1 put `metadata_hash` in their place."""
+    """The topics of a group, as Kafka kept them before 4.1 replaced them with `metadata_hash`."""
 
     KIND = 4
     topics: Sequence[TopicMetadata]
@@ -98,7 +98,7 @@ class ClassicProtocol(Struct):
 
 
 class ClassicMemberMetadata(Struct):
-    """What is known of a member of a consumer group that speaks the classic protocol."""
+    """The metadata of a member of a consumer group that speaks the classic protocol."""
 
     session_timeout_ms: Int32
     supported_protocols: Sequence[ClassicProtocol]
@@ -128,14 +128,14 @@ class ConsumerGroupTargetAssignmentMetadata(GroupKey):
 
 
 class ConsumerGroupTargetAssignmentMember(MemberKey):
-    """What a member is to have in the end."""
+    """The partitions that a member should eventually own."""
 
     KIND = 7
     topic_partitions: Assignment
 
 
 class ConsumerGroupCurrentMemberAssignment(MemberKey):
-    """What a member has now. States: 0 stable, 1 unrevoked partitions, 2 unreleased partitions, 127 unknown."""
+    """A member's current assignment. States: 0 stable, 1 unrevoked partitions, 2 unreleased partitions, 127 unknown."""
 
     KIND = 8
     member_epoch: Int32
@@ -153,7 +153,7 @@ class RegularExpressionKey(Record):
 
 
 class ConsumerGroupRegularExpression(RegularExpressionKey):
-    """The topics that a subscribed pattern meant, resolved against this version of the catalogue at this time."""
+    """The topics that a subscribed pattern matched, resolved against this version of the catalog at this time."""
 
     KIND = 16
     topics: Sequence[String]
@@ -191,14 +191,14 @@ class ShareGroupTargetAssignmentMetadata(GroupKey):
 
 
 class ShareGroupTargetAssignmentMember(MemberKey):
-    """What a member of a share group is to read."""
+    """The target assignment of a share group member."""
 
     KIND = 13
     topic_partitions: Assignment
 
 
 class ShareGroupCurrentMemberAssignment(MemberKey):
-    """What a member of a share group reads; states as of a consumer group's member."""
+    """The current assignment of a share group member; the states are those of a consumer group member."""
 
     KIND = 14
     member_epoch: Int32

@@ -1,24 +1,23 @@
 """The records of the internal logs in Kafka's own schemas: offsets, groups, transactions, share groups.
 
 Each class is one kind of record, see `record`. Its bytes are as Apache Kafka 4.3 writes them, so that its tools can
-read a copy of these logs; tests hold the bytes against Kafka's own. A null value removes what the key names, here as
-there.
+read a copy of these logs; tests compare the bytes with Kafka's own. A null value removes what the key names, as in
+Kafka.
 
     log                        kinds
     1 __consumer_offsets       0, 1 offsets here, the others in `group_records`:
                                2 classic groups   3 to 8, 16 consumer groups   10 to 15 share groups
     2 __transaction_state      0 transactions
-    3 __share_group_state      0, 1 how far a share group is in a partition
+    3 __share_group_state      0, 1 a share group's progress in a partition
 
-A key starts with the group, so `group_prefix` gives the range in which all records of one kind and group stand.
+A key starts with the group, so `group_prefix` gives the range of all records of one kind and group.
 
-`decode` meets three sorts of bytes: a record that is known; a kind or a version that is not, which is kept as it is
-(`Unknown`), since a newer kafkalite or a Kafka may have written it; and damage, a `CorruptRecordError`. Unknown tagged
-fields are passed over, as Kafka does: among them `AssignmentEpochs`, which fences commits and is not needed where an
+`decode` distinguishes three cases: a record that is known; a kind or a version that is not, which is kept as it is
+(`Unknown`), since a newer kafkalite or Kafka may have written it; and damage, a `CorruptRecordError`. Unknown tagged
+fields are skipped, as Kafka does: among them `AssignmentEpochs`, which fences commits and is not needed where an
 owner is looked up in the same transaction.
 
-Commits of offsets are hot, so those have an encoder of their own, `OffsetCommits`, beside the schema that says what
-it has to give.
+Offset commits are on the hot path, so they have a dedicated encoder, `OffsetCommits`, which must match the schema.
 """
 
 from collections.abc import Mapping, Sequence
@@ -53,11 +52,11 @@ from kafkalite.formats.schemas.record import (
 from kafkalite.model import INTERNAL_TOPICS
 
 MAX_KEY_SIZE: Final = 509
-"""Bytes of a key: with two before it, it is a key of the index, which holds 511."""
+"""Maximum size of a key: with a two-byte prefix it becomes an index key, which is limited to 511 bytes."""
 MAX_GROUP_ID_SIZE: Final = 249
-"""Bytes of UTF-8: two lengths, a topic's name of 249 and a partition fit a key beside it."""
+"""Maximum size in UTF-8, so that a key also has room for two lengths, a 249-byte topic name and a partition."""
 MAX_MEMBER_ID_SIZE: Final = MAX_KEY_SIZE - 2 - 2 - MAX_GROUP_ID_SIZE - 2
-"""Bytes of UTF-8 that fit a key beside any group id: of a member id, or of a subscribed regular expression."""
+"""Maximum size in UTF-8 of a member id or a subscribed regular expression, so that it fits a key with any group id."""
 
 NO_TIMESTAMP: Final = -1
 NO_EPOCH: Final = -1
@@ -66,7 +65,7 @@ NO_TOPIC_ID: Final = NO_UUID
 
 
 class Unknown(NamedTuple):
-    """A record of a kind or a version that is not known here, as it is."""
+    """A record of an unknown kind or version, kept unchanged."""
 
     log_id: int
     key: bytes
@@ -74,9 +73,9 @@ class Unknown(NamedTuple):
 
 
 def decode(log_id: int, key: bytes, value: bytes) -> Record | Unknown:
-    """The record that a key and a value (not null) of an internal log are.
+    """Decode the key and (non-null) value of an internal log's record.
 
-    Raises `CorruptRecordError` naming it if they are of a known kind and version, and do not read as such.
+    Raises `CorruptRecordError` if the kind and version are known but the bytes are malformed.
     """
     assert CONSUMER_OFFSETS <= log_id <= SHARE_GROUP_STATE, f"log {log_id} does not hold such records"
     try:
@@ -95,7 +94,7 @@ def decode(log_id: int, key: bytes, value: bytes) -> Record | Unknown:
 
 
 def group_prefix(kind: type[Record], group_id: str) -> bytes:
-    """What the keys of all records of this kind and group begin with, and no others."""
+    """Return the key prefix that selects exactly the records of this kind and group."""
     return NUMBER.pack(kind.KIND) + b"".join(encode(GroupKey(group_id=group_id), 0, is_flexible=False))
 
 
@@ -114,7 +113,7 @@ def check_transactional_id(name: object) -> None:
 def check_group_id(name: str) -> None:
     """Raise `InvalidGroupIdError` unless `name` can name a group: 1 to 249 bytes of UTF-8, none of them NUL."""
     if not isinstance(name, str):
-        raise InvalidGroupIdError(f"the group id {name!r} is not valid: give a str")
+        raise InvalidGroupIdError(f"the group id {name!r} is not valid: pass a str")
     try:
         size = len(name.encode())
     except UnicodeEncodeError as error:
@@ -161,7 +160,7 @@ class OffsetKey(Record):
 class OffsetCommit(OffsetKey):
     """The offset of the next record that a group has to process in a partition.
 
-    `expire_timestamp_ms` is of clients of old that asked for a retention of their own; a record that has one is
+    `expire_timestamp_ms` comes from old clients that requested their own retention; a record that has one is
     written in version 1, the only one with that field, as Kafka does: without leader epoch and topic id.
     """
 
@@ -176,13 +175,13 @@ class OffsetCommit(OffsetKey):
     topic_id: Uuid = field("4+", tag=0, default=NO_TOPIC_ID)
 
     def value(self, version: int | None = None) -> bytes:
-        """The record's value, in version 4 or 1 if none is given."""
+        """Return the record's value, in version 4 or 1 if none is given."""
         newest = 4 if self.expire_timestamp_ms == NO_TIMESTAMP else 1
         return super().value(newest if version is None else version)
 
 
 class OffsetCommits:
-    """Writes and reads commits of one group: values of version 4, and keys, which begin alike for a topic."""
+    """Writes and reads commits of one group: values of version 4, and keys, which share a prefix per topic."""
 
     PARTITION: ClassVar = Layout(">i")
     """The last field of a key."""
@@ -198,7 +197,7 @@ class OffsetCommits:
         self._prefixes: dict[str, bytes] = {}
 
     def key(self, topic: str, partition: int) -> bytes:
-        """The key of a partition; raises `ConfigError` for a topic that is none."""
+        """Return the key of a partition; raises `ConfigError` for an invalid topic name."""
         prefix = self._prefixes.get(topic)
         if prefix is None:
             key = OffsetCommit.key_of(group_id=self._group_id, topic=topic, partition=0)
@@ -206,7 +205,7 @@ class OffsetCommits:
         return prefix + self.PARTITION.pack(partition)
 
     def offset(self, key: bytes, value: bytes) -> tuple[int, bytes] | None:
-        """The offset and the topic id of a commit; None when a newer version wrote it."""
+        """Return the offset and the topic id of a commit; None when a newer version wrote it."""
         if len(value) == self.WITH_TOPIC_ID.size:
             version, offset, _, size, _, *tagged, topic_id = self.WITH_TOPIC_ID.unpack(value)
             if (version, size, tagged) == (4, 1, [1, 0, UUID_SIZE]):
@@ -222,7 +221,7 @@ class OffsetCommits:
         leader_epoch: int = NO_EPOCH,
         topic_id: bytes = NO_TOPIC_ID,
     ) -> bytes:
-        """The value of a commit; raises `ConfigError` for metadata that no record can hold."""
+        """Return the value of a commit; raises `ConfigError` for metadata that no record can hold."""
         assert len(topic_id) == UUID_SIZE, "a topic id has 16 bytes"
         if metadata:
             return OffsetCommit(
@@ -261,14 +260,14 @@ class TransactionOffset(Struct):
 
 
 class TransactionLog(TransactionKey):
-    """Where a transactional id stands; `partitions` by topic name, None as Kafka writes it for none.
+    """The state of a transactional id; `partitions` by topic name, None as Kafka writes it for none.
 
     States: 0 empty, 1 ongoing, 2 prepare commit, 3 prepare abort, 4 complete commit, 5 complete abort, 6 dead,
     7 prepare epoch fence.
 
-    The tags from 100 on are ours, and Kafka ignores them: where the transaction may begin in each of the partitions,
-    in their order; its groups and their offsets, which Kafka writes elsewhere; whether its producer got the present
-    epoch for the one before.
+    The tags from 100 on are ours, and Kafka ignores them: where the transaction may begin in each of the partitions, in
+    their order; its groups and their offsets, which Kafka writes elsewhere; whether its producer received the current
+    epoch in exchange for the previous one.
     """
 
     LOG_ID = TRANSACTION_STATE
@@ -296,7 +295,7 @@ class TransactionLog(TransactionKey):
 
 
 class StateBatch(Struct):
-    """Records `first_offset` to `last_offset` (both included), delivered so often.
+    """Records `first_offset` to `last_offset` (both included), with their delivery count.
 
     Delivery states: 0 available, 2 acknowledged, 4 archived.
     """
@@ -308,7 +307,7 @@ class StateBatch(Struct):
 
 
 class ShareSnapshot(ShareStateKey):
-    """How far a share group is in a partition, complete; `delivery_complete_count` of -1 is not known."""
+    """A share group's complete state in a partition; a `delivery_complete_count` of -1 means unknown."""
 
     LOG_ID = SHARE_GROUP_STATE
     KIND = 0
@@ -323,7 +322,7 @@ class ShareSnapshot(ShareStateKey):
 
 
 class ShareUpdate(ShareStateKey):
-    """What changed since the snapshot of `snapshot_epoch`; a `start_offset` of -1 did not."""
+    """The changes since the snapshot of `snapshot_epoch`; a `start_offset` of -1 means unchanged."""
 
     LOG_ID = SHARE_GROUP_STATE
     KIND = 1
@@ -335,7 +334,7 @@ class ShareUpdate(ShareStateKey):
 
 
 LEGACY_OFFSET_COMMIT: Final = 0
-"""The kind of offset commits of before Kafka 0.9.0, whose keys and values read as those of version 0 do."""
+"""The kind of offset commits from before Kafka 0.9.0, whose keys and values read as those of version 0 do."""
 
 KINDS: Final[tuple[type[Record], ...]] = (
     OffsetCommit,
@@ -349,4 +348,4 @@ RECORDS: Final[Mapping[tuple[int, int], type[Record]]] = {
     (CONSUMER_OFFSETS, LEGACY_OFFSET_COMMIT): OffsetCommit,
     **{(kind.LOG_ID, kind.KIND): kind for kind in KINDS},
 }
-"""Which record it is, by log id and what the key begins with."""
+"""The record classes, by log id and key prefix."""

@@ -1,4 +1,4 @@
-"""Where a partition's leader is: what responses add for a client that asked another broker (KIP-951)."""
+"""The partition leader's location, which responses include for a client that contacted the wrong broker (KIP-951)."""
 
 from kafkalite.formats.schemas.fields import Int32, String, Struct
 

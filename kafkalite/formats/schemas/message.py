@@ -11,7 +11,7 @@ Numbers are big-endian. A version is fixed or flexible (KIP-482), which decides 
     struct that may be null     i8 before it: -1 or 1     the same
     tagged fields               none                      varint count, then varint tag, varint size, field: each
 
-A varint is unsigned, seven bits a byte, the lowest first. A reader that does not know a tagged field passes over it by
+A varint is unsigned, seven bits a byte, the lowest first. A reader that does not know a tagged field skips it by
 its size: that is how Kafka extends messages.
 """
 
@@ -31,7 +31,7 @@ _DECODERS: Final[dict[tuple[type[Struct], int, bool], Decoder]] = {}
 
 
 def encode(message: Struct, version: int, *, is_flexible: bool, table: type[Struct] | None = None) -> list[Chunk]:
-    """A message as chunks: pieces of records as they were given, all else in `bytearray`s between them.
+    """Return a message as chunks: pieces of records as they were given, all else in `bytearray`s between them.
 
     With a `table`, a class that the message inherits from, the fields of that one are written. Raises `ConfigError`
     for a text that no message can hold; any other value outside its type is an `AssertionError`.
@@ -45,14 +45,14 @@ def encode(message: Struct, version: int, *, is_flexible: bool, table: type[Stru
         encoder(message, chunks)
     except UnicodeEncodeError as error:
         text = error.object[:80]
-        raise ConfigError(f"the text {text!r} has half of a surrogate pair: give text that is Unicode") from error
+        raise ConfigError(f"the text {text!r} has half of a surrogate pair: pass valid Unicode") from error
     except (struct.error, AttributeError, TypeError) as error:
         raise AssertionError(f"{type(message).__name__} {version} cannot hold a value: {error}") from error
     return chunks
 
 
 def decode(kind: type[S], raw: bytes | memoryview, at: int, version: int, *, is_flexible: bool) -> tuple[S, int]:
-    """The message that begins `at` this position, and the position behind it; `ValueError` for other bytes."""
+    """Return the message that begins `at` this position, and the position after it; `ValueError` for other bytes."""
     message = object.__new__(kind)
     return message, fill_counting(message, (kind, version, is_flexible), raw, at, MAX_ITEMS)[0]
 
@@ -60,14 +60,14 @@ def decode(kind: type[S], raw: bytes | memoryview, at: int, version: int, *, is_
 def fill(
     message: Struct, table: type[Struct], raw: bytes | memoryview, at: int, version: int, *, is_flexible: bool
 ) -> int:
-    """Read the fields of one table into a message, and return the position behind them; as `decode`."""
+    """Read the fields of one table into a message, and return the position after them; as `decode`."""
     return fill_counting(message, (table, version, is_flexible), raw, at, MAX_ITEMS)[0]
 
 
 def fill_counting(
     message: Struct, form: tuple[type[Struct], int, bool], raw: bytes | memoryview, at: int, max_items: int
 ) -> tuple[int, int]:
-    """As `fill`, for at most `max_items` array items and tagged fields. Returns the end position and their number.
+    """Like `fill`, for at most `max_items` array items and tagged fields. Returns the end position and their number.
 
     `form` is the table, the version, and whether that version is flexible.
     """

@@ -1,4 +1,4 @@
-"""What all records of the internal logs have: a key with its kind, and a value with its version.
+"""The layout of all internal log records: a key with its kind, and a value with its version.
 
     key      int16 kind     the key's fields, in the fixed form
     value    int16 version  the value's fields, in the form of that version
@@ -32,41 +32,41 @@ class Record(Struct):
 
     @classmethod
     def key_of(cls, **fields: Any) -> bytes:
-        """The key of a record of this kind with these fields."""
+        """Return the key of a record of this kind with these fields."""
         return NUMBER.pack(cls.KIND) + b"".join(encode(cls.key_table()(**fields), 0, is_flexible=False))
 
     @classmethod
     def key_table(cls) -> type[Struct]:
-        """The class that has the fields of the key."""
+        """Return the class that has the fields of the key."""
         table = cls.__mro__[1]
         assert issubclass(table, Struct)
         return table
 
     def key(self) -> bytes:
-        """The record's key; raises `ConfigError` for a text that no key can hold."""
+        """Return the record's key; raises `ConfigError` for a text that no key can hold."""
         return NUMBER.pack(self.KIND) + b"".join(encode(self, 0, is_flexible=False, table=self.key_table()))
 
     def value(self, version: int | None = None) -> bytes:
-        """The record's value, without what this version does not have; raises `ConfigError` as `key` does."""
+        """Return the record's value, without what this version does not have; raises `ConfigError` as `key` does."""
         version = self.NEWEST if version is None else version
         return NUMBER.pack(version) + b"".join(encode(self, version, is_flexible=version >= self.FLEXIBLE))
 
 
 class GroupKey(Record):
-    """The key of what a group has once."""
+    """The key of a per-group record."""
 
     group_id: String
 
 
 class MemberKey(Record):
-    """The key of what each member has."""
+    """The key of a per-member record."""
 
     group_id: String
     member_id: String
 
 
 class ShareStateKey(Record):
-    """The key of what a share group has for each partition."""
+    """The key of a share group's per-partition record."""
 
     group_id: String
     topic_id: Uuid

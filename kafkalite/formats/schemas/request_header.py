@@ -1,4 +1,4 @@
-"""The header of a request. It says how the rest is to be read, so it is read first."""
+"""The header of a request. It determines how to decode the rest, so it is read first."""
 
 from struct import Struct as Layout
 from typing import Final
@@ -14,7 +14,7 @@ MAX_TAGGED_FIELDS: Final = 100
 
 
 class RequestHeader(Struct):
-    """What a request begins with."""
+    """The header of a request."""
 
     api_key: Int16
     api_version: Int16
@@ -23,10 +23,10 @@ class RequestHeader(Struct):
 
 
 def decode_header(frame: bytes | memoryview) -> tuple[RequestHeader, int]:
-    """The header of a request (without the size in front), and the position of the body.
+    """Return the header of a request (without the size in front), and the position of the body.
 
-    An API or a version that is not in `APIS` is for the caller to refuse: the header says which request to answer.
-    Raises `InvalidRequestError` for bytes that are no header.
+    An API or a version that is not in `APIS` must be rejected by the caller: the header says which request to answer.
+    Raises `InvalidRequestError` for bytes that are not a valid header.
     """
     key, version = KEY_AND_VERSION.unpack_from(frame) if len(frame) >= KEY_AND_VERSION.size else (-1, 0)
     is_flexible = key in APIS and version >= APIS[key].flexible

@@ -27,18 +27,18 @@ class Source:
         self._depth -= 1
 
     def name(self) -> str:
-        """A new variable."""
+        """Return a new variable."""
         self._names += 1
         return f"v{self._names}"
 
     def constant(self, value: Any) -> str:
-        """A name for an object."""
+        """Return a name for an object."""
         name = f"c{len(self._constants)}"
         self._constants[name] = value
         return name
 
     def function(self, head: str, title: str) -> Callable[..., Any]:
-        """The function, compiled; `title` stands in tracebacks."""
+        """Return the function, compiled; `title` stands in tracebacks."""
         source = "\n".join([f"def {head}:", *self._lines])
         exec(compile(source, f"<{title}>", "exec"), self._constants)  # noqa: S102 (made of our own tables)
         function: Callable[..., Any] = self._constants[head.partition("(")[0]]

@@ -1,10 +1,11 @@
-"""Types to bytes and back: what `key=` and `value=` of a topic may be.
+"""Serdes: the types that a topic's `key=` and `value=` accept, and their conversion to and from bytes.
 
-base.py    `Serde` (users may write one), `BatchSerde` (what the engine calls), the errors of serdes plain.py   bytes,
-str, int typed.py   JSON and MessagePack by msgspec, imported when first used spec.py    `resolve`: turns what the user
-gives into a serde; optional values; wraps a user's serde
+- `base`: `Serde` (implemented by users), `BatchSerde` (called by the engine), and the shared errors.
+- `plain`: bytes, str and int.
+- `typed`: JSON and MessagePack through msgspec, which is imported on first use.
+- `spec`: `resolve`, which turns the user's argument into a serde; optional values; the wrapper for custom serdes.
 
-Importing this does not import msgspec.
+Importing this package does not import msgspec.
 """
 
 from kafkalite.formats.serde.base import BatchSerde, Serde

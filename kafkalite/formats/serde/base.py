@@ -5,9 +5,9 @@ A serde turns a key or value into the bytes of a record and back. Users write a 
 conversion.
 
 Invariants:
-- `None` is Kafka's null on both sides. A serde without null refuses `None` and refuses a null.
+- `None` is Kafka's null on both sides. A serde without null rejects both.
 - The batch functions return what the single ones return for each element. If an element fails, they raise its error and
-  return nothing. The caller finds the element by trying one after another.
+  return nothing. The caller finds the element by trying them one at a time.
 - Every failure is a `SerializationError` or a `DeserializationError`, with the cause chained.
 - Serdes are immutable, compare equal when made from the same spec, and can be pickled (stores are, for `spawn`).
 """
@@ -31,7 +31,7 @@ class Made:
 
     def __setattr__(self, name: str, value: object) -> None:
         if hasattr(self, name):
-            raise AttributeError(f"{name}={value!r} cannot be set: {self!r} is immutable, make another serde")
+            raise AttributeError(f"{name}={value!r} cannot be set: {self!r} is immutable, create another serde")
         object.__setattr__(self, name, value)
 
     def __eq__(self, other: object) -> bool:
@@ -45,17 +45,32 @@ class Made:
 
 
 class Serde(Protocol[T]):
-    """Turns a `T` into a record's bytes and back; `None` in place of bytes is Kafka's null.
+    """A serializer and deserializer for the keys or values of a topic, like Kafka's `Serde`.
 
-    Any object with these two methods can be given as `key=` or `value=`. Its exceptions reach the caller as
-    `SerializationError` or `DeserializationError`. To reach spawned processes, it must be picklable.
+    Any object with these two methods can be passed as `key=` or `value=`. `None` instead of bytes is Kafka's null. The
+    serde's exceptions reach the caller as `SerializationError` or `DeserializationError`. It must be picklable to be
+    used in spawned processes.
     """
 
     def serialize(self, value: T, /) -> bytes | None:
-        """Return the bytes of `value`, or `None` for Kafka's null."""
+        """Serialize a key or value.
+
+        Args:
+            value: The object to serialize.
+
+        Returns:
+            Its bytes, or `None` for Kafka's null.
+        """
 
     def deserialize(self, data: bytes | None, /) -> T:
-        """Return the value of `data`; `None` is Kafka's null."""
+        """Deserialize a key or value.
+
+        Args:
+            data: The stored bytes, or `None` for Kafka's null.
+
+        Returns:
+            The deserialized object.
+        """
 
 
 class BatchSerde(Serde[T], Protocol[T]):
@@ -103,11 +118,11 @@ def wrong_type(value: object, wanted: str, fix: str = "") -> SerializationError:
     """Create the error for a value of the wrong type."""
     if value is None:
         return SerializationError(
-            f"cannot send None: it is Kafka's null, and {wanted} carries none. "
-            f"Use kafkalite.optional({wanted}) for a topic with nulls (tombstones)."
+            f"cannot send None: it is Kafka's null, and {wanted} does not allow nulls. Use "
+            f"kafkalite.optional({wanted}) for a topic with nulls (tombstones)."
         )
     name = type(value).__qualname__
-    return SerializationError(f"cannot send {name} {brief(value)}: {wanted} is wanted.{fix and ' ' + fix}")
+    return SerializationError(f"cannot send {name} {brief(value)}: {wanted} is expected.{fix and ' ' + fix}")
 
 
 def failed_write(value: object, wanted: str, cause: BaseException | str) -> SerializationError:

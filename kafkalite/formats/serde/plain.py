@@ -1,13 +1,13 @@
 """The serdes that need no library: bytes, str, int.
 
     bytes   the bytes themselves; the default serde also carries null
-    str     UTF-8, as Kafka's StringSerializer
-    int     8 bytes, big-endian, signed, as Kafka's LongSerializer: -2**63 to 2**63 - 1
+    str     UTF-8, like Kafka's StringSerializer
+    int     8 bytes, big-endian, signed, like Kafka's LongSerializer: -2**63 to 2**63 - 1
 
 There is no serde for the 4 bytes of Kafka's IntegerSerializer: Python has one type of int, and ids and amounts exceed
-2**31. A bool is refused, because it would be read back as an int.
+2**31. A bool is rejected, because it would be read back as an int.
 
-The batch functions pass a C function to `map`. If that fails, they convert one value after another, which raises the
+The batch functions pass a C function to `map`. If that fails, they convert the values one at a time, which raises the
 error with its reason. `set(map(type, values))` is the cheapest check of all types in a batch.
 """
 
@@ -50,7 +50,7 @@ class BytesSerde(Made, Generic[B]):
             raise failed_write(value, "bytes", error) from error
 
     def deserialize(self, data: bytes | None, /) -> B:
-        """Return `data`; raises `DeserializationError` for a null that is not carried."""
+        """Return `data`; raises `DeserializationError` for a null, unless nulls are allowed."""
         if data is None and not self.is_identity:
             raise failed_read(None, "bytes", "")
         return data  # type: ignore[return-value]  # B is `bytes | None` where null is carried
@@ -70,8 +70,8 @@ class BytesSerde(Made, Generic[B]):
 
 def _bytes_fix(value: object) -> str:
     if isinstance(value, str):
-        return "Encode it, or give the topic the type: key=str or value=str."
-    return "Give the topic a type (key= or value=): str, int, a dataclass, kafkalite.JSON, kafkalite.MSGPACK."
+        return "Encode it, or declare the topic's type: key=str or value=str."
+    return "Declare the topic's type (key= or value=): str, int, a dataclass, kafkalite.JSON, kafkalite.MSGPACK."
 
 
 class StrSerde(Made):
@@ -146,7 +146,7 @@ class IntSerde(Made):
 
     def serialize_many(self, values: Sequence[int], /) -> list[bytes | None]:
         """Pack each value."""
-        if set(map(type, values)) <= _INT:  # struct would take a bool
+        if set(map(type, values)) <= _INT:  # struct would accept a bool
             try:
                 return list(map(_LONG.pack, values))
             except struct.error:

@@ -1,4 +1,4 @@
-"""Turns what a user gives as `key=` or `value=` into the serde that the engine calls.
+"""Turns what a user passes as `key=` or `value=` into the serde that the engine calls.
 
     nothing                              bytes and null as they are
     bytes, str, int                      plain.py
@@ -6,7 +6,7 @@
     JSON, MSGPACK, json(…), optional(…)  themselves
     any object with the two methods      a CustomSerde around it
 
-Everything else raises `ConfigError`, which says what to write instead. A `BatchSerde` is recognised by its methods, so
+Everything else raises `ConfigError`, which says what to use instead. A `BatchSerde` is recognized by its methods, so
 serdes of other modules (Avro, Protobuf) need no entry here.
 """
 
@@ -26,9 +26,8 @@ _BYTES: BytesSerde[bytes] = BytesSerde(is_identity=False)
 _PLAIN: dict[type, BatchSerde[Any]] = {bytes: _BYTES, str: StrSerde(), int: IntSerde()}
 _SINGLE = ("serialize", "deserialize")
 _USABLE = (
-    "valid are bytes, str, int, a dataclass, a msgspec.Struct, a TypedDict, kafkalite.JSON, "
-    "kafkalite.MSGPACK, kafkalite.json(type), kafkalite.optional(type), "
-    "or an object with serialize() and deserialize()."
+    "valid types are bytes, str, int, a dataclass, a msgspec.Struct, a TypedDict, kafkalite.JSON, kafkalite.MSGPACK, "
+    "kafkalite.json(type), kafkalite.optional(type), or an object with serialize() and deserialize()."
 )
 
 
@@ -37,9 +36,9 @@ def resolve(spec: None, /) -> BatchSerde[bytes | None]: ...
 @overload
 def resolve(spec: type[T] | Serde[T], /) -> BatchSerde[T]: ...
 def resolve(spec: Any, /) -> BatchSerde[Any]:
-    """Return the serde for a topic's `value=`; `None` (nothing given) means bytes and null.
+    """Return the serde for a topic's `value=`; `None` (the default) means bytes and null.
 
-    Raises `ConfigError` for anything but a supported type or a serde, and says what to write instead.
+    Raises `ConfigError` for anything but a supported type or a serde, and says what to use instead.
     """
     if spec is None:
         return _DEFAULT
@@ -68,9 +67,16 @@ def resolve_key(spec: type[T] | Serde[T] | None, /) -> BatchSerde[Any]:
 
 
 def optional(inner: type[T] | Serde[T], /) -> Serde[T | None]:
-    """Create a serde for `inner`'s values and for Kafka's null, which is `None`.
+    """Create a serde that also accepts `None`, which is stored as Kafka's null (a tombstone, if it is the value).
 
-    Raises `ConfigError` as `resolve` does.
+    Args:
+        inner: The type or serde of all other values: anything that `key=` and `value=` accept.
+
+    Returns:
+        A serde to pass as `key=` or `value=`.
+
+    Raises:
+        ConfigError: `inner` is neither a supported type nor a serde.
     """
     serde: Any = resolve(inner)
     if isinstance(serde, BytesSerde):
@@ -155,8 +161,8 @@ class CustomSerde(Made, Generic[T]):
         except Exception as error:
             if data is None:
                 raise DeserializationError(
-                    f"{self._name}.deserialize cannot read a null: {error} ({type(error).__name__}). "
-                    "Let it take None, or put kafkalite.optional() around it."
+                    f"{self._name}.deserialize cannot read a null: {error} ({type(error).__name__}). Make it accept "
+                    "None, or wrap it in kafkalite.optional()."
                 ) from error
             raise failed_read(data, self._name, error) from error
 
@@ -192,7 +198,7 @@ def _fix(spec: Any) -> str:
     if spec is json or spec is optional:
         return f"call it with a type: kafkalite.{spec.__name__}(Order)."
     if isinstance(spec, type) and _has(spec, *_SINGLE):
-        return f"give an instance: {spec.__name__}()."
+        return f"pass an instance: {spec.__name__}()."
     if get_origin(spec) in (Union, UnionType) and NoneType in get_args(spec):
         rest = [type_name(part) for part in get_args(spec) if part is not NoneType]
         inner = rest[0] if len(rest) == 1 else f"kafkalite.json({' | '.join(rest)})"

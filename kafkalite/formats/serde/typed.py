@@ -7,8 +7,8 @@ Guarantees of a write:
 - The value has the declared class: no `Placed` gets into a topic of `Order`s. Reading validates its fields.
 - A value of a subclass (also a bool for an int) is written only if the result can be read as the declared type. It is
   read as that type, without what the subclass adds.
-- JSON has no NaN and no infinity, so they are refused. msgspec would write null for them, which a reader could not tell
-  from None. MessagePack has them.
+- JSON has no NaN and no infinity, so they are rejected. msgspec would write null for them, which a reader could not
+  distinguish from None. MessagePack has them.
 - `None` alone is Kafka's null. It is never written as a JSON null, and a JSON null is never read as `None`.
 """
 
@@ -34,7 +34,7 @@ from typing import (
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde.base import Made, Serde, failed_read, failed_write, type_name, wrong_type
 
-if TYPE_CHECKING:  # checkers bring typing_extensions along
+if TYPE_CHECKING:  # type checkers bundle typing_extensions
     from typing_extensions import TypeForm
 
 T = TypeVar("T")
@@ -42,7 +42,7 @@ Format = Literal["json", "msgpack"]
 
 _NULL: frozenset[type] = frozenset((NoneType,))
 _NOT_JSON: frozenset[type] = frozenset((NoneType, bytes, bytearray, memoryview))
-_NO_BYTES = "JSON has no bytes: leave the type out to send them as they are, or use kafkalite.MSGPACK."
+_NO_BYTES = "JSON has no bytes: omit the type to send them as they are, or use kafkalite.MSGPACK."
 _NOT_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]", re.DOTALL)
 """A NaN or an infinity in MessagePack: the mark of a float64, then an exponent of ones."""
 
@@ -121,7 +121,9 @@ class TypedSerde(Made, Generic[T]):
         except Exception as error:  # __post_init__ may raise anything
             raise failed_read(data, self.name, error) from error
         if value is None:
-            raise failed_read(data, self.name, "its null is no value here; None is a record's null only")
+            raise failed_read(
+                data, self.name, "a JSON or MessagePack null is not a valid value; None represents only a null record"
+            )
         return value
 
     def serialize_many(self, values: Sequence[T], /) -> list[bytes | None]:
@@ -133,7 +135,7 @@ class TypedSerde(Made, Generic[T]):
                 datas = list(map(codec.encode, values))
                 if self.format == "json" and b"null" in b"".join(datas):
                     _refuse_nulls(values, datas)
-            except Exception:  # noqa: BLE001, S110  (one by one finds the value at fault, and raises its error)
+            except Exception:  # noqa: BLE001, S110  (one by one finds the invalid value, and raises its error)
                 pass
             else:
                 return typing.cast("list[bytes | None]", datas)
@@ -170,17 +172,24 @@ class TypedSerde(Made, Generic[T]):
             raise failed_write(
                 value,
                 self.name,
-                f"what is written of a {type(value).__name__} cannot be read as that: {error}",
+                f"a serialized {type(value).__name__} cannot be read back as that type: {error}",
             ) from error
 
 
 def json(tp: "TypeForm[T]", /) -> Serde[T]:
-    """Create a serde that writes JSON of any type that msgspec knows: `json(Placed | Paid)`, `json(list[int])`.
+    """Create a JSON serde for any type that msgspec supports, such as `json(Placed | Paid)` or `json(list[int])`.
 
-    Type checkers that know TypeForm (PEP 747), such as mypy and pyright, see the type: `Placed | Paid`.
+    Values are validated when they are read. Type checkers that support TypeForm (PEP 747), such as mypy and pyright,
+    infer the type.
 
-    Values are validated when they are read. Raises `ConfigError` for a type that msgspec does not know, and for one
-    that includes None: Kafka's null needs `kafkalite.optional`.
+    Args:
+        tp: The type of the keys or values.
+
+    Returns:
+        A serde to pass as `key=` or `value=`.
+
+    Raises:
+        ConfigError: msgspec does not support `tp`, or `tp` includes `None`. Use `kafkalite.optional` for nulls.
     """
     serde: TypedSerde[T] = TypedSerde(tp)
     if tp is not Any:
@@ -189,14 +198,17 @@ def json(tp: "TypeForm[T]", /) -> Serde[T]:
 
 
 JSON: Serde[Any] = TypedSerde(Any)
-"""JSON of any value that JSON has (dict, list, str, int, float, bool), or that msgspec turns into one."""
+"""A JSON serde without validation, for dict, list, str, int, float, bool, and anything that msgspec converts to them.
+"""
 
 MSGPACK: Serde[Any] = TypedSerde(Any, "msgpack")
-"""MessagePack of the same values, and of bytes, NaN, datetimes with a zone, and dicts with keys of any kind."""
+"""A MessagePack serde for the same values as `JSON`, plus bytes, NaN, timezone-aware datetimes and non-string dict
+keys.
+"""
 
 
 def is_typed_class(tp: Any) -> bool:
-    """Return whether `tp` itself may be given as `key=` or `value=`: a dataclass, a Struct, a TypedDict.
+    """Return whether `tp` itself may be passed as `key=` or `value=`: a dataclass, a Struct, a TypedDict.
 
     Looks for typical attributes of the three, so that neither msgspec nor dataclasses has to be imported.
     """
@@ -222,16 +234,16 @@ def _make_codec(serde: TypedSerde[Any]) -> Codec:
         is_foreign = _is_foreign(serde.tp)
     except Exception as error:  # a forward reference may fail in any way
         raise ConfigError(
-            f"{serde.name} cannot be a topic's type: {error} ({type(error).__name__}). "
-            "Name types that msgspec knows, at the top level of a module; the classes of a union derive from "
-            "msgspec.Struct with tag=True. Or give an object with serialize() and deserialize()."
+            f"{serde.name} cannot be a topic's type: {error} ({type(error).__name__}). Use types that msgspec "
+            "supports, defined at the top level of a module; the classes of a union must derive from msgspec.Struct "
+            "with tag=True. Or pass an object with serialize() and deserialize()."
         ) from error
     if classes is not None and NoneType in classes:
-        raise ConfigError(f"{serde.name} includes None: take it out, and put kafkalite.optional() around the rest.")
+        raise ConfigError(f"{serde.name} includes None: remove it, and wrap the rest in kafkalite.optional().")
     if is_foreign:
         raise ConfigError(
-            f"{serde.name} cannot be a topic's type: msgspec does not know {type_name(serde.tp)}. "
-            "Give a dataclass, or an object with serialize() and deserialize()."
+            f"{serde.name} cannot be a topic's type: msgspec does not support {type_name(serde.tp)}. Pass a "
+            "dataclass, or an object with serialize() and deserialize()."
         )
     return Codec(encoder.encode, decoder.decode, classes, _NOT_JSON if serde.format == "json" else _NULL)
 
@@ -296,18 +308,19 @@ def _refuse_nulls(values: Sequence[Any], datas: Sequence[bytes]) -> None:
             "JSON has no NaN and no infinity. Send None in a field that allows it, or use kafkalite.MSGPACK."
         )
     if b"null" in datas:
-        raise ValueError("its JSON is null, and a null is Kafka's: send None, with kafkalite.optional().")
+        raise ValueError("its JSON is null, which is reserved for Kafka's null: send None, with kafkalite.optional().")
 
 
 def _may_hold_not_finite(values: Sequence[Any]) -> bool:
-    """Search the values' MessagePack, which keeps NaN and infinity. This is faster than a walk, but may find
-    look-alikes in strings.
+    """Search the values' MessagePack encoding, which preserves NaN and infinity.
+
+    This is faster than walking the values, but strings can cause false positives.
     """
     import msgspec  # noqa: PLC0415  (as in _make_codec)
 
     try:
         return _NOT_FINITE.search(msgspec.msgpack.encode(list(values))) is not None
-    except (OverflowError, TypeError):  # JSON takes larger ints
+    except (OverflowError, TypeError):  # JSON accepts larger ints
         return True
 
 

@@ -1,1 +1,1 @@
-"""Check, repair, back up, clean and copy a store. Only the public face imports this package."""
+"""Check, repair, back up, clean and copy a store. Only the public API imports this package."""

@@ -1,25 +1,25 @@
 """Backup: copy a complete store as of one moment, while any number of processes write.
 
 The moment is one snapshot of the index. Everything published before the call lies before its tail. The journal up to
-the tail consists of complete commits and is never overwritten; later appends come behind it. So writers need not wait:
+the tail consists of complete commits and is never overwritten; later appends come after it. So writers need not wait:
 
     1  LMDB copies and compacts the index of that snapshot; readers in this process wait, others do not
-    2  the kernel copies the segments, each up to its end; behind the tail come zeros again
+    2  the kernel copies the segments, each up to its end; after the tail come zeros again
     3  frames that the source had not flushed yet are verified one by one: if a flush fails meanwhile, the page cache
        may drop them
     4  the index gets its positions, then the superblock is written: sealed at the tail, with *these* files' inodes
     5  everything is flushed, renamed without replacing anything, and the directory is flushed
 
-Steps 1 to 4 happen in NAME-unfinished/ beside the target, which is no store until its superblock exists. A lock in it
-shows that a backup is still running. After a killed backup, the next one to that target removes what is left. After an
-error the backup itself removes it. In a single-file backup the index is renamed just before the file. After a kill in
-between, only an index without a store is left, which the next creation or backup replaces.
+Steps 1 to 4 happen in NAME-unfinished/ next to the target, which is not a store until its superblock exists. A lock in
+it shows that a backup is still running. After a killed backup, the next one to that target removes what is left. After
+an error the backup itself removes it. In a single-file backup the index is renamed just before the file. After a kill
+in between, only an index without a store is left, which the next creation or backup replaces.
 
 *The backup keeps the store's id.* The id is in each segment's header, whose checksum seeds the chain of all frames.
 With another id every frame would need another hash, and the copy would not have the original bytes. The superblock
-still detects a stale index beside a restored file. It names journal and index by device and inode. A sealed index is
+still detects a stale index next to a restored file. It names journal and index by device and inode. A sealed index is
 trusted only if it ends at the seal's tail *and* chain, and the chain covers all history. Later segments of the source,
-mixed into a restored directory, lie behind the seal and do not count.
+mixed into a restored directory, come after the seal and do not count.
 
 The copy is not checked further: use `check` on the backup. Segments are opened one after another. So that the cleaner
 removes none meanwhile, the backup shares CLEANER from before its snapshot to the end of step 2.
@@ -56,17 +56,23 @@ from kafkalite.system import disk, permissions
 from kafkalite.system.locks import CleanerLock
 
 CHUNK_BYTES: Final = 16 << 20
-"""Most bytes copied between two calls of the progress callback."""
+"""Maximum bytes copied between two calls of the progress callback."""
 UNFINISHED: Final = "-unfinished"
 LOCK_NAME: Final = "backup-lock"
 STORE_NAME: Final = "store"
 
 Progress = Callable[[int, int], object]
-"""Called with the bytes of the journal that are copied, and the bytes in all."""
+"""Called as `progress(copied, total)`, counted in journal bytes."""
 
 
 class BackupReport(NamedTuple):
-    """The result of a backup: the store's path, its segments, and the bytes of its journal that are in use."""
+    """The result of a backup.
+
+    Attributes:
+        path: The path of the backup.
+        segments: The number of journal segments copied.
+        bytes: The number of journal bytes in use.
+    """
 
     path: Path
     segments: int
@@ -96,15 +102,15 @@ def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | 
             with CleanerLock(engine.here().file, shared=True, timeout=DEFAULT_TIMEOUT):
                 positions = _copy_index(engine, staging)
                 now = superblock_of(engine)
-                report = _copy_journal(engine, staging, now.store_id, positions, progress or _say_nothing)
+                report = _copy_journal(engine, staging, now.store_id, positions, progress or _ignore_progress)
             _seal(staging, now, positions)
             permissions.correct(staging.directory, access)
-            _give_name(staging, place)
+            _rename_into_place(staging, place)
     return report._replace(path=place.path)
 
 
-def _say_nothing(done: int, total: int) -> None:
-    """The default progress callback."""
+def _ignore_progress(done: int, total: int) -> None:
+    """Ignore progress reports."""
 
 
 @contextlib.contextmanager
@@ -117,20 +123,22 @@ def _errors_named(place: Place) -> Iterator[None]:
         raise
     except OSError as error:
         raise StoreFailedError(
-            f"the backup {place.path} was not made: {error}: mend what failed, then begin again; the store is as it was"
+            f"the backup {place.path} was not made: {error}: fix the cause, then retry; the store is unchanged"
         ) from error
 
 
 def _place_of(target: str | os.PathLike[str]) -> Place:
     text = os.fspath(target)
     if not text or text == ":memory:" or text.startswith("kafka://"):
-        raise ConfigError(f"a backup cannot go to {text!r}: give the path of a file or a directory that does not exist")
+        raise ConfigError(f"a backup cannot go to {text!r}: pass the path of a file or a directory that does not exist")
     return resolve(text)
 
 
 def _refuse_existing(place: Place) -> None:
     if place.path.exists():
-        raise StoreExistsError(f"{place.path} exists, and a backup replaces nothing: choose another path, or remove it")
+        raise StoreExistsError(
+            f"{place.path} exists, and a backup never overwrites anything: choose another path, or remove it"
+        )
 
 
 # The unfinished backup
@@ -138,7 +146,7 @@ def _refuse_existing(place: Place) -> None:
 
 @contextlib.contextmanager
 def _staging(place: Place, access: disk.Access) -> Iterator[Place]:
-    """An empty place for this backup alone, beside the target and in its layout. It is removed at the end."""
+    """Provide an empty place for this backup alone, next to the target and in its layout. It is removed at the end."""
     directory = place.path.with_name(place.path.name + UNFINISHED)
     fd = _claim(directory, place)
     unlock = disk.unlock_call(fd, 0)
@@ -169,7 +177,7 @@ def _claim(directory: Path, place: Place) -> int:
         try:
             if not disk.is_taken(disk.lock_call(fd, 0)):
                 raise StoreBusyError(
-                    f"another backup to {place.path} is under way in {directory}: wait for it, or choose another path"
+                    f"another backup to {place.path} is in progress in {directory}: wait for it, or choose another path"
                 )
             if disk.identity(fd) == disk.path_identity(lock):
                 return fd
@@ -182,14 +190,13 @@ def _claim(directory: Path, place: Place) -> int:
 def _refuse_foreign(directory: Path) -> None:
     """Refuse a directory of this name with other contents: in a backup's, the lock is the first and last file."""
     if directory.is_dir() and not (directory / LOCK_NAME).exists() and any(directory.iterdir()):
-        raise StoreExistsError(
-            f"{directory} is where the backup would be made, and something else is there: move it away"
-        )
+        raise StoreExistsError(f"{directory} is needed for the backup, but contains other files: move it away")
 
 
 def _remove(directory: Path) -> None:
-    """Remove an unfinished backup if possible. A failure here must not hide the error that led here. If the backup is
-    finished, it is complete anyway.
+    """Remove an unfinished backup if possible.
+
+    A failure here must not hide the original error, and does not affect a backup that has finished.
     """
     with contextlib.suppress(OSError, StoreFailedError):
         _clear(directory)
@@ -207,8 +214,8 @@ def _clear(directory: Path) -> None:
             disk.unlink(entry)
 
 
-def _give_name(staging: Place, place: Place) -> None:
-    """Give the backup its name: from here on it is a store."""
+def _rename_into_place(staging: Place, place: Place) -> None:
+    """Rename the backup to its final name, which makes it a store."""
     disk.flush_directory(staging.directory)
     _refuse_existing(place)
     try:
@@ -219,7 +226,7 @@ def _give_name(staging: Place, place: Place) -> None:
         disk.rename_new(staging.path, place.path)
     except FileExistsError as error:
         raise StoreExistsError(
-            f"{place.path} came to be while the backup was made, and it replaces nothing: choose another path"
+            f"{place.path} was created during the backup, and a backup never overwrites anything: choose another path"
         ) from error
     disk.flush_directory(place.path.parent)
 
@@ -247,7 +254,7 @@ def _copy_index(engine: Engine, staging: Place) -> Positions:
 
 
 def superblock_of(engine: Engine) -> Superblock:
-    """The source's superblock. Its id and era do not change while the store is open."""
+    """Return the source's superblock. Its id and era do not change while the store is open."""
     place = engine.here()
     fd = disk.open_file(place.file, write=False)
     try:
@@ -303,15 +310,15 @@ def _copy_journal(
         copier.segment(part, path, at, ends_journal=part is parts[-1], is_filled=is_filled)
     if positions.durable < positions.tail and not _is_whole(staging, store_id, positions):
         raise StoreFailedError(
-            f"{engine.place.path} has appended what it could not flush, and that does not verify: close the store "
-            "everywhere and open it again, which recovers it, then make the backup"
+            f"{engine.place.path} has unflushed data that does not verify: close the store in all processes and open "
+            "it again, which recovers it, then make the backup"
         )
     return BackupReport(staging.path, len(parts), total)
 
 
 def parts_of(source: Journal, positions: Positions) -> list[Part]:
-    """The journal's segments, oldest first. What lies behind a part's end was cut off by a recovery, or was appended
-    later. If a segment's frames were removed, its part is the header alone.
+    """Return the journal's segments, oldest first. Anything after a part's end was truncated by a recovery, or was
+    appended later. If a segment's frames were removed, its part is the header alone.
     """
     headers = recovery.whole_path(source, positions.tail).headers
     parts = []
@@ -364,15 +371,15 @@ class _Copier:
         try:
             fd, start, _held = self._source.segments.open(number, write=False)
         except FileNotFoundError as error:
-            raise CorruptRecordError(f"segment {number} is missing: `kafkalite check` says what is left") from error
+            raise CorruptRecordError(f"segment {number} is missing: `kafkalite check` reports what is left") from error
         copied = 0
         while copied < part.end:
             size = min(part.end - copied, CHUNK_BYTES)
             count = disk.copy_range(fd, start + copied, target, at + copied, size)
             if not count:
                 raise CorruptRecordError(
-                    f"segment {number} ends at byte {copied}, within its {part.header.size} bytes: "
-                    "`kafkalite check` says what is left"
+                    f"segment {number} ends at byte {copied}, within its {part.header.size} bytes: `kafkalite check` "
+                    "reports what is left"
                 )
             copied += count
             self._done += count
@@ -380,7 +387,7 @@ class _Copier:
 
 
 def _is_whole(place: Place, store_id: bytes, positions: Positions) -> bool:
-    """Whether the copy has all frames from `durable` to the tail."""
+    """Return whether the copy has all frames from `durable` to the tail."""
     copy = Journal(place.segments(store_id), store_id)
     try:
         first = next(copy.search(positions.durable), None)

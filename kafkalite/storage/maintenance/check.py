@@ -71,26 +71,33 @@ Row = tuple[bytes, bytes]
 
 @dataclass(slots=True)
 class Report:
-    """The result of a check: what it read, and what is wrong. Nothing is wrong if it is `ok`."""
+    """The result of a check. `ok` is true if no problems were found.
+
+    Attributes:
+        problems: One description per problem found.
+        segments: The number of journal segments read.
+        frames: The number of record batches read.
+        records: The number of records in those batches.
+        bytes: The size of those batches in bytes.
+        rows: The number of index rows.
+        topics: The number of topics.
+        logs: The number of partitions with records, including internal ones.
+        lost: Offset ranges that an earlier repair discarded. They do not count as problems.
+        notes: Data that belongs to no topic: prepared segments, deleted topics, unrelated files.
+        cannot_open: The reason why the store cannot be opened, or "" if it can.
+    """
 
     segments: int = 0
     frames: int = 0
-    """Batches that were read."""
     records: int = 0
     bytes: int = 0
-    """Bytes of these batches."""
     rows: int = 0
-    """Rows of the index."""
     topics: int = 0
     logs: int = 0
-    """Partitions with records, internal ones included."""
     problems: list[str] = field(default_factory=list)
     lost: list[Lost] = field(default_factory=list)
-    """Offsets that an earlier repair gave up; they are no longer a problem."""
     notes: list[str] = field(default_factory=list)
-    """Things that belong to no topic: prepared segments, deleted topics, other files."""
     cannot_open: str = ""
-    """Why the store cannot be opened; "" if it can."""
 
     @property
     def ok(self) -> bool:
@@ -101,7 +108,7 @@ class Report:
             f"{self.segments} segments, {self.frames} batches, {self.records} records, {self.bytes} bytes, "
             f"{self.rows} index rows, {self.topics} topics, {self.logs} logs"
         )
-        lost = [f"lost, and given up by a repair: {one}" for one in self.lost]
+        lost = [f"lost, and discarded by a repair: {one}" for one in self.lost]
         if self.ok:
             return "\n".join([f"ok: {looked_at}", *lost])
         return "\n".join([f"{len(self.problems)} problems in {looked_at}:", *self.problems, *lost])
@@ -126,7 +133,7 @@ def check(environment: Index, journal: Journal, place: Place | None = None, prog
         finally:
             derived.close()
     if place is not None:
-        _look_around(place, journal, report)
+        _check_files(place, journal, report)
     return report
 
 
@@ -154,7 +161,7 @@ def check_journal(place: Place, found: Superblock, progress: Progress | None = N
 
 
 def matches_index(place: Place, found: Superblock) -> list[str]:
-    """What is wrong with the index of a closed store whose journal is undamaged.
+    """Return the problems in the index of a closed store whose journal is undamaged.
 
     A child process reads it: LMDB has no checksums, and a process that follows damaged pages may be killed.
     """
@@ -171,11 +178,11 @@ def matches_index(place: Place, found: Superblock) -> list[str]:
     if child.returncode == 0:
         return []
     said = [line.removeprefix("problem: ") for line in child.stdout.splitlines() if line.startswith("problem: ")]
-    return said or [f"the index cannot be read: a process that reads it ends with status {child.returncode}"]
+    return said or [f"the index cannot be read: a process that reads it exits with status {child.returncode}"]
 
 
 def probe() -> None:
-    """The child of `matches_index`: compare the index at the path in its argument, and exit with 0 if it matches."""
+    """Run in the child of `matches_index`: compare the index at the path in argv, and exit with 0 if it matches."""
     place = resolve(sys.argv[1])
     found, why = wreck.read_superblock(place)
     if found is None:
@@ -235,7 +242,7 @@ class _Reading:
         self.first = path.headers[0].number
         self._report.segments = len(self._headers)
         self.end = scan.end
-        self._say(self._total)
+        self._report_progress(self._total)
 
     def read_on(self, end: Boundary) -> None:
         """Read what was appended since; raises `CorruptRecordError`."""
@@ -270,16 +277,16 @@ class _Reading:
             report.records += envelope.count
         if not envelope.count and not envelope.attributes & DELETE_HORIZON:  # compaction leaves empty batches as well
             self._empty.append((found.log_id, envelope.base_offset, envelope.last_offset))
-        self._say(found.end - found.position)
+        self._report_progress(found.end - found.position)
 
-    def _say(self, size: int) -> None:
+    def _report_progress(self, size: int) -> None:
         self._done = min(self._done + size, self._total)
         if self._progress is not None and (self._done - self._said >= PROGRESS_BYTES or self._done == self._total):
             self._said = self._done
             self._progress(self._done, self._total)
 
     def finish(self) -> None:
-        """When the tables are complete: count, and report what is wrong."""
+        """Once the tables are complete, compute the totals and report the problems."""
         self._derivation.finish(self._headers)
         report = self._report
         with self._derived.reading, self._derived.snapshot() as transaction:
@@ -295,7 +302,7 @@ class _Reading:
             is_removed = removed.is_deleted(log_id) or last < removed.starts.get(log_id, 0)
             if not is_removed and not any(start <= first and last < end for start, end in known_lost.get(log_id, [])):
                 report.problems.append(
-                    f"{owners.named(Lost(log_id, first, last))} have no records, and nothing says that they are lost"
+                    f"{owners.named(Lost(log_id, first, last))} have no records, and are not recorded as lost"
                 )
         report.lost += [
             owners.named(Lost(log_id, start, end - 1))
@@ -304,11 +311,11 @@ class _Reading:
         ]
         ownerless = [one for one in self._derivation.ends if removed.is_deleted(one)]
         if ownerless:
-            report.notes.append(f"{len(ownerless)} logs of deleted topics, whose space is not given back yet")
+            report.notes.append(f"{len(ownerless)} logs of deleted topics, whose space has not been reclaimed yet")
 
 
 def _topics(transaction: lmdb.Transaction) -> tuple[int, Owners]:
-    """The number of topics, and which topic each log belongs to."""
+    """Return the number of topics, and which topic each log belongs to."""
     owners, count = Owners(), 0
     for key, value in index.rows(transaction, index.TOPICS):
         owners.add(key[1:].decode(errors="replace"), msgpack.unpackb(value)["logs"])
@@ -317,7 +324,7 @@ def _topics(transaction: lmdb.Transaction) -> tuple[int, Owners]:
 
 
 def _known_lost(transaction: lmdb.Transaction) -> dict[int, list[list[int]]]:
-    """The offsets of each log that a repair gave up: [first, end]."""
+    """Return the offsets of each log that a repair discarded: [first, end]."""
     found = {}
     for row, value in index.rows(transaction, index.CATALOGUE):
         if row[1:2] >= b"\x80":  # a packed key; facts with a name in the index have text keys
@@ -378,19 +385,19 @@ class _Comparison:
         raise AssertionError("the last round returns")
 
     def _is_segment(self, row: Row) -> bool:
-        """Whether a segment still exists: a killed cleaner may have left the row of a freed one."""
+        """Return whether a segment still exists: a killed cleaner may have left the row of a freed one."""
         number = int.from_bytes(row[0][1:], "big")
         return number >= self._reading.first and number not in self._reading.removed
 
     def _batches(self, end: Boundary) -> Iterator[Row]:
-        """The rows of batches, without those that were appended since."""
+        """Yield the rows of batches, without those that were appended since."""
         for key, value, tail in self._rows(index.BATCHES):
             position = int.from_bytes(value[:8], "big")
             if not end.position <= position < tail:
                 yield key, value
 
     def _keys(self) -> Iterator[Row]:
-        """The rows of keys. If a key got a record since, its row counts as what it should have been before."""
+        """Yield the rows of keys. For a key that was updated during the check, the expected row is used."""
         ends = self._reading.ends
         with self._derived.begin() as derived:
             for key, value, _ in self._rows(index.KEYS):
@@ -400,7 +407,7 @@ class _Comparison:
                     yield key, row
 
     def _rows(self, table: bytes) -> Iterator[tuple[bytes, bytes, int]]:
-        """The rows of a large table, each with the journal's tail at that moment, read in many short snapshots."""
+        """Yield the rows of a large table, each with the journal's tail at that moment, read in short snapshots."""
         start = table
         while True:
             with self._environment.reading, self._environment.snapshot() as transaction:
@@ -423,7 +430,7 @@ class _Comparison:
 
 
 def _effective(rows: Iterator[Row], removed: Removed) -> Iterator[Row]:
-    """The rows that have an effect."""
+    """Yield the rows that have an effect."""
     for key, value in rows:
         effect = removed.effect(key, value)
         if effect is not None:
@@ -446,7 +453,8 @@ def _locate(place: Place, end: Boundary, report: Report) -> None:
     report.problems += [f"damaged: {one}" for one in found.damages]
     report.problems += [f"unreadable: {one}" for one in found.lost]
     report.problems.append(
-        "reading goes on around the damage; `kafkalite repair` gives up what is unreadable, once the store is closed"
+        "the undamaged records remain readable; close the store and run `kafkalite repair` to discard the unreadable "
+        "ones"
     )
     del report.problems[MAX_PROBLEMS:]
 
@@ -474,14 +482,14 @@ def _differences(name: str, actual: Iterator[Row], expected: Iterator[Row], repo
 
 
 def slot_problems(place: Place) -> list[str]:
-    """Damage to one slot of the superblock; the other is still readable."""
+    """Return damage to one slot of the superblock; the other is still readable."""
     return [
-        f"slot {number} of the superblock is damaged; the other one counts, and the next opening writes it anew"
+        f"slot {number} of the superblock is damaged; the other one is used, and the next open rewrites it"
         for number in wreck.damaged_slots(place)
     ]
 
 
-def _look_around(place: Place, journal: Journal, report: Report) -> None:
+def _check_files(place: Place, journal: Journal, report: Report) -> None:
     """Check the superblock's slots, prepared segments, and files that do not belong to the store."""
     report.problems += slot_problems(place)
     try:

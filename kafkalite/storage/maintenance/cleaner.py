@@ -13,7 +13,7 @@ A cleaning has five steps. It can be stopped after any write; the next cleaning 
 `storage.schedule` decides when a regular cleaning is due. A failure is logged, and affects neither other partitions
 nor later cleanings.
 
-In a replicated store the leader's cleaner appends. The other copies get its records, and free their own space.
+In a replicated store the leader's cleaner appends. The followers receive its records, and free their own space.
 
 CLEANER allows one cleaning at a time, and none while a process reads the whole journal (`check`, `backup`). WRITE is
 held for one small transaction at a time.
@@ -59,19 +59,19 @@ from kafkalite.system import background, clock
 from kafkalite.system.locks import CleanerLock
 
 Progress = Callable[[int, int], object]
-"""Called with the number of compacted partitions, and of all that are to be compacted."""
+"""Called as `progress(compacted, total)`, counted in partitions."""
 
 THREAD: Final = "kafkalite-cleaner"
 LATER_SECONDS: Final = 10.0
 """Seconds until a requested cleaning is tried again."""
 REST: Final = 9
 """A cleaning that is not yet due waits at least this many times the duration of the last one."""
-MOST_AT_ONCE: Final = 100_000
-"""Most rows of the index for which a caller waits: some tenths of a second."""
-LOGS_AT_ONCE: Final = 100
-ROWS_AT_ONCE: Final = 500
-ROWS_BEHIND: Final = 10
-"""Later rows to look at to find out how old a batch is."""
+MAX_INLINE_ROWS: Final = 100_000
+"""Maximum number of index rows to process while a caller waits: a few tenths of a second."""
+LOGS_PER_STEP: Final = 100
+ROWS_PER_STEP: Final = 500
+LOOKAHEAD_ROWS: Final = 10
+"""How many later rows to inspect to determine a batch's age."""
 
 # What retention removes
 
@@ -82,9 +82,9 @@ def expired(
     timestamp_of: Callable[[BatchRow], int],
     records_of: Callable[[BatchRow], Columns | None] = lambda _: None,
 ) -> int | None:
-    """The end of the first records of a log that are all older than `oldest_ms`; None if there are none.
+    """Return the end offset of a log's leading records that are all older than `oldest_ms`; None if there are none.
 
-    The greatest timestamp of a batch decides. A row has the greatest timestamp of its log so far, which may come from
+    The maximum timestamp of a batch decides. A row has the maximum timestamp of its log so far, which may come from
     an earlier batch. Then `timestamp_of` returns the batch's own. Compaction joins old and new records, so a batch that
     is not old enough still loses its first records if `records_of` returns them.
     """
@@ -104,7 +104,8 @@ def expired(
 
 
 def exceeding(rows: Iterable[BatchRow], most_bytes: int) -> int | None:
-    """The end of the batches that can be removed so that `most_bytes` are left; `rows` begin with the last batch.
+    """Return the end of the batches that can be removed so that `most_bytes` are left; `rows` begin with the last
+    batch.
 
     None if no batch can be removed.
     """
@@ -139,20 +140,23 @@ class _Cleanable(NamedTuple):
 
 
 class CompactReport(NamedTuple):
-    """The result of a cleaning."""
+    """The result of a cleaning.
+
+    Attributes:
+        superseded: The number of records removed by compaction.
+        freed_bytes: The total size in bytes of the freed segments.
+        problems: The partitions that were not cleaned completely, for example because a batch was unreadable.
+        expired: The number of records removed by retention.
+    """
 
     superseded: int = 0
-    """Records that compaction removed."""
     freed_bytes: int = 0
-    """Bytes of freed segments."""
     problems: Sequence[str] = ()
-    """Partitions that were not cleaned completely, for example because a batch could not be read."""
     expired: int = 0
-    """Records that retention removed."""
 
 
 class Cleaner:
-    """Cleans one store. One for an engine: see `schedule.cleaner_of`."""
+    """Cleans one store. One per engine: see `schedule.cleaner_of`."""
 
     def __init__(self, engine: Engine, expire_groups: Callable[[Engine], object]) -> None:
         self._engine = weakref.ref(engine)
@@ -170,7 +174,7 @@ class Cleaner:
         self._is_owed = False
         """Whether the space of removed records is still to be freed."""
 
-    # When
+    # Scheduling
 
     def start(self, then: Callable[[], object]) -> None:
         """Clean in the cleaner's own thread, then call `then` there."""
@@ -183,7 +187,7 @@ class Cleaner:
             self._thread.after(0, self._run_if_any_expires)
 
     def _run_if_any_expires(self) -> None:
-        """A store that keeps all records gains too little to slow down its appends."""
+        """Clean only if some topic expires records; otherwise the gain does not justify slowing down appends."""
         engine = self._engine()
         with contextlib.suppress(ClosedError, StoreBusyError):
             # Under WRITE: beside a fast writer, even a short snapshot makes the index grow by megabytes.
@@ -193,35 +197,35 @@ class Cleaner:
     def free_space(self) -> None:
         """Free the space of records that were just removed.
 
-        The space is freed later if another process cleans, the disk is full, or there are many batches to look at. At
-        the latest, the store's closing waits for that: no other process may ever clean this store.
+        The space is freed later if another process cleans, the disk is full, or there are many batches to process. At
+        the latest, closing the store waits for it: no other process may ever clean this store.
         """
         engine = self._engine()
         if engine is None:
             return
-        if engine.index.env.stat()["entries"] > MOST_AT_ONCE:
-            self._put_off(0)
+        if engine.index.env.stat()["entries"] > MAX_INLINE_ROWS:
+            self._defer(0)
             return
         try:
             with CleanerLock(engine.here().file, shared=False, timeout=0):
                 delete_rows(engine)
                 free_segments(engine)
         except (KafkaliteError, OSError):  # the caller's records are removed in any case
-            self._put_off(LATER_SECONDS)
+            self._defer(LATER_SECONDS)
 
     def clean_now(self) -> None:
-        """Clean in this thread, after a cleaning that is under way. Errors are logged."""
+        """Clean in this thread, after a cleaning in progress. Errors are logged."""
         self._is_owed = True
         self.catch_up()
 
-    def _put_off(self, seconds: float) -> None:
+    def _defer(self, seconds: float) -> None:
         """Clean later, or before the store is closed."""
         self._is_owed = True
         self.has_deferred = True
         self._thread.after(seconds, self._run_once)
 
     def catch_up(self) -> None:
-        """Wait for a cleaning that is under way, and do one that was put off."""
+        """Wait for a cleaning in progress, and run a deferred one."""
         self._thread.finish(None)
         if self._is_owed:
             self._run_once()
@@ -276,7 +280,7 @@ class Cleaner:
         return report._replace(freed_bytes=freed)
 
     def _remove(self, engine: Engine, is_asked: bool, progress: Progress | None) -> CompactReport:
-        """The steps that append to the journal."""
+        """Run the steps that append to the journal."""
         topics, problems = list(_cleanable(engine)), list[str]()
         removed, old, superseded = dict[str, Mapping[int, int]](), 0, 0
         for topic in topics:
@@ -323,8 +327,8 @@ class Cleaner:
             if 0 <= found.offset < start:
                 self._warned.add((found.topic, found.group_id))
                 log().warning(
-                    "group %r had not read all that the retention of topic %r has removed (partition %d, offsets %d to "
-                    "%d): it continues as its auto_offset_reset says; raise retention_ms or retention_bytes",
+                    "group %r had not read all records that retention removed from topic %r (partition %d, offsets "
+                    "%d to %d): it continues according to auto_offset_reset; increase retention_ms or retention_bytes",
                     found.group_id, found.topic, found.partition, found.offset, start - 1,
                 )  # fmt: skip
 
@@ -335,9 +339,7 @@ def _record_cleaning(engine: Engine, time_ms: int) -> None:
 
 
 def _retain(engine: Engine, topic: _Cleanable) -> tuple[dict[int, int], int]:
-    """Remove the records that a topic need not keep; return the new starts of the partitions that lost some, and how
-    many records these are.
-    """
+    """Remove a topic's expired records; return the new log start offsets and the number of records removed."""
     starts: dict[int, int] = {}
     retention_ms, retention_bytes = topic.retention
     if retention_ms < 0 and retention_bytes < 0:
@@ -354,12 +356,12 @@ def _retain(engine: Engine, topic: _Cleanable) -> tuple[dict[int, int], int]:
         if end is not None:
             starts[partition] = end
     by_log = [(topic.log_ids[partition], start) for partition, start in starts.items()]
-    parts = range(0, len(by_log), LOGS_AT_ONCE)
-    return starts, sum(remove_before(engine, dict(by_log[first : first + LOGS_AT_ONCE])) for first in parts)
+    parts = range(0, len(by_log), LOGS_PER_STEP)
+    return starts, sum(remove_before(engine, dict(by_log[first : first + LOGS_PER_STEP])) for first in parts)
 
 
 def _cleanable(engine: Engine) -> Iterator[_Cleanable]:
-    """The topics that do not keep everything."""
+    """Yield the topics that do not keep everything."""
     for key, value in published.table(engine, index.TOPICS):
         topic = TopicState(key[1:].decode(), msgpack.unpackb(value), -1)
         found = _Cleanable(topic.name, topic.log_ids, topic.settings)
@@ -368,7 +370,7 @@ def _cleanable(engine: Engine) -> Iterator[_Cleanable]:
 
 
 def _timestamp_of(engine: Engine, log_id: int, row: BatchRow) -> int:
-    """A batch's own greatest timestamp. For a damaged batch, the one in its row."""
+    """Return a batch's own maximum timestamp. For a damaged batch, the one in its row."""
     try:
         return parse(published.read(engine, log_id, row)).max_timestamp
     except CorruptRecordError:
@@ -376,7 +378,7 @@ def _timestamp_of(engine: Engine, log_id: int, row: BatchRow) -> int:
 
 
 def _records_of(engine: Engine, log_id: int, topic: _Cleanable, row: BatchRow) -> Columns | None:
-    """The records of a batch that compaction has joined, or could join; None for any other batch."""
+    """Return the records of a batch that compaction has joined, or could join; None for any other batch."""
     if not (topic.is_compacted or row.is_copy):
         return None
     try:
@@ -392,7 +394,7 @@ def _records_of(engine: Engine, log_id: int, topic: _Cleanable, row: BatchRow) -
 def _forget_producers(engine: Engine) -> None:
     """Delete the rows of producers that have been idle for `producer_id_expiration_ms`.
 
-    Segments tell the time: a batch in a segment that ended that long ago was appended before.
+    Segments provide the timing: a batch in a segment that ended that long ago was appended before.
     """
     if next(published.table(engine, index.PRODUCERS), None) is None:
         return
@@ -405,35 +407,35 @@ def _forget_producers(engine: Engine) -> None:
     next_key = index.PRODUCERS
 
     def forget_some() -> None:
-        """Under WRITE, so that none of them can append meanwhile."""
+        """Delete the rows under WRITE, so that none of these producers can append concurrently."""
         nonlocal next_key
         with engine.index.writing() as transaction:
-            rows = list(islice(index.rows(transaction, index.PRODUCERS, next_key), ROWS_AT_ONCE))
+            rows = list(islice(index.rows(transaction, index.PRODUCERS, next_key), ROWS_PER_STEP))
             idle = [key for key, value in rows if _is_idle(transaction, key, value, end, oldest_ms)]
             for key in idle:
                 transaction.delete(key)
-            next_key = rows[-1][0] + b"\0" if len(rows) == ROWS_AT_ONCE else b""
+            next_key = rows[-1][0] + b"\0" if len(rows) == ROWS_PER_STEP else b""
 
     while next_key:
         engine.locks.write.holding(DEFAULT_TIMEOUT, forget_some)
 
 
 def _is_idle(transaction: lmdb.Transaction, key: bytes, value: bytes, end: int, oldest_ms: int) -> bool:
-    """Whether the producer's last batch was appended before a position.
+    """Return whether the producer's last batch was appended before a position.
 
     That is true if the batch lies there, or if a later batch of the log does: the producer's own batch may have been
     removed, or copied to the journal's end. If no batch of the log is left, their timestamps decide.
     """
     _, log_id, _ = index.PRODUCER_KEY.unpack(key)
     last_offset = ProducerState.decode(value).batches[-1][2]
-    rows = list(islice(index.batches(transaction, log_id, last_offset), ROWS_BEHIND))
+    rows = list(islice(index.batches(transaction, log_id, last_offset), LOOKAHEAD_ROWS))
     if not rows:
         return index.log_end(transaction, log_id)[1] < oldest_ms
     return any(row.position < end for row in rows)
 
 
 def _transactional_ids(engine: Engine) -> Iterator[tuple[bytes, bytes]]:
-    """Keys and values of the records of all transactional ids."""
+    """Yield keys and values of the records of all transactional ids."""
     prefix = internal.state_key(internal.TRANSACTION_LOG, b"")
     return ((key[len(prefix) :], value) for key, value in published.table(engine, prefix))
 
@@ -453,7 +455,7 @@ def _forget_transactional_ids(engine: Engine) -> None:
         )
 
     def forget(keys: Sequence[bytes], snapshot: Snapshot) -> Sequence[Append]:
-        """Under WRITE, where none of them can be claimed meanwhile."""
+        """Return the tombstones. Runs under WRITE, so that none of the ids can be claimed concurrently."""
         idle = [
             key
             for key in keys
@@ -463,5 +465,5 @@ def _forget_transactional_ids(engine: Engine) -> None:
         return [Append(internal.TRANSACTION_LOG, records)] if idle else []
 
     found = [key for key, value in _transactional_ids(engine) if is_idle(key, value)]
-    for first in range(0, len(found), ROWS_AT_ONCE):
-        engine.decide(partial(forget, found[first : first + ROWS_AT_ONCE]), waits=False)
+    for first in range(0, len(found), ROWS_PER_STEP):
+        engine.decide(partial(forget, found[first : first + ROWS_PER_STEP]), waits=False)

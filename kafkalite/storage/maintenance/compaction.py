@@ -4,13 +4,13 @@ A log is read twice. The first pass begins where the last compaction ended: `Lat
 latest record. The second pass begins at the log's start. It drops superseded records, and joins what is left of
 consecutive batches into one batch, the *copy*. The copy is appended at the journal's end, and replaces the batches that
 it was made of, with their offsets (`storage.commit.Relocation`). So offsets have no gaps, the log's end stays, and a
-reader finds either the batches or their copy. Copies are made in the order of the log. So the latest record of each key
+reader finds either the batches or their copy. Copies are made in log order. So the latest record of each key
 exists wherever the cleaner is stopped.
 
-tombstones      A record with a null value says that its key was deleted. The first compaction that keeps it notes
+tombstones      A record with a null value says that its key was deleted. The first compaction that keeps it records
                 in its batch when it may be removed: `delete_retention_ms` later (Kafka's delete horizon, KIP-534). By
                 then all older records of its key are gone.
-transactions    Compaction ends before the first undecided transaction. Before that, committed records become plain
+transactions    Compaction ends before the first open transaction. Before that, committed records become plain
                 ones. Aborted records and control batches are removed.
 producers       The last batches of a Kafka client's producer stay separate batches, even if they are empty: from them
                 the index knows what the producer sent last.
@@ -57,11 +57,11 @@ COPY_BYTES: Final = 256 * KIB
 """The maximum uncompressed size of joined batches, and the approximate size of one commit of copies."""
 RECORD_OVERHEAD: Final = 32
 HEADER_OVERHEAD: Final = 11
-"""The most bytes that a record, and a header, takes beyond its content in either batch format."""
-ROWS_AT_ONCE: Final = 1000
-"""Most batches that one commit replaces: for each it deletes a row."""
+"""The maximum overhead in bytes of a record, and of a header, in either batch format."""
+ROWS_PER_STEP: Final = 1000
+"""Maximum number of batches that one commit replaces: for each it deletes a row."""
 LARGE_BYTES: Final = COPY_BYTES // 4
-"""An unchanged batch of this size is not rewritten just to be joined to its neighbours."""
+"""An unchanged batch of this size is not rewritten just to be joined to its neighbors."""
 NO_PRODUCER: Final = (-1, -1, -1)
 MAX_SPAN: Final = 2**31 - 1
 NO_COLUMNS: Final = Columns((), (), (), (), ())
@@ -119,12 +119,12 @@ class Latest:
                 self.aborted.add(base_offset)
 
     def decide_as(self, known: "Latest") -> None:
-        """Decide about batches whose markers lie behind those that were added, and are known there."""
+        """Resolve the batches whose markers come after the added batches, using the outcomes in `known`."""
         for producer_id, batches in list(self._undecided.items()):
             self._decide(producer_id, control.ABORT if batches[0][0] in known.aborted else control.COMMIT)
 
     def first_undecided(self) -> int | None:
-        """The offset at which the first undecided transaction begins."""
+        """Return the offset at which the first undecided transaction begins."""
         return min((batches[0][0] for batches in self._undecided.values()), default=None)
 
 
@@ -146,7 +146,7 @@ def _picked(columns: Columns, kept: Sequence[bool]) -> Columns:
 
 
 class Rest(NamedTuple):
-    """What compaction leaves of a batch."""
+    """The part of a batch that survives compaction."""
 
     row: BatchRow
     envelope: Envelope
@@ -166,7 +166,7 @@ class Rest(NamedTuple):
 
 
 def rest_of(one: Batch, latest: Latest, remembered: Collection[int], now_ms: int, delete_retention_ms: int) -> Rest:
-    """What compaction leaves of a batch."""
+    """Return the part of a batch that survives compaction."""
     row, envelope, _ = one
     is_separate = envelope.base_offset in remembered
     if not envelope.count or envelope.is_control or envelope.base_offset in latest.aborted:
@@ -199,7 +199,7 @@ def _size_of(columns: Columns) -> int:
 
 
 @dataclass(slots=True)
-class _Run:
+class _Merge:
     """Consecutive batches of a log, to be joined into one copy."""
 
     log_id: int
@@ -213,7 +213,7 @@ class _Run:
     """The timestamp of all records, if the topic uses LogAppendTime."""
 
     def takes(self, rest: Rest) -> bool:
-        """Whether another batch can be joined to these."""
+        """Return whether another batch can be merged with these."""
         if not self.rests:
             return True
         first = self.rests[0]
@@ -225,12 +225,12 @@ class _Run:
             or self._differs(rest)
             or (self.size > 0 and HEADER_SIZE + self.size + rest.size > self.max_bytes)
             or self.count + len(rest.columns.values) > MAX_BATCH_RECORDS
-            or len(self.rests) >= ROWS_AT_ONCE
+            or len(self.rests) >= ROWS_PER_STEP
             or rest.envelope.last_offset - first.envelope.base_offset > MAX_SPAN
         )
 
     def _differs(self, rest: Rest) -> bool:
-        """Whether append times or delete horizons differ, so that one batch cannot hold both."""
+        """Return whether append times or delete horizons differ, so that one batch cannot hold both."""
         append_time_ms = self.append_time_ms if self.count else rest.append_time_ms
         have = self.append_time_ms, self.horizon_ms
         if self.count and rest.columns.values and have != (rest.append_time_ms, rest.horizon_ms):
@@ -246,14 +246,16 @@ class _Run:
         self.size += rest.size
 
     def copies(self) -> Iterator[Copy]:
-        """The copy, unless all batches can stay unchanged."""
+        """Yield the copy, unless all batches can stay unchanged."""
         if len(self.rests) > 1 or (self.rests and self.rests[0].is_changed):
             rows = [rest.row for rest in self.rests]
             first, last = self.rests[0].envelope, self.rests[-1].envelope
             yield Copy(self.log_id, self._sealed(first, last), first.base_offset, last.leader_epoch, rows)
 
     def _sealed(self, first: Envelope, last: Envelope) -> SealedBatch:
-        """The remaining records as one batch. It keeps the greatest timestamp of all the batches that it replaces."""
+        """Return the remaining records as one batch. It keeps the maximum timestamp of all the batches that it
+        replaces.
+        """
         if self.size > compression.MAX_PAYLOAD_BYTES:
             raise UnsupportedError(f"the batch at offset {first.base_offset} is too large to be rewritten")
         columns = Columns(*(list(chain(*parts)) for parts in zip(*(rest.columns for rest in self.rests), strict=True)))
@@ -288,12 +290,12 @@ def _payload(columns: Columns, base_offset: int, base_ms: int, codec: int) -> by
 
 
 def compacted(log_id: int, rests: Iterable[Rest], max_bytes: int = COPY_BYTES) -> Iterator[Copy]:
-    """Copies for what is left of a log's batches, except for unchanged ones."""
-    run = _Run(log_id, max_bytes)
+    """Yield copies for what is left of a log's batches, except for unchanged ones."""
+    run = _Merge(log_id, max_bytes)
     for rest in rests:
         if not run.takes(rest):
             yield from run.copies()
-            run = _Run(log_id, max_bytes)
+            run = _Merge(log_id, max_bytes)
         run.add(rest)
     yield from run.copies()
 
@@ -324,18 +326,18 @@ class _Log:
         self._now_ms = clock.now_ms()
         self.removed = 0
         self._unreadable: KafkaliteError | None = None
-        """What ended the first pass, if a batch cannot be read."""
+        """The error that stopped the first pass, if a batch cannot be read."""
         with engine.reading, engine.snapshot() as transaction:
             self._clean_end, self._horizon_ms = index.cleaned(transaction, log_id)
 
     def _rows(self, offset: int = 0) -> Iterator[BatchRow]:
-        """The batches that may be compacted, from an offset on."""
+        """Yield the batches that may be compacted, from an offset on."""
         lag_ms = self._settings["min_compaction_lag_ms"]
         latest_ms = self._now_ms - lag_ms if lag_ms else index.OFFSET_MAX
         return takewhile(lambda row: row.max_timestamp <= latest_ms, published.forward(self._engine, self._id, offset))
 
     def is_due(self) -> bool:
-        """Whether there are enough new records to read the whole log again, old ones have waited for long, or a
+        """Return whether there are enough new records to read the whole log again, old ones have waited too long, or a
         tombstone has expired.
         """
         if 0 < self._horizon_ms <= self._now_ms:
@@ -381,10 +383,10 @@ class _Log:
         return is_full
 
     def _read(self, most: int) -> tuple[Latest, int]:
-        """The latest records of the uncompacted part, up to an offset at most, and where that part ends.
+        """Return the latest records of the uncompacted part, up to a maximum offset, and where that part ends.
 
-        When memory is full, it reads on for the markers of transactions that began before. Otherwise compaction would
-        never get past a transaction that is longer than that.
+        When memory is full, it keeps reading for the markers of transactions that began before. Otherwise compaction
+        would never get past a transaction that is longer than that.
         """
         latest, end = Latest(), self._clean_end
         for row in self._rows(self._clean_end):
@@ -427,5 +429,5 @@ class _Log:
 
 def _is_full(group: Sequence[Copy]) -> bool:
     return (
-        sum(copy.batch.size for copy in group) > COPY_BYTES or sum(len(copy.replaced) for copy in group) > ROWS_AT_ONCE
+        sum(copy.batch.size for copy in group) > COPY_BYTES or sum(len(copy.replaced) for copy in group) > ROWS_PER_STEP
     )

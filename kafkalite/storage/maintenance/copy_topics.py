@@ -3,16 +3,17 @@
 Batches are copied without decoding, a few MiB in each commit. A new topic is written under the temporary name
 `unfinished-copy.ID` (ID is the source topic's id). One last commit gives all copied topics their final names, so a copy
 is atomic. An interrupted copy can be resumed: the next one finds the unfinished topics. If their last batches match the
-source's, it continues behind them; if not, it deletes them and begins again.
+source's, it continues after them; if not, it deletes them and starts over.
 
 Each batch is appended only if it gets its old offset. So if two processes copy the same topic at the same time, one of
 them fails. `append=True` onto an existing topic keeps neither offsets nor atomicity: an interrupted copy leaves what it
 appended, and a repeated one appends it twice.
 
-If the first records of a partition were removed, its copy begins at the same offset: empty batches take those before.
+If the first records of a partition were removed, its copy begins at the same offset: empty batches fill the earlier
+offsets.
 
 Not copied are the store's internal logs and the ids of producers (see `transfer`). Topics and their settings are
-written anew. Offsets of consumers stay behind: a backup includes them.
+recreated. Consumer offsets are not copied; a backup includes them.
 """
 
 import fnmatch
@@ -40,11 +41,18 @@ from kafkalite.system.locks import CleanerLock
 COMMIT_BYTES: Final = 4 * MIB
 
 Progress = Callable[[int, int], object]
-"""Called with the number of copied records, and of all that are to be copied."""
+"""Called as `progress(copied, total)`, counted in records."""
 
 
 class CopiedTopic(NamedTuple):
-    """What one call copied of a topic: its records, and the compressed bytes of their batches."""
+    """The result of copying one topic.
+
+    Attributes:
+        name: The topic name.
+        partitions: The number of partitions.
+        records: The number of records that this call copied.
+        bytes: The compressed size in bytes of the copied batches.
+    """
 
     name: str
     partitions: int
@@ -68,7 +76,7 @@ class _Job(NamedTuple):
 def compiled(patterns: Iterable[str], *, regex: bool) -> dict[str, re.Pattern[str]]:
     """Compile each pattern; raises `ConfigError`."""
     if isinstance(patterns, str):
-        raise ConfigError(f"{patterns!r} is one pattern, where a list of them belongs: give [{patterns!r}]")
+        raise ConfigError(f"{patterns!r} is one pattern, but a list is required: pass [{patterns!r}]")
     try:
         return {pattern: re.compile(pattern if regex else fnmatch.translate(pattern)) for pattern in patterns}
     except re.error as error:
@@ -76,7 +84,9 @@ def compiled(patterns: Iterable[str], *, regex: bool) -> dict[str, re.Pattern[st
 
 
 def matching(source: Engine, patterns: dict[str, re.Pattern[str]], left_out: dict[str, re.Pattern[str]]) -> list[str]:
-    """The topics that match a pattern, except excluded ones; raises `UnknownTopicError` if a pattern matches none."""
+    """Return the topics that match a pattern, except excluded ones; raises `UnknownTopicError` if a pattern matches
+    none.
+    """
     names = [name for name in source.topic_names() if not name.startswith(UNFINISHED)]
     for text, pattern in patterns.items():
         if not any(map(pattern.fullmatch, names)):
@@ -104,7 +114,7 @@ def copy(
 ) -> list[CopiedTopic]:
     """Copy these topics; see `kafkalite.copy_topics`."""
     if source is target:
-        raise ConfigError(f"{source.place.path} cannot be copied into itself: give another target")
+        raise ConfigError(f"{source.place.path} cannot be copied into itself: pass another target")
     with CleanerLock(source.here().file, shared=True, timeout=DEFAULT_TIMEOUT):  # so that batches are not moved
         return _copy(source, target, names, append=append, progress=progress, abort_abandoned=abort_abandoned)
 
@@ -126,11 +136,11 @@ def _copy(
     _refuse_trimmed([job for job in zip(origins, moment, strict=True) if job[0].name in existing])
     target.flush()  # makes an earlier copy's records visible
     jobs = [
-        _job_onto(target, origin, bounds) if origin.name in existing else _job_anew(source, target, origin, bounds)
+        _job_onto(target, origin, bounds) if origin.name in existing else _new_job(source, target, origin, bounds)
         for origin, bounds in zip(origins, moment, strict=True)
     ]
-    tell = _Progress(jobs, progress)
-    copied = [_copy_topic(source, target, job, tell, abort_abandoned) for job in jobs]
+    callback = _Progress(jobs, progress)
+    copied = [_copy_topic(source, target, job, callback, abort_abandoned) for job in jobs]
     for job in jobs:
         if job.is_new:
             starts = {log_id: first for log_id, (first, _) in zip(job.target.log_ids, job.bounds, strict=True)}
@@ -150,19 +160,19 @@ def _refuse_trimmed(appended: Iterable[tuple[TopicState, Sequence[tuple[int, int
 
 
 def _job_onto(target: Engine, origin: TopicState, bounds: Sequence[tuple[int, int]]) -> _Job:
-    """Copy behind the records that the topic has."""
+    """Copy after the topic's existing records."""
     onto = target.topic(origin.name)
     if not origin.is_unchosen:
         target.choose_partitions(onto, len(bounds))
     if onto.partition_count != len(bounds):
         raise TopicSettingsError(
             f"topic {origin.name!r} has {len(bounds)} partitions, and {onto.partition_count} in {target.place.path}: "
-            "append to one that has as many (topic.alter(partitions=…) adds some), or leave it out"
+            "append to one that has as many (topic.alter(partitions=…) adds some), or exclude it"
         )
     return _Job(origin, bounds, onto, [first for first, _ in bounds], is_new=False)
 
 
-def _job_anew(source: Engine, target: Engine, origin: TopicState, bounds: Sequence[tuple[int, int]]) -> _Job:
+def _new_job(source: Engine, target: Engine, origin: TopicState, bounds: Sequence[tuple[int, int]]) -> _Job:
     """Copy into a new topic, or continue the one that an earlier copy did not finish."""
     name = UNFINISHED + origin.topic_id.hex()
     if name in target.topic_names():
@@ -176,13 +186,14 @@ def _job_anew(source: Engine, target: Engine, origin: TopicState, bounds: Sequen
 
 
 def _chosen(topic: TopicState) -> dict[str, Any]:
-    """The settings that differ from the defaults, including unknown ones of later versions."""
+    """Return the settings that differ from the defaults, including unknown ones of later versions."""
     defaults = config.defaults("topic")
     return {name: value for name, value in topic.settings.items() if value != defaults.get(name)}
 
 
 def _resumed(source: Engine, target: Engine, job: _Job) -> list[int] | None:
-    """Where each partition continues, if the unfinished copy still matches the beginning of the source; else None.
+    """Return where each partition continues, if the unfinished copy still matches the beginning of the source; else
+    None.
 
     The copy of a compacted topic never does: it may have a key whose deletion was compacted away since.
     """
@@ -211,8 +222,8 @@ def _resumed(source: Engine, target: Engine, job: _Job) -> list[int] | None:
 class _Progress:
     """Counts records, and calls the progress callback."""
 
-    def __init__(self, jobs: Sequence[_Job], tell: Progress | None) -> None:
-        self._tell = tell
+    def __init__(self, jobs: Sequence[_Job], callback: Progress | None) -> None:
+        self._callback = callback
         self._total = sum(end - first for job in jobs for first, end in job.bounds)
         self._done = 0
         self.add(sum(start - first for job in jobs for start, (first, _) in zip(job.starts, job.bounds, strict=True)))
@@ -220,12 +231,12 @@ class _Progress:
     def add(self, records: int) -> None:
         """Add to the number of copied records."""
         self._done += records
-        if self._tell is not None:
-            self._tell(max(self._done, 0), self._total)  # below 0 while it takes the offsets of removed records
+        if self._callback is not None:
+            self._callback(max(self._done, 0), self._total)  # negative while filling the offsets of removed records
 
 
 def _copy_topic(
-    source: Engine, target: Engine, job: _Job, tell: _Progress, abort_abandoned: transfer.AbortAbandoned
+    source: Engine, target: Engine, job: _Job, callback: _Progress, abort_abandoned: transfer.AbortAbandoned
 ) -> CopiedTopic:
     records = size = 0
     for partition, (first, _) in enumerate(job.bounds):
@@ -233,15 +244,15 @@ def _copy_topic(
         for offset, batch in _batches(source, job, partition, abort_abandoned):
             records += max(0, min(batch.count, offset + batch.last_offset_delta + 1 - first))
             size += batch.size
-            tell.add(group.add(offset, batch))
-        tell.add(group.commit())
+            callback.add(group.add(offset, batch))
+        callback.add(group.commit())
     return CopiedTopic(job.source.name, len(job.bounds), records, size)
 
 
 def _batches(
     source: Engine, job: _Job, partition: int, abort_abandoned: transfer.AbortAbandoned
 ) -> Iterator[tuple[int, SealedBatch]]:
-    """The batches to copy, each with its first offset. In a new topic, empty ones take the place of removed records."""
+    """Yield the batches to copy with their base offsets. In a new topic, empty ones stand in for removed records."""
     reached, (first, end) = job.starts[partition], job.bounds[partition]
     for _, offset, batch in transfer.batches(
         source, job.source, partition, max(reached, first), end, abort_abandoned=abort_abandoned
@@ -255,7 +266,7 @@ def _batches(
 
 
 def commit_size(target: Engine) -> int:
-    """Bytes of batches in one commit of a copy."""
+    """Return the bytes of batches in one commit of a copy."""
     settings = target.settings()
     return int(min(COMMIT_BYTES, settings["segment_bytes"] // 2, settings["max_commit_bytes"] // 2))
 
@@ -285,8 +296,8 @@ class _Group:
                 self._target.append(self._appends)
             except OffsetConflictError as error:
                 raise OffsetConflictError(
-                    f"somebody else is writing the copy of topic {self._job.source.name!r} into "
-                    f"{self._target.place.path}: wait for the other copy, then begin again ({error})",
+                    f"another process is writing the copy of topic {self._job.source.name!r} into "
+                    f"{self._target.place.path}: wait for the other copy, then retry ({error})",
                     error.expected,
                     error.actual,
                 ) from error

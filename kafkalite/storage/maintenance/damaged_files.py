@@ -1,9 +1,9 @@
 """The files of a damaged store: where its segments are, and which of them form its path.
 
-Any file may be damaged: a superblock may be missing, a header broken, a file cut short. A segment with a damaged header
-is still found. In a directory its file's name has the number. In a single file the frames tell it, since their chains
-cover their positions: the search tries all places at which the segment may start, and the likely numbers, until a chain
-matches.
+Any file may be damaged: a superblock may be missing, a header broken, a file truncated. A segment with a damaged header
+is still found. In a directory its file's name has the number. In a single file the frames reveal it, since their chains
+cover their positions: the search tries all positions at which the segment may start, and the likely numbers, until a
+chain matches.
 
 The path leads from the newest segment to the predecessor that each header names. If a header is damaged or the
 predecessor is missing, the path continues with the next older segment.
@@ -56,7 +56,7 @@ class Stretch(NamedTuple):
 
 
 def read_superblock(place: Place) -> tuple[Superblock | None, str]:
-    """The superblock, or None and the reason; raises `StoreVersionError`."""
+    """Return the superblock, or None and the reason; raises `StoreVersionError`."""
     if not place.file.exists():
         return None, f"{place.file.name} is missing"
     fd = disk.open_file(place.file, write=False)
@@ -70,8 +70,8 @@ def read_superblock(place: Place) -> tuple[Superblock | None, str]:
 
 
 def damaged_slots(place: Place) -> list[int]:
-    """The superblock's slots that fail their check. A slot of zeros is damaged too, unless it is the second one of an
-    unfinished creation, which writes both.
+    """Return the superblock's slots that fail their check. A slot of zeros is damaged too, unless it is the second one
+    of an unfinished creation, which writes both.
     """
     data = _read(place.file, 0, superblock.SIZE) if place.file.exists() else b""
     slots = [data[: superblock.SLOT_SIZE], data[superblock.SLOT_SIZE :]]
@@ -104,7 +104,7 @@ def _read(file: Path, at: int, size: int) -> bytes:
 
 
 def data_of(piece: Piece) -> memoryview | bytes:
-    """The bytes of a piece."""
+    """Return the bytes of a piece."""
     if not piece.size:
         return b""
     fd = disk.open_file(piece.file, write=False)
@@ -115,7 +115,7 @@ def data_of(piece: Piece) -> memoryview | bytes:
 
 
 def find_store_id(place: Place) -> bytes | None:
-    """The store's id without its superblock: the one that most segment headers have."""
+    """Return the store's id without its superblock: the one that most segment headers have."""
     found: Counter[bytes] = Counter()
     if place.is_directory:
         starts = [(file, 0) for file in _segment_files(place)]
@@ -129,7 +129,7 @@ def find_store_id(place: Place) -> bytes | None:
 
 
 def pieces(place: Place, store_id: bytes, hints: Sequence[int] = ()) -> list[Piece]:
-    """All segments of a store, complete or not, by number; `hints` are possible numbers of headless segments."""
+    """Return all segments of a store, complete or not, by number; `hints` are possible numbers of headless segments."""
     found = _files(place, store_id) if place.is_directory else _ranges(place.file, store_id, hints)
     return sorted(found)
 
@@ -145,7 +145,7 @@ def _files(place: Place, store_id: bytes) -> Iterator[Piece]:
 
 
 def _ranges(file: Path, store_id: bytes, hints: Sequence[int]) -> Iterator[Piece]:
-    """The segments of a single file, and the ranges between them."""
+    """Yield the segments of a single file, and the ranges between them."""
     end, at, number = disk.path_size(file), superblock.SIZE, 0
     gap = at
     fd = disk.open_file(file, write=False)
@@ -167,7 +167,7 @@ def _ranges(file: Path, store_id: bytes, hints: Sequence[int]) -> Iterator[Piece
 
 
 def _headless(file: Path, start: int, end: int, hints: Sequence[int]) -> Iterator[Piece]:
-    """The segments in a range without valid headers. The frames' chains tell their starts and numbers."""
+    """Yield the segments in a range without valid headers. The frames' chains reveal their starts and numbers."""
     data = data_of(Piece(0, file, start, end - start, end - start, None))
     anchors: list[tuple[int, int]] = []
     at, tries = -1, ANCHOR_TRIES
@@ -190,7 +190,7 @@ def _headless(file: Path, start: int, end: int, hints: Sequence[int]) -> Iterato
 
 
 def _anchor(data: memoryview | bytes, at: int, low: int, hints: Sequence[int]) -> tuple[int, int] | None:
-    """The segment (its number, and where it starts) in which the bytes at `at` are a valid frame."""
+    """Return the segment (its number, and where it starts) in which the bytes at `at` are a valid frame."""
     head = bytes(data[at : at + frame.HEADER_SIZE])
     if len(head) < frame.HEADER_SIZE:
         return None
@@ -215,8 +215,8 @@ def _anchor(data: memoryview | bytes, at: int, low: int, hints: Sequence[int]) -
 
 
 def find_stretches(known: dict[int, Piece], sealed_at: End | None) -> tuple[list[Stretch], list[int], set[int]]:
-    """The path, oldest first; the numbers of its missing segments; and the numbers of those whose frames the cleaner
-    removed.
+    """Return the path, oldest first; the numbers of its missing segments; and the numbers of those whose frames the
+    cleaner removed.
     """
     numbers, missing = _candidates(known, sealed_at)
     path: list[Stretch] = []
@@ -246,7 +246,7 @@ def find_stretches(known: dict[int, Piece], sealed_at: End | None) -> tuple[list
 
 
 def _pass_over(numbers: list[int], bound: End, known: dict[int, Piece], missing: list[int]) -> None:
-    """Go on to the segment in which `bound` lies, or to an older one if that is missing."""
+    """Advance to the segment in which `bound` lies, or to an older one if that is missing."""
     wanted = segment.number_of(bound.position)
     while numbers and numbers[-1] > wanted:
         numbers.pop()
@@ -255,7 +255,7 @@ def _pass_over(numbers: list[int], bound: End, known: dict[int, Piece], missing:
 
 
 def _mark(piece: Piece, bound: End | None) -> segment.Mark:
-    """The mark of a segment that ended at `bound`: whether its frames were removed."""
+    """Return the mark of a segment that ended at `bound`: whether its frames were removed."""
     if piece.header is not None and bound and segment.number_of(bound.position) == piece.number:
         found = _read(piece.file, piece.start + segment.MARK_AT, segment.HEADER_SIZE - segment.MARK_AT)
         for kind in (segment.REMOVED, segment.FIRST):
@@ -279,7 +279,7 @@ def is_empty(piece: Piece) -> bool:
 
 
 def _is_orphan(known: dict[int, Piece], newest: Piece) -> bool:
-    """Whether the end that a header names was overwritten: then its roll was never committed."""
+    """Return whether the end that a header names was overwritten: then its roll was never committed."""
     if newest.header is None or not newest.header.predecessor:
         return False
     end, chain = newest.header.predecessor, newest.header.predecessor_chain

@@ -1,8 +1,8 @@
-"""Outcomes of transactions whose markers are lost: what a repaired store makes of their records.
+"""Outcomes of transactions whose markers are lost: how a repaired store treats their records.
 
 The end of a Kafka client's transaction is one commit: a marker for each of its partitions, and the state of its
-transactional id. Damage may take a marker and leave the records before it. Readers would wait there for ever, or take
-the marker of the producer's next transaction for theirs.
+transactional id. Damage may destroy a marker and leave the records before it. Readers would wait there forever, or
+mistake the marker of the producer's next transaction for theirs.
 
 This reads all commits that a salvage finds, in order, and follows each producer from transaction to transaction. A
 transaction was committed, or aborted, if any other marker of its end is left, or the state of its id. If nothing is
@@ -30,12 +30,12 @@ COMPLETE_COMMIT: Final = 4
 COMPLETE_ABORT: Final = 5
 
 Outcomes = Mapping[tuple[int, int], bool]
-"""Whether a batch was committed, by its log and base offset, for batches that no marker decides rightly."""
+"""Whether a batch was committed, by its log and base offset, for batches that no marker decides correctly."""
 
 
 @dataclass(slots=True)
 class _Producer:
-    """Where a producer is: the number of its transaction, and whether that has ended."""
+    """A producer's progress: the number of its transaction, and whether that has ended."""
 
     number: int = 0
     has_ended: bool = True
@@ -47,7 +47,7 @@ class _Producer:
 
 
 class _Undecided(NamedTuple):
-    """A batch without a marker behind it so far."""
+    """A batch without a marker after it so far."""
 
     offset: int
     number: int
@@ -69,7 +69,7 @@ class LostOutcomes:
         self._found: dict[tuple[int, int], bool] = {}
 
     def add(self, commit: Sequence["Rescued"]) -> None:
-        """Take in the next commit."""
+        """Process the next commit."""
         for one in commit:
             if one.log_id == TRANSACTION_LOG and one.batch.count and not one.flags & frame.RELOCATED:
                 _, columns = opened(one.batch)
@@ -102,7 +102,7 @@ class LostOutcomes:
         producer.has_ended, producer.begun, producer.begins = False, begun, begins
 
     def _end(self, producer_id: int, *, is_commit: bool) -> None:
-        """Note how the producer's transaction ended, unless that is known."""
+        """Record how the producer's transaction ended, unless that is known."""
         producer = self._producers.get(producer_id)
         if producer is not None and not producer.has_ended:
             self._was_committed[producer_id, producer.number] = is_commit
@@ -118,7 +118,10 @@ class LostOutcomes:
         undecided.append(_Undecided(one.base_offset, producer.number, one.batch.producer_epoch, is_copy))
 
     def _take_marker(self, one: "Rescued") -> None:
-        """Readers take the first marker of its producer behind a batch for the batch's own. Note where it is not."""
+        """Record where readers would attribute this marker to the wrong batch.
+
+        Readers assume that the producer's first marker after a batch is the batch's own.
+        """
         envelope, _ = opened(one.batch)
         kind, producer_id = control.decode(envelope, one.batch.payload).type, one.batch.producer_id
         if kind not in (control.COMMIT, control.ABORT):
@@ -134,7 +137,7 @@ class LostOutcomes:
                 self._found[one.log_id, batch.offset] = not is_commit
 
     def found(self, owner_of: Callable[[int], tuple[str | None, int | None]]) -> Outcomes:
-        """All outcomes, after the last commit. `owner_of` tells the topic and partition of a log."""
+        """Return all outcomes, after the last commit. `owner_of` returns the topic and partition of a log."""
         for (log_id, producer_id), batches in self._undecided.items():
             producer = self._producers[producer_id]
             for batch in batches:

@@ -9,28 +9,28 @@ from kafkalite.storage import frame, index
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow
 
-ROWS_AT_ONCE: Final = 500
+ROWS_PER_STEP: Final = 500
 
 
 def table(engine: Engine, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """All rows of a table, or of the part with this prefix."""
+    """Yield all rows of a table, or of the part with this prefix."""
     start = b""
     while True:
         with engine.reading, engine.snapshot() as transaction:
-            found = list(islice(index.rows(transaction, prefix, start), ROWS_AT_ONCE))
+            found = list(islice(index.rows(transaction, prefix, start), ROWS_PER_STEP))
         yield from found
-        if len(found) < ROWS_AT_ONCE:
+        if len(found) < ROWS_PER_STEP:
             return
         start = found[-1][0] + b"\0"
 
 
 def _counts() -> Iterator[int]:
-    """How many rows to read at once: few at first, since the first ones often suffice."""
-    return chain((4, 32), repeat(ROWS_AT_ONCE))
+    """Yield how many rows to read at once: few at first, since the first ones often suffice."""
+    return chain((4, 32), repeat(ROWS_PER_STEP))
 
 
 def forward(engine: Engine, log_id: int, offset: int = 0) -> Iterator[BatchRow]:
-    """The published batches of a log, from its start or a later offset on."""
+    """Yield the published batches of a log, from its start or a later offset on."""
     for count in _counts():
         with engine.reading, engine.snapshot() as transaction:
             published = engine.index.seen(transaction).published
@@ -43,7 +43,7 @@ def forward(engine: Engine, log_id: int, offset: int = 0) -> Iterator[BatchRow]:
 
 
 def backward(engine: Engine, log_id: int) -> Iterator[BatchRow]:
-    """The published batches of a log, from the last one back to its start."""
+    """Yield the published batches of a log, from the last one back to its start."""
     before = index.OFFSET_MAX
     for count in _counts():
         with engine.reading, engine.snapshot() as transaction:
@@ -57,7 +57,7 @@ def backward(engine: Engine, log_id: int) -> Iterator[BatchRow]:
 
 
 def read(engine: Engine, log_id: int, row: BatchRow) -> memoryview:
-    """The bytes of a batch, verified; raises `CorruptRecordError`."""
+    """Return the bytes of a batch, verified; raises `CorruptRecordError`."""
     view = frame.batch_of(engine.journal.read(row.position, frame.HEADER_SIZE + row.length), row.position, log_id)
     if view is None:
         raise CorruptRecordError(f"log {log_id}: the batch that ends with offset {row.last_offset} is damaged")

@@ -1,17 +1,17 @@
 """Repair: replace a damaged store by one that opens, keep the damaged one, and report what is lost.
 
 Repair holds the store's locks, so no other process has it open. First it reads the journal as a rebuild does. If that
-succeeds, only the index can be wrong. Repair rebuilds it if it does not match the journal; a torn tail is cut off as at
-any opening. Otherwise it writes what `salvage` finds into a new store:
+succeeds, only the index can be wrong. Repair rebuilds it if it does not match the journal; a torn tail is truncated as
+on any open. Otherwise it writes what `salvage` finds into a new store:
 
-    1  NAME.repairing is built beside the store: every batch at its offset, fillers where offsets are lost, and a last
+    1  NAME.repairing is built next to the store: every batch at its offset, fillers where offsets are lost, and a last
        commit of facts. It is flushed; the superblock, which makes it a store, is written last
     2  it is read back as a rebuild would read it
     3  it is renamed to NAME.damaged-1 (or -2 …): complete, but not in its place yet
     4  NAME and NAME.damaged-1 are exchanged in one step: now each has the right name
     5  the damaged store's index is moved to it; the repaired store is opened once, which builds its own index
 
-After a kill before step 4 the original store is in its place, after it the repaired one, with the other beside it.
+After a kill before step 4 the original store is in its place, after it the repaired one, with the other next to it.
 NAME.repairing is always an unfinished copy: the next repair removes it.
 
 The new journal continues the old one's segment numbers, and its era is one higher. So no position and no leader epoch
@@ -68,31 +68,41 @@ Outcome = Literal["healthy", "index", "journal"]
 
 @dataclass(slots=True)
 class RepairReport:
-    """What a repair found and did, or with `dry_run` would do.
+    """What a repair found and did, or would do with `dry_run`.
 
-    `outcome` is "healthy" if nothing was wrong and nothing was changed; "index" if the index was rebuilt from an
-    undamaged journal; "journal" if the store was rebuilt without the damaged records. Then the damaged store is at
-    `kept`.
+    Attributes:
+        path: The path of the store.
+        outcome: "healthy" if nothing was wrong or changed; "index" if the index was rebuilt from an undamaged journal;
+            "journal" if the store was rebuilt without the damaged records.
+        dry_run: Whether the repair only reported what it would do.
+        problems: One description per problem found.
+        kept: The path of the damaged original, or `None` if it was not replaced.
+        segments: The number of segments read.
+        batches: The number of record batches that the store has now.
+        records: The number of records in those batches.
+        bytes: The size of those batches in bytes.
+        damages: The damaged byte ranges of the journal.
+        lost: The offset ranges whose records were lost.
+        torn: The commits of which only a part was kept.
+        recovered: The topics created for logs whose original topic is unknown.
+        is_exact: False if the damage left no trace of what it destroyed, so that the last records of any log may be
+            lost in addition to `lost`.
     """
 
     path: Path
     dry_run: bool = False
     outcome: Outcome = "healthy"
     kept: Path | None = None
-    """The path of the damaged original; None if it was not replaced."""
     segments: int = 0
     batches: int = 0
     records: int = 0
     bytes: int = 0
-    """What the store has now: segments read, batches, records, bytes of batches."""
     problems: list[str] = field(default_factory=list)
     damages: list[Damage] = field(default_factory=list)
     lost: list[Lost] = field(default_factory=list)
     torn: list[Torn] = field(default_factory=list)
     recovered: list[str] = field(default_factory=list)
-    """Topics made for logs whose own topic is no longer known."""
     is_exact: bool = True
-    """False if damage left no trace of what it held: the last records of any log may be lost beyond `lost`."""
 
     @property
     def ok(self) -> bool:
@@ -105,23 +115,21 @@ class RepairReport:
         return sum(one.size for one in self.damages)
 
     def warnings(self) -> list[str]:
-        """What to check in the repaired store."""
+        """Return the things to check in the repaired store."""
         lines = [f"the topic of log {name.split('-')[2]} is not known: it is {name!r} now" for name in self.recovered]
         if any(one.log_id == CATALOGUE_LOG for one in self.lost) or (self.recovered and not self.is_exact):
             lines.append("topics, users, ACLs and settings may be older than they were, and deleted topics may be back")
         if not self.is_exact:
-            lines.append(
-                "damage left no trace of all that was there: the last records of a partition may be lost unseen"
-            )
+            lines.append("the extent of the damage is unknown: the last records of a partition may be lost undetected")
         return lines
 
     def __str__(self) -> str:
         has = f"{self.segments} segments, {self.batches} batches, {self.records} records, {self.bytes} bytes"
         if self.ok:
-            return f"{self.path} is sound: {has}; nothing was changed"
+            return f"{self.path} is healthy: {has}; nothing was changed"
         would = "would be " if self.dry_run else ""
         if self.outcome == "index":
-            first = f"{self.path}: the journal is whole ({has}); the index {would or 'was '}built anew"
+            first = f"{self.path}: the journal is intact ({has}); the index {would or 'was '}rebuilt"
         else:
             first = f"{self.path}: {would}rebuilt around the damage with {has}"
         lines = [first, *self.problems]
@@ -135,15 +143,28 @@ class RepairReport:
 
 
 def repair(path: str | os.PathLike[str], *, dry_run: bool = False, progress: Progress | None = None) -> RepairReport:
-    """Repair the store at a path, which no process may have open; with `dry_run`, only report what a repair would do.
+    """Repair a damaged store, keeping the damaged original next to it. No process may have the store open.
 
-    `progress` is called with bytes done and bytes in all, perhaps several times from the start. Raises `StoreBusyError`
-    naming the process that has it open, `StoreNotFoundError`, `NotAStoreError`, `StoreVersionError`,
-    `StoreLocationError`, `StorePermissionError`, `StoreFullError`, and `UnsupportedError` where a file system cannot
-    exchange two names.
+    Args:
+        path: The store's file or directory.
+        dry_run: Only report what a repair would do.
+        progress: Called as `progress(done, total)`, counted in bytes. It may restart from zero several times.
+
+    Returns:
+        What was found, what was lost, and where the original was kept.
+
+    Raises:
+        StoreBusyError: A process has the store open. The message names it.
+        StoreNotFoundError: There is no store at `path`.
+        NotAStoreError: `path` is not a kafkalite store.
+        StoreVersionError: The store was written by a newer version.
+        StoreLocationError: The store cannot be used safely at this location.
+        StorePermissionError: This user may not write to the store.
+        StoreFullError: There is not enough space for the repaired copy.
+        UnsupportedError: The file system cannot exchange two paths atomically.
     """
     place = resolve(path)
-    refuse_what_is_no_store(place)
+    check_is_store(place)
     with alone(place):
         report = _examine(place, progress)
         report.dry_run = dry_run
@@ -157,21 +178,21 @@ def repair(path: str | os.PathLike[str], *, dry_run: bool = False, progress: Pro
     return report
 
 
-def refuse_what_is_no_store(place: Place) -> None:
+def check_is_store(place: Place) -> None:
     if not place.path.exists():
         raise StoreNotFoundError(f"there is no store at {place.path}: check the path")
     if place.file.exists() and not place.file.is_file():
-        raise NotAStoreError(f"{place.file} is not a regular file: name a store")
+        raise NotAStoreError(f"{place.file} is not a regular file: pass the path of a store")
     found, _ = read_superblock(place)
     if found is None and not Salvage(place).known_segments():
         raise NotAStoreError(
-            f"{place.path} has neither a superblock nor a segment of a store: name a store of kafkalite"
+            f"{place.path} has neither a superblock nor a segment of a store: pass the path of a kafkalite store"
         )
 
 
 @contextlib.contextmanager
 def alone(place: Place) -> Iterator[None]:
-    """A block in which no other process has the store open, or can open it."""
+    """Provide a block in which no other process has the store open, or can open it."""
     if not place.file.exists():
         yield  # without its superblock no process can open it
         return
@@ -191,7 +212,7 @@ def alone(place: Place) -> Iterator[None]:
 
 
 def _by_whom(place: Place) -> str:
-    """The processes that have a store open, for an error message."""
+    """Return the processes that have a store open, for an error message."""
     holders = disk.processes_with(place.file)
     whose = ["this process" if pid == disk.process_id() else f"process {pid} ({name})" for pid, name in holders]
     return " and ".join(whose) or "a process of another user or container"
@@ -226,7 +247,7 @@ def _examine(place: Place, progress: Progress | None) -> RepairReport:
 
 
 def _holds_more(place: Place, batches: int) -> bool:
-    """Whether a salvage would find more than a rebuild of the index: the seal itself may be damaged."""
+    """Return whether a salvage would find more than a rebuild of the index: the seal itself may be damaged."""
     salvage = Salvage(place)
     for _ in salvage.commits():
         pass
@@ -242,7 +263,7 @@ def open_once(place: Place) -> None:
 
 
 def _rebuild(place: Place, report: RepairReport, progress: Progress | None) -> RepairReport:
-    """Salvage into a new store beside the damaged one, and exchange the two. A dry run only salvages."""
+    """Salvage into a new store next to the damaged one, and exchange the two. A dry run only salvages."""
     if report.outcome != "journal":
         return report
     salvage = salvage_whole(place, progress)
@@ -250,25 +271,25 @@ def _rebuild(place: Place, report: RepairReport, progress: Progress | None) -> R
         for _ in salvage.commits():
             pass
         salvage.closing()
-        _tell(report, salvage)
+        _fill_report(report, salvage)
         return report
     work = beside(place, ".repairing")
     remove(work)
     try:
         build(work, salvage)
-        _tell(report, salvage)
+        _fill_report(report, salvage)
         prove(work)
         kept = _free_place(place)
         disk.rename(work.path, kept.path)
     except Exception:
         remove(work)
         raise
-    take_places(place, kept)
+    exchange_stores(place, kept)
     report.kept = kept.path
     return report
 
 
-def _tell(report: RepairReport, salvage: Salvage) -> None:
+def _fill_report(report: RepairReport, salvage: Salvage) -> None:
     report.problems = list(dict.fromkeys([*report.problems, *salvage.problems]))
     report.segments, report.batches, report.records = len(salvage.path), salvage.batches, salvage.records
     report.bytes = salvage.bytes
@@ -279,7 +300,7 @@ def _tell(report: RepairReport, salvage: Salvage) -> None:
 
 
 def beside(place: Place, suffix: str) -> Place:
-    """A place beside the store's, in the same layout."""
+    """Return a place next to the store's, in the same layout."""
     return resolve(f"{place.path}{suffix}{os.sep if place.is_directory else ''}")
 
 
@@ -309,7 +330,7 @@ def prove(work: Place) -> None:
         raise StoreFailedError(f"the repaired store does not read back: {problems[0]}; nothing was changed")
 
 
-def take_places(place: Place, kept: Place) -> None:
+def exchange_stores(place: Place, kept: Place) -> None:
     """Exchange the damaged store and the repaired one, which is at `kept`, holding the locks of both."""
     moved = [] if place.is_directory else [(place.index, kept.index), (place.index_lock, kept.index_lock)]
     moved = [(old, new) for old, new in moved if old.exists()]
@@ -430,9 +451,23 @@ class _Builder:
 def check_store(path: str | os.PathLike[str], *, progress: Progress | None = None) -> Report:
     """Check the store at a path, even if it is in use or cannot be opened; see `Store.check`.
 
-    A store that cannot be opened is read without its index. Then the report's `cannot_open` says why, and `problems`
-    what is damaged and what `repair` would do. Raises `StoreNotFoundError`, `NotAStoreError`, `StoreVersionError`,
-    `StoreBusyError`, `StorePermissionError`, `StoreLocationError`.
+    A store that cannot be opened is read without its index. The report's `cannot_open` then has the reason, and
+    `problems` describes the damage and what `repair` would do.
+
+    Args:
+        path: The store's file or directory.
+        progress: Called as `progress(done, total)`, counted in bytes.
+
+    Returns:
+        What was read, and the problems found.
+
+    Raises:
+        StoreNotFoundError: There is no store at `path`.
+        NotAStoreError: `path` is not a kafkalite store.
+        StoreVersionError: The store was written by a newer version.
+        StoreBusyError: Timed out waiting for a store lock.
+        StorePermissionError: This user may not access the store.
+        StoreLocationError: The store cannot be used safely at this location.
     """
     place = resolve(path)
     try:
@@ -454,9 +489,11 @@ def _check_closed(place: Place, error: Exception, progress: Progress | None) -> 
     report = Report(found.segments, found.batches, found.records, found.bytes)
     report.cannot_open = str(error)
     report.problems = [str(error), *found.problems, *(f"damaged: {one}" for one in found.damages)]
-    report.problems += [f"repair would give up {one}" for one in found.lost]
+    report.problems += [f"repair would discard {one}" for one in found.lost]
     report.problems += [f"repair would keep a part: {one}" for one in found.torn]
     report.problems += [f"repair would name a log without a topic {name!r}" for name in found.recovered]
     if not found.is_exact:
-        report.problems.append("the damage leaves no trace of all it held: more may be lost at the ends of partitions")
+        report.problems.append(
+            "the extent of the damage is unknown: more records may be lost at the ends of partitions"
+        )
     return report

@@ -1,23 +1,24 @@
 """Repartition: a topic gets more partitions, and each key keeps its order.
 
 The records are copied into new logs, in the order in which they were appended, each to the partition where its key
-belongs now. Other programs go on writing and reading. The last commit copies what is left, gives the topic the new logs
-in place of the old ones, and writes for each consumer group the offsets of the first records that it has not processed.
+belongs now. Other processes continue writing and reading. The last commit copies what is left, gives the topic the new
+logs in place of the old ones, and writes for each consumer group the offsets of the first records that it has not
+processed.
 
 The new logs start at a *base offset*, far above the ends of all old ones. So an offset from before the repartition is
 never valid after it: a fetch is out of range, and a commit is refused (`TopicState.refuse_stale`).
 
-One offset for each new partition cannot express every position in the old ones. A group that is behind may get some
-records again. Then its offsets have the metadata `REPEATS`, and a warning is logged.
+One offset for each new partition cannot express every position in the old ones. A group that is lagging may receive
+some records again. Then its offsets have the metadata `REPEATS`, and a warning is logged.
 
-Before the last commit nothing changes for other programs. The new logs belong to a topic of their own, named
-`unfinished-copy.ID.N`. Its last partition has a `Step` for each commit, so an interrupted copy can go on.
+Before the last commit nothing changes for other processes. The new logs belong to a topic of their own, named
+`unfinished-copy.ID.N`. Its last partition has a `Step` for each commit, so an interrupted copy can resume.
 
 Producers need not stop. If a batch was made for an old log, its commit splits it (`storage.commit`). A Kafka client
 may send a batch again that it sent before the last commit. So that commit also appends, for the last batches of each
-such producer, batches without records, with the same sequences. By these the new logs know them.
+such producer, batches without records, with the same sequences. These let the new logs detect the duplicates.
 
-The last commit waits until no transaction of a Kafka client is open that has to do with the topic.
+The last commit waits until no transaction of a Kafka client is open that involves the topic.
 """
 
 from bisect import bisect_left
@@ -78,7 +79,7 @@ MAX_SEARCHED_STEPS: Final = 4
 """Steps that are decoded to translate a group's offsets, while all writers wait."""
 
 
-class Run(NamedTuple):
+class CopiedRange(NamedTuple):
     """Consecutive records of one partition that were copied together: from an offset to an end offset."""
 
     partition: int
@@ -89,7 +90,7 @@ class Run(NamedTuple):
 class Step(NamedTuple):
     """What one commit copied."""
 
-    runs: Sequence[Run]
+    runs: Sequence[CopiedRange]
     """The runs, in the order of the copy."""
     ends: Sequence[int]
     """The new partitions' ends after this commit."""
@@ -99,7 +100,7 @@ class Step(NamedTuple):
     @classmethod
     def decode(cls, value: bytes) -> "Step":
         runs, ends, firsts = msgpack.unpackb(value)
-        return cls([Run(*run) for run in runs], ends, firsts)
+        return cls([CopiedRange(*run) for run in runs], ends, firsts)
 
 
 Cut = Mapping[int, int]
@@ -120,7 +121,7 @@ def repartition(
     progress: Progress | None,
     abort_abandoned: transfer.AbortAbandoned,
 ) -> None:
-    """Give a topic `partitions` in all, and move records to the partition of their key; see `Topic.repartition`."""
+    """Grow a topic to `partitions`, and move records to the partition of their key; see `Topic.repartition`."""
     if engine.current(topic).partition_count == partitions:  # an earlier call was killed after its last commit
         return
     topic.missing(partitions)
@@ -136,7 +137,7 @@ def repartition(
                 transfer.pause(engine, abort_abandoned)
             for group_id in copy.repeating:
                 log().warning(
-                    "group %r was behind when topic %r was repartitioned, and may get some records again",
+                    "group %r was lagging when topic %r was repartitioned, and may receive some records again",
                     group_id, topic.name,
                 )  # fmt: skip
         except (_ChangedError, OffsetConflictError, UnknownTopicError) as error:
@@ -190,7 +191,7 @@ class _Copy:
         self._history: list[Sequence[int]] = []
         """For each step, the offsets up to which the topic's partitions were copied by then."""
         for step in self._steps():
-            self._note(step)
+            self._record_step(step)
 
     def _start_logs(self, snapshot: Snapshot) -> list[Append]:
         """Under WRITE: start the new logs at their base offset, unless another call has done so."""
@@ -205,7 +206,7 @@ class _Copy:
             return index.log_bounds(transaction, target.log_ids[0])[0]
 
     def _begun(self) -> TopicState | None:
-        """The unfinished copy, if it still matches the topic; other copies are deleted.
+        """Return the unfinished copy, if it still matches the topic; other copies are deleted.
 
         The copy of a compacted topic is always deleted: it may have a key whose deletion was compacted away since.
         """
@@ -228,13 +229,13 @@ class _Copy:
         return found
 
     def _steps(self, first: int = 0) -> Iterator[Step]:
-        """All steps so far, including those of earlier calls, or those from a number on."""
+        """Yield all steps so far, including those of earlier calls, or those from a number on."""
         number = self._target.partition_count - 1
         (bounds,) = transfer.ends(self._engine, [self._target])
         for taken in transfer.batches(self._engine, self._target, number, first, bounds[number][1]):
             yield from map(Step.decode, filter(None, opened(taken.batch)[1].values))
 
-    def _note(self, step: Step) -> None:
+    def _record_step(self, step: Step) -> None:
         self._ends = step.ends
         for run in step.runs:
             self._reached[run.partition] = run.end
@@ -262,7 +263,9 @@ class _Copy:
         return copied > 0
 
     def finish(self, *, is_last_try: bool) -> bool:
-        """Copy all, and make the change; return False if a transaction is open. Then the last try raises its error."""
+        """Copy everything and switch the topic over; return False if a transaction is open. Then the last try raises
+        its error.
+        """
         while self.advance():
             pass
         try:
@@ -274,7 +277,7 @@ class _Copy:
         return True
 
     def _batches(self, ends: Sequence[int], patience: float | None = None) -> Iterator[tuple[int, transfer.Taken]]:
-        """The batches that are not copied yet, with their partitions, in the order in which they were appended."""
+        """Yield the batches that are not copied yet, with their partitions, in append order."""
 
         def of(partition: int, end: int) -> Iterator[tuple[int, transfer.Taken]]:
             start = self._reached[partition]
@@ -297,21 +300,21 @@ class _Copy:
     def _commit(self, found: Sequence[tuple[int, transfer.Taken]], total: int) -> None:
         step, appends = self._step(found)
         self._engine.append(appends)
-        self._note(step)
+        self._record_step(step)
         if self._progress is not None:
             self._progress(sum(self._reached) - sum(self._firsts), total)
 
     def _step(self, found: Iterable[tuple[int, transfer.Taken]]) -> tuple[Step, list[Append]]:
-        """The appends that copy these batches: their parts for the new partitions, and the step itself."""
+        """Return the appends that copy these batches: their parts for the new partitions, and the step itself."""
         appends: list[Append] = []
-        runs: list[Run] = []
+        runs: list[CopiedRange] = []
         ends = list(self._ends)
         for partition, taken in found:
             end = taken.base_offset + taken.batch.last_offset_delta + 1
             if runs and runs[-1].partition == partition:
                 runs[-1] = runs[-1]._replace(end=end)
             else:
-                runs.append(Run(partition, max(taken.base_offset, self._firsts[partition]), end))
+                runs.append(CopiedRange(partition, max(taken.base_offset, self._firsts[partition]), end))
             for part in self._parts(partition, taken):
                 appends.append(Append(self._target.log_ids[part.partition], part.batch, self._target))
                 ends[part.partition] += part.batch.count
@@ -365,7 +368,7 @@ class _Copy:
         return [*appends, *known, Append(CATALOGUE_LOG, catalogue.batch_of(facts))]
 
     def _known_batches(self, transaction: lmdb.Transaction, rest: Iterable[Append]) -> list[Append]:
-        """Batches without records, by which the new logs know what producers of Kafka clients sent last.
+        """Return empty batches that carry the last sequences of Kafka client producers over to the new logs.
 
         They come after `rest`. None has a greater timestamp than the records before it.
         """
@@ -399,8 +402,8 @@ class _Copy:
             raise _ChangedError
 
     def _moved(self, group_id: str, group: _Group, last: Step, behind: Mapping[int, int]) -> list[KeyedRecord]:
-        """A group's offsets in the new partitions, replacing those in the old ones. `behind` has the partitions' ends:
-        the last batches have no records. Metadata that is the same for all partitions is kept.
+        """Return a group's offsets in the new partitions, replacing those in the old ones. `behind` holds the
+        partitions' ends: the last batches have no records. Metadata that is the same for all partitions is kept.
         """
         topic, encoder, stamp = self._topic, OffsetCommits(group_id), clock.now_ms()
         offsets, is_exact = self._translated(group.cut, last)
@@ -417,8 +420,8 @@ class _Copy:
         ]
 
     def _translated(self, cut: Cut, last: Step) -> tuple[Sequence[int], bool]:
-        """For each new partition, the offset of the first record that the group has not processed; and whether it is
-        certain that no processed record follows.
+        """Return, for each new partition, the offset of the first record that the group has not processed; and whether
+        it is certain that no processed record follows.
         """
         copied = {run.partition: run.end for run in last.runs}
         history = [*self._history, [copied.get(one, end) for one, end in enumerate(self._reached)]]
@@ -438,7 +441,7 @@ class _Copy:
         return [found.get(partition, end) for partition, end in enumerate(ends)], is_exact
 
     def _next_record(self, partition: int, offset: int, end: int) -> int:
-        """An offset of an old partition, moved past transaction markers and other offsets that have no record."""
+        """Return an offset of an old partition, moved past transaction markers and other offsets without records."""
         offset = max(offset, self._firsts[partition])
         for taken in transfer.batches(self._engine, self._topic, partition, offset, end, patience=0):
             is_full = taken.batch.count > taken.batch.last_offset_delta and not self._superseded[partition]
@@ -463,8 +466,9 @@ class _Copy:
 
 
 def _generation(topic: TopicState, partition: int, offset: int) -> int:
-    """How often partitions were added before a record was appended. A key changes its partition only then, and this
-    order is exact even for batches that the cleaner has moved.
+    """Return how many times partitions were added before a record was appended.
+
+    A key changes its partition only then, and this order is exact even for batches that the cleaner has moved.
     """
     return sum(partition >= len(ends) or offset >= ends[partition] for ends in topic.grown)
 
@@ -472,7 +476,7 @@ def _generation(topic: TopicState, partition: int, offset: int) -> int:
 def _superseded(
     engine: Engine, topic: TopicState, bounds: Sequence[tuple[int, int]], abort_abandoned: transfer.AbortAbandoned
 ) -> list[set[bytes]]:
-    """For each partition of a compacted topic, the keys that have their last record in another one.
+    """Return, for each partition of a compacted topic, the keys that have their last record in another one.
 
     There are such keys if partitions were added, or a sender chose one. Compaction joins batches of different times. So
     the order of batches does not tell which record of such a key is the last; their generations and timestamps do.
@@ -502,7 +506,7 @@ def _superseded(
 
 
 def _groups(transaction: lmdb.Transaction, topic: TopicState, engine: Engine) -> dict[str, _Group]:
-    """Under WRITE: how far each group has come, by its committed offsets and what its members have confirmed since.
+    """Under WRITE: how far each group has read, by its committed offsets and what its members have confirmed since.
 
     Raises the groups' epochs, so that their members take no further batch from the old logs.
     """
@@ -536,8 +540,8 @@ def _refuse_transactions(transaction: lmdb.Transaction, topic: TopicState) -> No
             topic.name in (found.partitions or ()) or any(topic.name == one.topic for one in found.offsets)
         ):
             raise transfer.OpenTransactionError(
-                f"topic {topic.name!r} is in an open transaction of transactional_id={found.transactional_id!r}: end "
-                "it, or stop its producer, then begin again"
+                f"topic {topic.name!r} is in an open transaction of transactional_id={found.transactional_id!r}: "
+                "commit or abort it, or stop its producer, then retry"
             )
 
 
@@ -547,8 +551,8 @@ def _refuse_groups(transaction: lmdb.Transaction, topic: TopicState) -> None:
         found = decode(SHARE_LOG, key, value)
         if isinstance(found, ShareSnapshot) and found.topic_id == topic.topic_id:
             raise UnsupportedError(
-                f"topic {topic.name!r} is read by the share group {found.group_id!r}, which knows its records by their "
-                f"offsets: let it finish, delete it with `kafkalite group delete`, then begin again"
+                f"topic {topic.name!r} is read by the share group {found.group_id!r}, which tracks its records by "
+                "their offsets: let it finish, delete it with `kafkalite group delete`, then retry"
             )
     if any(topic.topic_id in key for key, _ in index.rows(transaction, index.LOCKS)):  # nothing acknowledged yet
         raise UnsupportedError(
@@ -557,13 +561,13 @@ def _refuse_groups(transaction: lmdb.Transaction, topic: TopicState) -> None:
         )
     for group_id in _read_by_clients(transaction, topic.name):
         raise GroupNotEmptyError(
-            f"topic {topic.name!r} is read by Kafka clients of the group {group_id!r}, which would go on at their old "
-            "offsets: stop them, then begin again"
+            f"topic {topic.name!r} is read by Kafka clients of the group {group_id!r}, which would continue at their "
+            "old offsets: stop them, then retry"
         )
 
 
 def _read_by_clients(transaction: lmdb.Transaction, topic: str) -> Iterator[str]:
-    """The groups, of both protocols, in which Kafka clients read a topic."""
+    """Yield the groups, of both protocols, in which Kafka clients read a topic."""
     for kind in (GroupMetadata, ConsumerGroupMemberMetadata):
         for key, value in internal.states(transaction, OFFSETS_LOG, kind.KIND.to_bytes(2)):
             match decode(OFFSETS_LOG, key, value):

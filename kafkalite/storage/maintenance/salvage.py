@@ -1,32 +1,32 @@
-"""Salvage: find what a damaged journal still has, and what it has lost. It reads files, and changes nothing.
+"""Salvage: find the intact and the lost records of a damaged journal, without changing any file.
 
 Every frame can be checked alone, so damage to one hides no other: the search continues at the next multiple of 8. The
-rules for what counts are those of a recovery, but damage does not end it:
+rules for what counts are those of a recovery, but damage does not stop it:
 
 path      The newest segment, and from each header the predecessor that it names. If a header is damaged or a segment
           is missing, the next older segment follows. In a sealed store, segments newer than the seal do not count. In
           others, a header does not count if the end that it names was overwritten.
 extent    A segment's frames count up to the end that the next header, or the seal, names. If no end is known, they
-          count up to the last position that any frame states as durable. Behind that, they count only in an unbroken
+          count up to the last position that any frame states as durable. After that, they count only in an unbroken
           chain: the rest is a torn tail, which was never acknowledged as durable. If the superblock is missing, or a
           damaged slot may have been a seal, it is not known how the store was left, and every frame counts.
 stale     A frame is stale if it follows a frame but names another predecessor: it is left from an earlier use of the
-          place. So are the frames chained to it, and frames whose offsets a later era assigned again.
+          space. So are the frames chained to it, and frames whose offsets a later era assigned again.
 commit    Frames up to the one with COMMIT. If damage tore a commit, the surviving part is kept, and reported.
-copy      The cleaner's copies lie behind later batches of their log. The batches that they replaced may be gone, or
+copy      The cleaner's copies come after later batches of their log. The batches that they replaced may be gone, or
           have records that compaction removed. So a copy is used at its offsets, instead of any batch there.
 
 Lost records show as a gap in a log's offsets, if a later batch of the log is found. For a log's last batches, salvage
-reads the headers within the damage. It believes a header if its length leads to the next header or to the damage's end,
+reads the headers within the damage. It trusts a header if its length leads to the next header or to the damage's end,
 and its offsets are the log's next ones.
 
-A *filler* takes the place of lost offsets: a batch without records, whose last offset delta covers them, as Kafka's
-compaction leaves one. So a log has no gaps, readers pass over the filler, and no offset is assigned again. The fact
+A *filler* stands in for lost offsets: a batch without records, whose last offset delta covers them, as Kafka's
+compaction leaves one. So a log has no gaps, readers skip the filler, and no offset is assigned again. The fact
 `["lost", log]` of log 0, with `[[first, end], …]`, records the loss. These facts are the last commit of the repaired
 journal.
 
-A marker of a Kafka client's transaction may be lost, and the records before it not. `lost_outcomes` finds such batches.
-If they were committed, they become plain ones. If not, they lose their records.
+A marker of a Kafka client's transaction may be lost while the records before it survive. `lost_outcomes` finds such
+batches. If they were committed, they become plain ones. If not, they lose their records.
 """
 
 import contextlib
@@ -68,13 +68,13 @@ from kafkalite.storage.maintenance.damaged_files import (
     read_superblock,
 )
 from kafkalite.storage.maintenance.lost_outcomes import LostOutcomes, Outcomes
-from kafkalite.storage.maintenance.transfer import MOST_OFFSETS, emptied, plain
+from kafkalite.storage.maintenance.transfer import MAX_OFFSETS, emptied, plain
 from kafkalite.storage.place import Place
 from kafkalite.storage.recovery import End
 from kafkalite.storage.superblock import State
 
 Progress = Callable[[int, int], object]
-"""Called with the number of bytes read, and of all bytes to read."""
+"""Called as `progress(read, total)`, counted in bytes."""
 
 NO_LIMIT: Final = 1 << 64
 """Greater than every position."""
@@ -113,7 +113,7 @@ class Lost(NamedTuple):
 
 
 class Torn(NamedTuple):
-    """A commit of which a part is lost, with the offsets that were kept. With `is_certain=False` it may be complete."""
+    """A partially lost commit, with the offsets that were kept. With `is_certain=False` it may be complete."""
 
     position: int
     kept: tuple[Lost, ...]
@@ -123,7 +123,7 @@ class Torn(NamedTuple):
         kept = "; ".join(f"{one.where}, {one.first} to {one.last}" for one in self.kept)
         end = segment.number_of(self.position), segment.byte_of(self.position)
         torn = "is torn" if self.is_certain else "may be torn"
-        return f"the commit that ends in segment {end[0]}, byte {end[1]} {torn}: of it is kept {kept}"
+        return f"the commit that ends in segment {end[0]}, byte {end[1]} {torn}: kept {kept}"
 
 
 class Rescued(NamedTuple):
@@ -138,16 +138,16 @@ class Rescued(NamedTuple):
 
 
 def name_of(log_id: int) -> str:
-    """A name for a log without a topic."""
+    """Return a name for a log without a topic."""
     return "the catalogue (log 0)" if log_id == CATALOGUE_LOG else f"log {log_id}"
 
 
 def trouble(data: bytes) -> str:
-    """What is wrong with a batch whose frame is valid; "" if nothing."""
+    """Describe what is wrong with a batch whose frame is valid; return "" if nothing is."""
     try:
         _, columns = batches.decode(data)
     except UnsupportedError:
-        return ""  # an unknown codec: Kafka's clients can read it
+        return ""  # an unknown codec: Kafka clients can read it
     except CorruptRecordError as error:
         return str(error)
     kinds = {type(value).__name__ for column in (columns.values, columns.keys) for value in column}
@@ -170,7 +170,7 @@ class Owners:
             partition += count
 
     def of(self, log_id: int) -> tuple[str | None, int | None]:
-        """Topic and partition of a log, even of a deleted topic, if known."""
+        """Return the topic and partition of a log, even of a deleted topic, if known."""
         if len(self._firsts) != len(self._ranges):
             self._firsts = sorted(self._ranges)
         at = bisect_right(self._firsts, log_id) - 1
@@ -181,11 +181,11 @@ class Owners:
         return None, None
 
     def end(self) -> int:
-        """The first log id after all of them."""
+        """Return the first log id after all of them."""
         return max((first + count for first, (count, *_) in self._ranges.items()), default=FIRST_USER_LOG)
 
     def named(self, offsets: "Lost") -> "Lost":
-        """The same offsets, with topic and partition."""
+        """Return the same offsets, with topic and partition."""
         topic, partition = self.of(offsets.log_id)
         return offsets._replace(topic=topic, partition=partition)
 
@@ -206,7 +206,7 @@ class Salvage:
         self.problems: list[str] = [why] if why else []
         numbers = removed | {stretch.piece.number for stretch in self.path}
         if found and found.era_segment not in numbers and not (removed and found.era_segment < min(numbers)):
-            self.problems.append(f"segment {found.era_segment}, with which the journal's era began, is not to be found")
+            self.problems.append(f"segment {found.era_segment}, with which the journal's era began, is missing")
         self.damages: list[Damage] = [Damage(number, 0, 0, "the segment is missing") for number in self.missing]
         self.lost: list[Lost] = []
         self.torn: list[Torn] = []
@@ -217,12 +217,12 @@ class Salvage:
         self.unplaced = bool(self.missing) or not is_end_known or not is_first_known
         self.ends: dict[int, int] = {}
         self.facts: dict[tuple[Any, ...], bytes | None] = {}
-        self._learnt: dict[tuple[Any, ...], int] = {}
+        self._learned: dict[tuple[Any, ...], int] = {}
         """The offset of each fact's last record in log 0."""
         self.recovered: list[str] = []
         self._owners = Owners()
         self.owner_of = self._owners.of
-        self._unlearnt: list[tuple[Envelope, bytes]] = []
+        self._unlearned: list[tuple[Envelope, bytes]] = []
         self._latest: dict[int, int] = {}
         self._claimed: dict[int, int] = {}
         self._epochs = self._firsts_of_eras()
@@ -236,20 +236,20 @@ class Salvage:
         self._done = 0
 
     def known_segments(self) -> bool:
-        """Whether there is any segment, even one without a header."""
+        """Return whether there is any segment, even one without a header."""
         return any(piece.header or not is_empty(piece) for piece in self.known.values())
 
     # Which frames count
 
     def _witnessed(self, sealed_at: End | None) -> int:
-        """The last position in the last segment up to which the journal is known to have been on disk."""
+        """Return the last position in the last segment up to which the journal is known to have been on disk."""
         if sealed_at is not None or self.superblock is None or self._slots or not self.path:
             return NO_LIMIT
         last = self.path[-1].piece
         return max((found.durable for found in valid_frames(data_of(last), last.number)), default=0)
 
     def _firsts_of_eras(self) -> dict[int, dict[int, int]]:
-        """For each log, the first offset of each leader epoch; needed only where a segment's end is not known."""
+        """Return each leader epoch's first offset, by log; needed only where a segment's end is unknown."""
         firsts: dict[int, dict[int, int]] = {}
         if all(stretch.bound for stretch in self.path[:-1]):
             return firsts
@@ -263,7 +263,9 @@ class Salvage:
         return firsts
 
     def _find_copies(self) -> dict[int, list[tuple[int, int, Stretch]]]:
-        """For each log, the cleaner's copies: base offset and place, with the newest copy of an offset first."""
+        """Return, for each log, the cleaner's copies: base offset and position, with the newest copy of an offset
+        first.
+        """
         copies: dict[int, list[tuple[int, int, Stretch]]] = {}
         for stretch in self.path:
             for found in valid_frames(data_of(stretch.piece), stretch.piece.number):
@@ -279,7 +281,7 @@ class Salvage:
         return copies
 
     def _events(self, stretch: Stretch) -> Iterator[Frame | Damage]:
-        """The frames of a segment that count, and the damage between them."""
+        """Yield the frames of a segment that count, and the damage between them."""
         piece, bound = stretch
         limit = self._limit if stretch is self.path[-1] else NO_LIMIT
         at = segment.position_of(piece.number, segment.HEADER_SIZE)
@@ -319,7 +321,7 @@ class Salvage:
         rest = len(bytes(data[segment.byte_of(end) :]).rstrip(b"\0"))
         if rest:
             self.unplaced = True
-            what = "a torn end, or damage to what was last written: cut off"
+            what = "a torn tail, or damage to the last write: truncated"
             damage = Damage(segment.number_of(end), segment.byte_of(end), rest, what)
             self.damages.append(damage)
             if not is_open_end:
@@ -335,15 +337,15 @@ class Salvage:
     # Commits
 
     def commits(self) -> Iterator[list[Rescued]]:
-        """The batches that count, fillers included, commit by commit."""
-        self._say(0)
+        """Yield the batches that count, fillers included, commit by commit."""
+        self._report_progress(0)
         for stretch in self.path:
             if stretch.piece.header is None:
                 self.damages.append(
                     Damage(stretch.piece.number, 0, segment.HEADER_SIZE, "the segment's header is damaged")
                 )
             yield from self._commits_of(stretch)
-            self._say(stretch.piece.size)
+            self._report_progress(stretch.piece.size)
         for log_id in self._copies:
             for one in self._copies_before(log_id, NO_LIMIT):
                 yield [one]
@@ -377,9 +379,9 @@ class Salvage:
             self._forget(group)
 
     def _whole(self, group: list[Rescued], position: int, torn: bool, certain: bool) -> list[Rescued]:
-        for facts in self._unlearnt:
+        for facts in self._unlearned:
             self._learn(*facts)
-        self._unlearnt.clear()
+        self._unlearned.clear()
         kept = [one for one in group if one.batch.count]
         if torn and kept:
             ranges = [Lost(one.log_id, one.base_offset, one.base_offset + one.batch.last_offset_delta) for one in kept]
@@ -388,7 +390,7 @@ class Salvage:
 
     def _forget(self, group: list[Rescued]) -> None:
         """Drop the last frames if they have no COMMIT: they have no effect."""
-        self._unlearnt.clear()
+        self._unlearned.clear()
         for one in reversed(group):
             self.ends[one.log_id] = one.base_offset
             self.batches -= 1
@@ -396,14 +398,14 @@ class Salvage:
             self.bytes -= one.batch.size
 
     def _rescue(self, found: Frame) -> list[Rescued] | None:
-        """A frame's batch, after a filler if necessary. Nothing for a stale frame, None for an unreadable batch."""
+        """Return a frame's batch, after a filler if necessary. Empty for a stale frame, None if unreadable."""
         why = trouble(found.batch)
         if why:
             self.damages.append(
                 Damage(segment.number_of(found.position), segment.byte_of(found.position), found.length, why)
             )
             with contextlib.suppress(CorruptRecordError):
-                self._believe(found.log_id, parse(found.batch))
+                self._trust_header(found.log_id, parse(found.batch))
             return None
         if found.flags & frame.RELOCATED:
             return []
@@ -415,7 +417,7 @@ class Salvage:
         return rescued + self._take(found, envelope)
 
     def _copies_before(self, log_id: int, end: int) -> Iterator[Rescued]:
-        """The copies that are due: their offsets begin before `end`, and behind the batches taken so far."""
+        """Yield the copies that are next: their offsets begin before `end`, and after the batches taken so far."""
         copies = self._copies.get(log_id, [])
         while True:
             at = bisect_left(copies, self.ends.get(log_id, 0), key=itemgetter(0))
@@ -423,11 +425,11 @@ class Salvage:
                 return
             _, position, stretch = copies[at]
             found = frame.decode(data_of(stretch.piece), segment.byte_of(-position), -position)
-            assert found is not None, "it was whole a moment ago"
+            assert found is not None, "it was valid a moment ago"
             yield from self._take(found, parse(found.batch))
 
     def _take(self, found: Frame, envelope: Envelope) -> list[Rescued]:
-        """A batch, after a filler if offsets before it are missing."""
+        """Return a batch, after a filler if offsets before it are missing."""
         log_id, epoch = found.log_id, envelope.leader_epoch
         rescued = self._filled(log_id, self.ends.get(log_id, 0), envelope.base_offset, epoch)
         flags = found.flags & frame.RELOCATED
@@ -438,11 +440,11 @@ class Salvage:
         self.records += rescued[-1].batch.count
         self.bytes += found.length
         if log_id == CATALOGUE_LOG:
-            self._unlearnt.append((envelope, found.batch))
+            self._unlearned.append((envelope, found.batch))
         return rescued
 
     def _sealed(self, log_id: int, envelope: Envelope, data: bytes) -> SealedBatch:
-        """A batch; without its transaction if no marker decides about it."""
+        """Return a batch, with its transaction removed if no marker completes it."""
         was_committed = self.outcomes.get((log_id, envelope.base_offset))
         if was_committed is None:
             return sealed(envelope, data)
@@ -454,14 +456,14 @@ class Salvage:
         return any(epoch > envelope.leader_epoch and first <= envelope.last_offset for epoch, first in epochs.items())
 
     def _filled(self, log_id: int, first: int, end: int, epoch: int) -> list[Rescued]:
-        """Fillers for the lost offsets [first, end)."""
+        """Return fillers for the lost offsets [first, end)."""
         if first >= end:
             return []
         self.lost.append(Lost(log_id, first, end - 1))
         self.ends[log_id] = end
         fillers = []
         while first < end:
-            count = min(end - first, MOST_OFFSETS)
+            count = min(end - first, MAX_OFFSETS)
             filler = native.encode([], base_timestamp=self._latest.get(log_id, -1), last_offset_delta=count - 1)
             fillers.append(Rescued(log_id, first, epoch, filler))
             first += count
@@ -470,8 +472,8 @@ class Salvage:
     # Headers within the damage
 
     def _claim(self, data: memoryview | bytes, damage: Damage) -> tuple[bool | None, bool | None]:
-        """Read the headers within a damage. Return whether a commit ended within it, and whether one ended at its end;
-        None where that is not known.
+        """Read the headers within a damaged range. Return whether a commit ended within it, and whether one ended at
+        its end; None where that is not known.
         """
         at, end = damage.byte, damage.byte + damage.size
         commits: list[bool] = []
@@ -487,14 +489,14 @@ class Salvage:
             commits.append(bool(flags & frame.COMMIT))
             at += frame.padded_size(length)
         is_explained = at in (end, end - frame.HEADER_SIZE)  # the segment's END may be in it
-        believed = [self._believe(*claim) for claim in claims]
+        believed = [self._trust_header(*claim) for claim in claims]
         if not (is_explained and all(believed)):
             self.unplaced = True
             return None, None
         return any(commits) or not commits, not commits or commits[-1]
 
-    def _believe(self, log_id: int, envelope: Envelope, is_copy: bool = False) -> bool:
-        """Believe a lost batch's header if its offsets are the log's next ones, or it copies earlier ones."""
+    def _trust_header(self, log_id: int, envelope: Envelope, is_copy: bool = False) -> bool:
+        """Trust a lost batch's header if its offsets are the log's next ones, or it copies earlier ones."""
         expected = max(self._claimed.get(log_id, 0), self.ends.get(log_id, 0))
         if is_copy and envelope.last_offset < expected:
             return True
@@ -503,7 +505,7 @@ class Salvage:
         self._claimed[log_id] = envelope.last_offset + 1
         return True
 
-    # The catalogue
+    # The catalog
 
     def _learn(self, envelope: Envelope, data: bytes) -> None:
         """Read the facts in a batch of log 0."""
@@ -511,12 +513,12 @@ class Salvage:
         for offset, key, value in zip(columns.offsets, columns.keys, columns.values, strict=True):
             if key:
                 fact = tuple(msgpack.unpackb(key))
-                self.facts[fact], self._learnt[fact] = value, offset
+                self.facts[fact], self._learned[fact] = value, offset
                 if fact[0] == "topic" and value:
                     self._owners.add(fact[1], msgpack.unpackb(value)["logs"])
 
     def closing(self) -> list[list[Rescued]]:
-        """The last commits: fillers for the lost ends of logs, and the facts about all losses."""
+        """Return the last commits: fillers for the lost ends of logs, and the facts about all losses."""
         self.lost = [one for one in self.lost if not self._is_before_start(one)]
         restored = self._restored()  # after this, `_is_deleted` is right
         fillers = [
@@ -532,7 +534,9 @@ class Salvage:
             for one in _merged(self.lost)
         ]
         for was_committed, ranges in self._decided.items():
-            known = "was committed, and they stay" if was_committed else "is not known to be committed: it is aborted"
+            known = (
+                "was committed, and they stay" if was_committed else "is not known to be committed, so it is aborted"
+            )
             self.problems += [
                 f"without the marker of their transaction: {self._owners.named(one)}; it {known}"
                 for one in _merged(ranges)
@@ -546,29 +550,31 @@ class Salvage:
         return [closing] if closing else []
 
     def _is_before_start(self, missing: Lost) -> bool:
-        """Whether missing offsets are no loss, since they lie before their log's start."""
+        """Return whether missing offsets are not a loss, because they are before their log's start."""
         return missing.last < self._start_of(missing.log_id)
 
     def _start_of(self, log_id: int) -> int:
-        """A log's start offset, as far as log 0 has been read. After a repartition, its first batch is there."""
+        """Return a log's start offset, as far as log 0 has been read. After a repartition, its first batch is there."""
         fact = self.facts.get(("log_start", log_id))
         return int(msgpack.unpackb(fact)[0]) if fact else 0
 
     def _is_deleted(self, log_id: int) -> bool:
-        """Whether log 0 is undamaged, and no topic has this log."""
+        """Return whether log 0 is undamaged, and no topic has this log."""
         if log_id < FIRST_USER_LOG or self.unplaced or any(one.log_id == CATALOGUE_LOG for one in self.lost):
             return False
         extents = [msgpack.unpackb(value)["logs"] for key, value in self.facts.items() if key[0] == "topic" and value]
         return not any(first <= log_id < first + count for logs in extents for first, count in logs)
 
     def _restored(self) -> list[Fact]:
-        """Facts whose records lie before log 0's start, and so have no effect. The cleaner has written all that counted
-        anew behind it. If some of that is lost, these take its place. Otherwise they are forgotten.
+        """Return the facts that were lost after the cleaner rewrote them.
+
+        Records before log 0's start have no effect, because the cleaner has rewritten the live ones after it. If some
+        of those rewrites are lost, the older records replace them. Otherwise they are dropped.
         """
         told = self.facts.get(("log_start", CATALOGUE_LOG))
         start = msgpack.unpackb(told)[0] if told else 0
-        old = {fact: self.facts[fact] for fact, offset in self._learnt.items() if offset < start}
-        end = self._learnt.get(("log_start", CATALOGUE_LOG), 0)
+        old = {fact: self.facts[fact] for fact, offset in self._learned.items() if offset < start}
+        end = self._learned.get(("log_start", CATALOGUE_LOG), 0)
         if any(one.log_id == CATALOGUE_LOG and one.first < end for one in self.lost):
             return [(fact, msgpack.unpackb(value)) for fact, value in old.items() if value]
         for fact in old:
@@ -599,7 +605,7 @@ class Salvage:
         return free
 
     def _lost_facts(self) -> Iterator[Fact]:
-        """For each log with losses, the fact with all of them, old ones included."""
+        """Return, for each log with losses, the fact with all of them, old ones included."""
         ranges: dict[int, list[list[int]]] = {}
         for one in _merged(self.lost):
             ranges.setdefault(one.log_id, []).append([one.first, one.last + 1])
@@ -608,19 +614,19 @@ class Salvage:
             yield ("lost", log_id), sorted((msgpack.unpackb(before) if before else []) + new)
 
     def _restriction(self) -> Iterator[Fact]:
-        """The fact that only ACLs give rights, if it is lost with the first ACL, and others are left."""
+        """Yield the fact that the store is restricted, if it was lost with the first ACL and other ACLs remain."""
         is_lost = RESTRICTED not in self.facts and any(one.log_id == CATALOGUE_LOG for one in self.lost)
         if is_lost and any(key[0] == "acl" and value for key, value in self.facts.items()):
             yield RESTRICTED, True
 
-    def _say(self, size: int) -> None:
+    def _report_progress(self, size: int) -> None:
         self._done += size
         if self._progress is not None:
             self._progress(self._done, sum(stretch.piece.size for stretch in self.path))
 
 
 def salvage_whole(place: Place, progress: Progress | None = None) -> Salvage:
-    """A salvage that knows the outcomes of all transactions. If there are any, this reads the journal once more."""
+    """Return a salvage that knows the outcomes of all transactions. If there are any, read the journal again."""
     salvage = Salvage(place, progress=progress)
     if salvage.has_transactions:
         first, lost = Salvage(place), LostOutcomes()
@@ -631,7 +637,7 @@ def salvage_whole(place: Place, progress: Progress | None = None) -> Salvage:
 
 
 def _merged(ranges: Iterable[Lost]) -> list[Lost]:
-    """The same offsets, with neighbours joined."""
+    """Return the same offsets, with adjacent ranges merged."""
     merged: list[Lost] = []
     for one in sorted(ranges):
         if merged and merged[-1].log_id == one.log_id and merged[-1].last + 1 == one.first:

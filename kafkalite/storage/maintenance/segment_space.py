@@ -2,17 +2,17 @@
 
     1  usage       reads the row of every batch: how many bytes of each segment are live
     2  relocate    while less of the store is live than `cleaner_min_live_ratio`, copies the live batches of the
-                   segments that have fewest to the journal's end (`storage.commit.Relocation`)
+                   segments with the least live data to the journal's end (`storage.commit.Relocation`)
     3  internal    rewrites the last records of an internal log, if only they keep segments in use
     4  free        frees the segments without a live batch
 
-Step 4 first flushes, so that the copies are on the disk. It frees only segments that lie wholly before `durable` and
+Step 4 first flushes, so that the copies are on disk. It frees only segments that lie wholly before `durable` and
 `published`. First it writes a mark durably into the segment's header: the frames no longer count, but they ended here.
 Recovery follows the journal through the mark (`segment.mark_of`). Then it frees the space of the frames. The header
 stays, so that later segments still connect. When all segments up to one are free, that one's mark says that the journal
-begins behind it, and a directory store removes the files before it. Last, the rows of the freed segments are deleted.
+begins after it, and a directory store removes the files before it. Last, the rows of the freed segments are deleted.
 
-`worth_moving` and `worth_anew` decide, and do not use the disk.
+`worth_moving` and `worth_rewriting` decide, and do not use the disk.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -37,12 +37,12 @@ from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
 WRITE_SECONDS: Final = 0.002
-"""How long one transaction may delete rows: it keeps others from appending."""
-ROWS_AT_ONCE: Final = 500
-BYTES_AT_ONCE: Final = 256 * 1024
+"""How long one transaction may delete rows: it blocks appends."""
+ROWS_PER_STEP: Final = 500
+BYTES_PER_COMMIT: Final = 256 * 1024
 """Bytes that one commit copies or rewrites."""
-NEXT_TO_NOTHING: Final = 1 / 16
-"""A segment with a smaller live share is always worth moving."""
+NEGLIGIBLE_RATIO: Final = 1 / 16
+"""A segment with a smaller live fraction is always worth moving."""
 GAIN: Final = 4
 """Internal records are rewritten if that frees this many times their size."""
 USERS_BATCHES: Final = index.LOG_KEY.pack(index.BATCH, FIRST_USER_LOG)
@@ -51,7 +51,7 @@ _PLACE: Final = Struct(">III")
 
 
 class Usage(NamedTuple):
-    """The segments that could be freed, and what is live in them."""
+    """The segments that could be freed, and their live data."""
 
     sizes: Mapping[int, int]
     live: Mapping[int, int]
@@ -63,27 +63,27 @@ class Usage(NamedTuple):
 # Decisions
 
 
-def worth_moving(sizes: Mapping[int, int], live: Mapping[int, int], least_live: float) -> set[int]:
-    """The segments whose live batches should be copied, so that they can be freed: those with fewest live bytes first.
+def worth_moving(sizes: Mapping[int, int], live: Mapping[int, int], min_live_ratio: float) -> set[int]:
+    """Return the segments whose live batches should be copied, so that they can be freed: those with fewest live bytes
+    first.
 
-    These are the segments of which next to nothing is live, and as many more as necessary until `least_live` of the
-    disk space is live. One segment is not counted: the oldest one of a topic with a retention soon becomes free by
-    itself.
+    These are the segments with almost no live data, and more as necessary until `min_live_ratio` of the disk space
+    is live. One segment is not counted: the oldest one of a topic with a retention limit soon becomes free on its own.
     """
     used = sum(sizes[number] for number in live)
-    most = sum(live.values()) / least_live + max(sizes.values(), default=0) if least_live else used
+    most = sum(live.values()) / min_live_ratio + max(sizes.values(), default=0) if min_live_ratio else used
     chosen = set()
     for number in sorted(live, key=lambda number: live[number] / sizes[number]):
         share = live[number] / sizes[number]
-        if share >= least_live or (used <= most and share > NEXT_TO_NOTHING):
+        if share >= min_live_ratio or (used <= most and share > NEGLIGIBLE_RATIO):
             break
         chosen.add(number)
         used -= sizes[number] - live[number]
     return chosen
 
 
-def worth_anew(usage: Usage, states: Mapping[int, int]) -> set[int]:
-    """The internal logs to rewrite, so that segments become free that only they keep in use.
+def worth_rewriting(usage: Usage, states: Mapping[int, int]) -> set[int]:
+    """Return the internal logs to rewrite, so that segments become free that only they keep in use.
 
     `states` has the size of each log after a rewrite. The gain must be worth it: see `GAIN`.
     """
@@ -123,7 +123,7 @@ def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
                     break
             disk.step("index commit")
 
-    left = list(reversed(keys))  # the last row of a log goes last: it tells where the log ends
+    left = list(reversed(keys))  # the last row of a log goes last: it records where the log ends
     while left:
         engine.locks.write.holding(DEFAULT_TIMEOUT, delete_some)
 
@@ -141,9 +141,9 @@ def free_segments(engine: Engine) -> int:
         for number in _relocate(engine, worth_moving(usage.sizes, live, engine.settings()["cleaner_min_live_ratio"])):
             del live[number]
         usage = usage._replace(live=live)
-        anew = worth_anew(usage, {log_id: _state_size(engine, log_id) for log_id in usage.internal})
+        anew = worth_rewriting(usage, {log_id: _state_size(engine, log_id) for log_id in usage.internal})
     for log_id in anew:
-        _write_anew(engine, log_id)
+        _rewrite(engine, log_id)
     if anew:
         delete_rows(engine)
     occupied = [segments for log_id, segments in usage.internal.items() if log_id not in anew]
@@ -155,7 +155,7 @@ def free_segments(engine: Engine) -> int:
 
 
 def _usage(engine: Engine) -> Usage:
-    """Look at the row of every batch."""
+    """Compute the usage from the rows of all batches."""
     positions = engine.index.positions()
     end = segment.number_of(positions.tail)
     if segment.number_of(min(positions.durable, positions.published)) < end:
@@ -195,7 +195,7 @@ def _relocate(engine: Engine, segments: Collection[int]) -> set[int]:
                 continue
             found = envelope.parse(batch)
             group.append(Copy(log_id, envelope.sealed(found, batch), found.base_offset, found.leader_epoch, [row]))
-            if len(group) >= ROWS_AT_ONCE or sum(copy.batch.size for copy in group) >= BYTES_AT_ONCE:
+            if len(group) >= ROWS_PER_STEP or sum(copy.batch.size for copy in group) >= BYTES_PER_COMMIT:
                 engine.commit(Relocation(group), waits=False)
                 group = []
     if group:
@@ -207,7 +207,7 @@ def _relocate(engine: Engine, segments: Collection[int]) -> set[int]:
 
 
 def _state_tables(log_id: int) -> Sequence[bytes]:
-    """The index's tables with the state of an internal log."""
+    """Return the index's tables with the state of an internal log."""
     if log_id == CATALOGUE_LOG:
         return index.TOPICS, index.CATALOGUE, index.LOGS
     return (internal.state_key(log_id, b""),)
@@ -219,10 +219,11 @@ def _state_size(engine: Engine, log_id: int) -> int:
     )
 
 
-def _write_anew(engine: Engine, log_id: int) -> None:
+def _rewrite(engine: Engine, log_id: int) -> None:
     """Append the last record of each key of an internal log again, then raise the log's start to the first of these.
 
-    Other processes may change keys meanwhile. Each commit appends the values of its moment, and later records count.
+    Other processes may change keys meanwhile. Each commit appends the values that are current at that time, and later
+    records win.
     """
     start: int | None = None
     for table in _state_tables(log_id):
@@ -254,11 +255,11 @@ class _Chunk:
         transaction = snapshot.lmdb_transaction
         self.end, self.last = index.log_end(transaction, self._log_id)[0], None
         records, size = [], 0
-        for key, value in islice(index.rows(transaction, self._table, self._start), ROWS_AT_ONCE):
+        for key, value in islice(index.rows(transaction, self._table, self._start), ROWS_PER_STEP):
             records.append(catalogue.record_of(key, value) if self._log_id == CATALOGUE_LOG else (key[2:], value))
             self.last = key
             size += len(key) + len(value)
-            if size >= BYTES_AT_ONCE:
+            if size >= BYTES_PER_COMMIT:
                 break
         return [Append(self._log_id, internal.batch_of(records))] if records else []
 

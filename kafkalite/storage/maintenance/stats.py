@@ -1,12 +1,12 @@
 """Statistics: what a store holds, and what all processes together did with it.
 
-Contents are counted when asked for. Operations are counted where they happen: commits in the row of positions, in their
-own transaction, and flushes in the shared page. So no process has to be asked, a killed process still counts, and a
+Contents are counted on demand. Operations are counted where they happen: commits in the row of positions, in their
+own transaction, and flushes in the shared page. So no process has to be queried, a killed process still counts, and a
 commit pays only 0.1 µs. The counters are volatile: they start at 0 when an index is rebuilt, for example after a power
 cut.
 
-`PartitionWatch` has the figures of each partition. The first look reads every row of the offset index, later ones only
-the new rows. Each snapshot lasts a few milliseconds, so a watcher does not let the index grow.
+`PartitionWatch` has the statistics of each partition. The first poll reads every row of the offset index, later ones
+only the new rows. Each snapshot lasts a few milliseconds, so a watcher does not let the index grow.
 """
 
 from collections.abc import Sequence
@@ -25,35 +25,46 @@ from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
 SNAPSHOT_SECONDS: Final = 0.003
-ROWS_AT_ONCE: Final = 1000
+ROWS_PER_STEP: Final = 1000
 
 
 @dataclass(frozen=True, slots=True)
 class Stats:
-    """Figures of a store at one moment; `asdict(stats)` or `stats.as_dict()` gives them as plain data."""
+    """A snapshot of a store's statistics. `as_dict()` returns them as plain data.
+
+    The counters, from `commits` to `flush_seconds`, cover all processes since the index was built.
+
+    Attributes:
+        topics: The number of topics.
+        partitions: The number of partitions.
+        segments: The number of journal segments.
+        journal_bytes: The disk space of the segments, including the prepared one and excluding freed ones.
+        index_bytes: The disk space of the index.
+        era: How many times the index was rebuilt after a machine crash or damage.
+        unpublished_bytes: Bytes that are appended, but not yet flushed or visible.
+        commits: The number of commits.
+        batches: The number of record batches appended.
+        records: The number of records appended.
+        appended_bytes: Bytes appended to the journal, compressed and including frames.
+        flushes: The number of successful flushes.
+        flush_seconds: The total time spent flushing, in seconds.
+        is_cleaning: Whether a process is cleaning the store, or reading its whole journal for a check or a backup.
+    """
 
     topics: int
     partitions: int
     segments: int
     journal_bytes: int
-    """Disk space of its segments, including the prepared one, without freed ones."""
     index_bytes: int
-    """Disk space of the index."""
     era: int
-    """How often the index was rebuilt after a crash of the machine or damage."""
     unpublished_bytes: int
-    """Bytes that are appended, but neither flushed nor visible yet."""
     commits: int
-    """Commits. This and all below: by all processes since the index was made."""
     batches: int
     records: int
     appended_bytes: int
-    """Bytes of batches in the journal: compressed, with their frames."""
     flushes: int
     flush_seconds: float
-    """Time that the flushes took together."""
     is_cleaning: bool
-    """Whether a process cleans the store now, or reads its whole journal for a check or a backup."""
 
     @property
     def mean_flush_ms(self) -> float:
@@ -66,12 +77,12 @@ class Stats:
         return self.commits / self.flushes if self.flushes else 0.0
 
     def as_dict(self) -> dict[str, Any]:
-        """The figures by name."""
+        """Return the statistics by name."""
         return asdict(self)
 
 
 def gather(engine: Engine) -> Stats:
-    """The present figures."""
+    """Return the current statistics."""
     with engine.reading, engine.snapshot() as transaction:
         positions = engine.index.seen(transaction)
         sizes = [index.SEGMENT_ROW.unpack(value)[0] for _, value in index.rows(transaction, index.SEGMENTS)]
@@ -95,7 +106,7 @@ def gather(engine: Engine) -> Stats:
 
 
 def _between(positions: Positions) -> int:
-    """Bytes from `published` to the tail; after a roll in between, from the segment's beginning."""
+    """Return the bytes from `published` to the tail; after a roll in between, from the segment's beginning."""
     if positions.published >> 32 == positions.tail >> 32:
         return positions.tail - positions.published
     return positions.tail & 0xFFFF_FFFF
@@ -126,11 +137,11 @@ class _Counted(NamedTuple):
     size: int = 0
     appended: int = 0
     appended_end: int = 0
-    """The end of what `appended` includes: behind `end` while a log is counted again."""
+    """The end of what `appended` includes: past `end` while a log is counted again."""
 
 
 class PartitionWatch:
-    """The figures of all partitions of a store, for a caller that looks repeatedly."""
+    """The statistics of all partitions of a store, for a caller that polls repeatedly."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -182,13 +193,13 @@ class PartitionWatch:
 
 
 def _counted(transaction: lmdb.Transaction, log_id: int, known: _Counted, published: int) -> tuple[_Counted, bool]:
-    """Count a log's batches behind `known`, or from its start if it was cleaned; return whether that is all."""
+    """Count a log's batches after `known`, or from its start if it was cleaned; return whether all were counted."""
     start, clean_end = index.log_bounds(transaction, log_id)[0], index.cleaned(transaction, log_id).end
     _, _, end, size, appended, appended_end = known
     if (start, clean_end) != known[:2]:
         end, size = start, 0
     rows = 0
-    for row in islice(index.batches(transaction, log_id, end), ROWS_AT_ONCE):
+    for row in islice(index.batches(transaction, log_id, end), ROWS_PER_STEP):
         if row.position >= published and not row.is_copy:
             break
         rows += 1
@@ -196,4 +207,4 @@ def _counted(transaction: lmdb.Transaction, log_id: int, known: _Counted, publis
         size += row.length
         if end > appended_end:
             appended += row.length
-    return _Counted(start, clean_end, end, size, appended, max(end, appended_end)), rows < ROWS_AT_ONCE
+    return _Counted(start, clean_end, end, size, appended, max(end, appended_end)), rows < ROWS_PER_STEP

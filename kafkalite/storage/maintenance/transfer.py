@@ -1,9 +1,8 @@
-"""Transfer: take batches from one log for a log of another store, verified but not decoded. One commit renames the new
-topics.
+"""Transfer: read batches for a log of another store, verified but not decoded, and rename the new topics.
 
-A batch keeps its payload. Its offset, leader epoch and producer belong to the old place. The new log assigns offset and
-leader epoch. Producer id and sequence are removed, because they say what that producer may send next in *this* log. In
-the other log, a second transfer would look like a repeat, and the producer's own records like a gap.
+A batch keeps its payload. Its offset, leader epoch and producer belong to the source log. The new log assigns offset
+and leader epoch. Producer id and sequence are removed, because they say what that producer may send next in *this* log.
+In the other log, a second transfer would look like a duplicate, and the producer's own records like a gap.
 
 Committed batches of Kafka clients' transactions become plain ones. Aborted ones, and markers, lose their records and
 keep their offsets. A transfer waits for the end of an open transaction, up to `PATIENCE`.
@@ -29,11 +28,11 @@ from kafkalite.system.clock import Deadline
 LOOKUP_ROWS: Final = 1024
 PATIENCE: Final = 90.0
 """Seconds to wait for the end of a transaction. One that was abandoned is aborted after 60, unless its producer chose
-another time.
+another timeout.
 """
 PAUSE: Final = 0.05
-MOST_OFFSETS: Final = 2**31 - 1
-"""The most offsets that a batch without records can take."""
+MAX_OFFSETS: Final = 2**31 - 1
+"""The maximum number of offsets that an empty batch can span."""
 
 AbortAbandoned = Callable[[Engine], bool]
 """Aborts the transactions that have timed out, and returns whether there were any. A higher layer provides it."""
@@ -45,9 +44,10 @@ class OpenTransactionError(UnsupportedError):
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """Compares when batches of different logs were appended. The position of the cleaner's copy does not tell that: its
-    timestamp does, as far as clocks are right. The order of a key's records does not depend on this: see
-    `repartition._generation`.
+    """Compares when batches of different logs were appended.
+
+    For the cleaner's copy, the timestamp decides instead of the position, so the result is only as accurate as the
+    clocks. The order of a key's records does not depend on this: see `repartition._generation`.
     """
 
     row: BatchRow
@@ -68,7 +68,7 @@ class Taken(NamedTuple):
 
 
 def ends(engine: Engine, topics: Sequence[TopicState]) -> list[list[tuple[int, int]]]:
-    """For each partition of each topic, the first offset and the end offset for readers, all as of one moment."""
+    """Return the log start offset and high watermark of each partition of each topic, from one snapshot."""
     with engine.reading, engine.snapshot() as transaction:
         positions = engine.index.seen(transaction)
         for topic in topics:
@@ -95,7 +95,7 @@ def batches(
     patience: float | None = None,
     abort_abandoned: AbortAbandoned | None = None,
 ) -> Iterator[Taken]:
-    """The batches of a partition with the offsets from `start` to `end`, an end that `ends` returned.
+    """Yield the batches of a partition with the offsets from `start` to `end`, an end that `ends` returned.
 
     Raises `CorruptRecordError`, `OffsetOutOfRangeError` if some were removed, `UnknownTopicError`, and
     `OpenTransactionError` for a transaction that does not end within `patience` seconds (`PATIENCE`). While it
@@ -116,7 +116,7 @@ def batches(
 
 
 def _rows(engine: Engine, topic: TopicState, partition: int, start: int, end: int) -> list[BatchRow]:
-    """The positions of the next batches. No snapshot is held while they are read."""
+    """Return the positions of the next batches. No snapshot is held while they are read."""
     log_id = topic.log_id(partition)
     with engine.reading, engine.snapshot() as transaction:
         positions = engine.index.seen(transaction)
@@ -130,14 +130,14 @@ def _rows(engine: Engine, topic: TopicState, partition: int, start: int, end: in
         first, _ = index.log_bounds(transaction, log_id)
     if not found or start < first:
         raise OffsetOutOfRangeError(
-            f"offset {start} of topic {topic.name!r}, partition {partition} was removed while it was read: the first "
-            f"one left is {first}; begin again"
+            f"offset {start} of topic {topic.name!r}, partition {partition} was removed while it was read: the log "
+            f"start offset is now {first}; retry"
         )
     return found
 
 
 def _read(engine: Engine, topic: TopicState, partition: int, row: BatchRow) -> memoryview | None:
-    """The batch that a row names, verified; None if other bytes are there."""
+    """Return the batch that a row names, verified; None if other bytes are there."""
     try:
         data = engine.journal.read(row.position, frame.HEADER_SIZE + row.length)
     except CorruptRecordError:
@@ -152,8 +152,8 @@ def _read_again(engine: Engine, topic: TopicState, partition: int, row: BatchRow
     if view is None:
         raise CorruptRecordError(
             f"topic {topic.name!r}, partition {partition}: the batch that ends with offset {row.last_offset} is "
-            f"damaged: segment {row.position >> 32}, byte {row.position & 0xFFFFFFFF}; `kafkalite check` says what "
-            "else is"
+            f"damaged: segment {row.position >> 32}, byte {row.position & 0xFFFFFFFF}; `kafkalite check` reports any "
+            "other damage"
         )
     return view
 
@@ -168,7 +168,7 @@ def _is_committed(
     patience: float | None,
     abort_abandoned: AbortAbandoned | None,
 ) -> bool:
-    """Whether a transactional batch was committed. Reads ahead to the marker, each batch once, and waits for it."""
+    """Return whether a transactional batch was committed. Read ahead to its marker, waiting if necessary."""
     deadline = Deadline(PATIENCE if patience is None else patience)
     while (is_committed := markers.verdict(header)) is None:
         if markers.end < end:
@@ -179,7 +179,7 @@ def _is_committed(
         elif deadline.passed():
             raise OpenTransactionError(
                 f"topic {topic.name!r}, partition {partition} has an open transaction of a Kafka client, from offset "
-                f"{header.base_offset} on: end it, or stop its producer, then try again"
+                f"{header.base_offset} on: commit or abort it, or stop its producer, then try again"
             )
         else:
             pause(engine, abort_abandoned)
@@ -193,7 +193,7 @@ def pause(engine: Engine, abort_abandoned: AbortAbandoned | None) -> None:
 
 
 def plain(header: Envelope, view: bytes | memoryview) -> SealedBatch:
-    """A batch without its producer, and without its transaction."""
+    """Return a batch without its producer, and without its transaction."""
     return envelope.seal(
         bytes(view[envelope.HEADER_SIZE :]),
         header.count,
@@ -206,7 +206,7 @@ def plain(header: Envelope, view: bytes | memoryview) -> SealedBatch:
 
 
 def emptied(header: Envelope) -> SealedBatch:
-    """A batch without records, which takes the same offsets. It is marked as those that compaction leaves."""
+    """Return an empty batch that spans the same offsets, marked like those that compaction leaves."""
     return native.encode(
         [],
         base_timestamp=header.base_timestamp,
@@ -216,16 +216,16 @@ def emptied(header: Envelope) -> SealedBatch:
 
 
 def without_records(first: int, end: int) -> Iterator[tuple[int, SealedBatch]]:
-    """Batches that take the offsets from `first` to `end`, as compaction leaves them, each with its first offset."""
+    """Yield empty batches that span the offsets [first, end), each with its base offset."""
     while first < end:
-        delta = min(end - first, MOST_OFFSETS) - 1
+        delta = min(end - first, MAX_OFFSETS) - 1
         empty = native.encode([], base_timestamp=-1, last_offset_delta=delta, attributes=envelope.DELETE_HORIZON)
         yield first, empty
         first += delta + 1
 
 
 def rename(engine: Engine, renames: Sequence[tuple[TopicState, str, Mapping[str, Any]]]) -> None:
-    """Give topics new names and settings, in one commit.
+    """Rename topics and change their settings in one commit.
 
     Raises `TopicSettingsError` if a name is taken, `UnknownTopicError` if a topic was deleted.
     """
@@ -245,8 +245,8 @@ def rename(engine: Engine, renames: Sequence[tuple[TopicState, str, Mapping[str,
 
 
 def exists(engine: Engine, names: Sequence[str]) -> TopicSettingsError:
-    """The error for topics whose names are taken."""
+    """Return the error for topics whose names are taken."""
     return TopicSettingsError(
-        f"{engine.place.path} has topic {', '.join(map(repr, names))} already: leave it out (exclude), delete it, or "
-        "append to it (append), which gives new offsets"
+        f"{engine.place.path} has topic {', '.join(map(repr, names))} already: skip it (exclude), delete it, or "
+        "append to it (append), which assigns new offsets"
     )

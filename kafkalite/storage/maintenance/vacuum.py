@@ -1,9 +1,9 @@
-"""Vacuum: make a single-file store as short as its contents.
+"""Vacuum: shrink a single-file store to the size of its contents.
 
-The cleaner gives the space of dead segments back as holes, so the file keeps its length. A vacuum writes what was not
-removed into a new file beside the store, as a repair does, and reads it back. If that file is shorter, it exchanges the
-two names in one step, and removes the old file. After a kill before that step the store is unchanged. After a later
-kill the old file stays as NAME.replaced, which the next vacuum removes.
+The cleaner frees dead segments by punching holes, so the file keeps its length. A vacuum writes what was not removed
+into a new file next to the store, as a repair does, and reads it back. If that file is shorter, it exchanges the two
+names in one step, and removes the old file. After a kill before that step the store is unchanged. After a later kill
+the old file stays as NAME.replaced, which the next vacuum removes.
 """
 
 import os
@@ -23,22 +23,40 @@ REPLACED: Final = ".replaced"
 
 
 class VacuumReport(NamedTuple):
-    """The length of the store's file before and after."""
+    """The result of a vacuum.
+
+    Attributes:
+        bytes_before: The length of the store's file before the vacuum, in bytes.
+        bytes_after: Its length afterward, in bytes.
+    """
 
     bytes_before: int
     bytes_after: int
 
 
 def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) -> VacuumReport:
-    """Make the file of a store that no process has open as short as its contents.
+    """Shrink a single-file store to the size of its contents. No process may have the store open.
 
-    A directory store needs none: the cleaner removes its files. This thread calls `progress` with the bytes done and
-    the bytes in all. Raises `StoreBusyError`, `StoreNotFoundError`, `NotAStoreError`, `CorruptRecordError` for a
-    damaged store, which stays as it is, `StoreFullError`, `StorePermissionError`, and `UnsupportedError` where a file
-    system cannot exchange two names.
+    A directory store never needs this, because the cleaner deletes its unused files.
+
+    Args:
+        path: The store's file.
+        progress: Called in this thread as `progress(done, total)`, counted in bytes.
+
+    Returns:
+        The file's length before and after.
+
+    Raises:
+        StoreBusyError: A process has the store open.
+        StoreNotFoundError: There is no store at `path`.
+        NotAStoreError: `path` is not a kafkalite store.
+        CorruptRecordError: The store is damaged. It is left unchanged.
+        StoreFullError: There is not enough space for the new file.
+        StorePermissionError: This user may not write to the store.
+        UnsupportedError: The file system cannot exchange two paths atomically.
     """
     place = resolve(path)
-    repair.refuse_what_is_no_store(place)
+    repair.check_is_store(place)
     before = disk.path_size(place.file)
     if place.is_directory:
         return VacuumReport(before, before)
@@ -46,15 +64,15 @@ def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) ->
     old = repair.beside(place, REPLACED)
     with repair.alone(place):
         _remove(old)
-        _write_anew(place, old, Salvage(place, progress=progress), removed)
+        _rewrite(place, old, Salvage(place, progress=progress), removed)
         if disk.path_size(old.file) + segment.FIRST_SIZE < before:  # its first opening adds a segment
-            repair.take_places(place, old)
+            repair.exchange_stores(place, old)
     _remove(old)
     return VacuumReport(before, disk.path_size(place.file))
 
 
 def _removed(place: Place) -> Removed:
-    """What was removed from a store. Opening it also flushes its last records, and finds the journal's end."""
+    """Return what was removed from a store. Opening it also flushes its last records, and finds the journal's end."""
     engine = open_engine(place.path, create=False, read_only=False, durability=None, settings={})
     try:
         with engine.reading, engine.snapshot() as transaction:
@@ -63,8 +81,8 @@ def _removed(place: Place) -> Removed:
         engine.close()
 
 
-def _write_anew(place: Place, target: Place, salvage: Salvage, removed: Removed) -> None:
-    """Write the store's contents to another place, all or nothing."""
+def _rewrite(place: Place, target: Place, salvage: Salvage, removed: Removed) -> None:
+    """Write the store's contents to another path, all or nothing."""
 
     def is_live(one: Rescued) -> bool:
         end = one.base_offset + one.batch.last_offset_delta + 1

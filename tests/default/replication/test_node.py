@@ -22,7 +22,7 @@ from kafkalite.replication.connection import (
     HEAD,
     HELLO,
     MAGIC,
-    MOST_BYTES,
+    MAX_BYTES,
     STATUS,
     TAIL,
     Connection,
@@ -198,7 +198,7 @@ def test_a_host_goes_on_after_it_could_start_no_thread(
 
 def test_a_greeting_of_gigabytes_is_not_waited_for(peer: Connection) -> None:
     """Memory for it would be taken at once."""
-    peer.socket.sendall(HEAD.pack(MAGIC, HELLO, 1, 0, 0, MOST_BYTES))
+    peer.socket.sendall(HEAD.pack(MAGIC, HELLO, 1, 0, 0, MAX_BYTES))
     with pytest.raises(ConnectionError):
         peer.receive()
 
@@ -231,7 +231,7 @@ def test_one_refused_connection_does_not_prove_a_death(
 ) -> None:
     answers = [ConnectionRefusedError()] * refusals + [Mock()] * node_module.TRIES
     monkeypatch.setattr(node_module, "connect", Mock(side_effect=answers))
-    node._look_for_life("b", 4)
+    node._probe_leader("b", 4)
     assert node._suspected == (4 if is_dead else 0)
 
 

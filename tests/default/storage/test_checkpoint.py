@@ -29,14 +29,14 @@ TABLES = TABLE_NAMES.keys() - {index.SEGMENTS}
 def recoveries(monkeypatch: pytest.MonkeyPatch) -> Recoveries:
     """For each recovery that came to its end whether it went on from a checkpoint. The machine is started anew."""
     found: Recoveries = []
-    go_on = opening._go_on_from_checkpoint
+    go_on = opening._resume_from_checkpoint
 
     def watch(*given: object) -> Recovered | None:
         recovered = go_on(*given)  # type: ignore[arg-type]
         found.append(recovered is not None)
         return recovered
 
-    monkeypatch.setattr(opening, "_go_on_from_checkpoint", watch)
+    monkeypatch.setattr(opening, "_resume_from_checkpoint", watch)
     monkeypatch.setattr(segment, "FIRST_SIZE", 8192)
     monkeypatch.setattr(Cleaner, "_run_once", lambda _: False)  # nothing is cleaned in the background, unseen
     return found
@@ -267,7 +267,7 @@ def test_others_read_and_append_while_the_index_is_copied(path: Path) -> None:
 def test_one_is_taken_when_the_journal_has_grown_unless_it_is_never_flushed(
     path: Path, monkeypatch: pytest.MonkeyPatch, durability: Literal["commit", "none"], manual_clock: ManualClock
 ) -> None:
-    monkeypatch.setattr(checkpoint, "LEAST_GROWTH", 3 << 20)
+    monkeypatch.setattr(checkpoint, "MIN_GROWTH", 3 << 20)
     file = resolve(path).checkpoint
 
     def grow(store: kafkalite.Store) -> int:

@@ -8,7 +8,7 @@ from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.storage import index, key_index
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.key_index import LONGEST_KEY, NO_RECORD, row_key
+from kafkalite.storage.key_index import MAX_KEY_BYTES, NO_RECORD, row_key
 from tests.default.storage.kit import LOG
 
 
@@ -18,7 +18,7 @@ def latest(engine: Engine, key: bytes) -> int:
 
 
 def test_no_two_keys_have_one_row() -> None:
-    long = [b"x" * LONGEST_KEY + ending for ending in (b"", b"a", b"b", b"a" * 10_000)]
+    long = [b"x" * MAX_KEY_BYTES + ending for ending in (b"", b"a", b"b", b"a" * 10_000)]
     rows = [row_key(LOG, key) for key in long]
     crafted = [row[5:] for row in rows]  # a user's key that looks like the row of another
     assert len({row_key(LOG, key) for key in {*long, *crafted}}) == len({*long, *crafted})

@@ -22,7 +22,7 @@ from tests.kit.forks import PATIENCE_S, Board
 from tests.kit.history import Name, Recorder, Run, log_name, name_of, value_of
 
 TOPICS: Final[Mapping[str, int]] = {"three": 3, "one": 1}
-MOST_AT_ONCE: Final = 500
+MAX_INLINE_ROWS: Final = 500
 """Records that one look takes: a history is not to grow faster than the store."""
 SLOWEST_FLUSH_S: Final = 0.005
 UNANSWERED: Final = (StoreBusyError, OutcomeUnknownError, KafkaTimeoutError)
@@ -158,7 +158,7 @@ class Client:
         topic = self._topic()
         if topic.name not in self._next:
             ends = topic.end_offsets()
-            self._next[topic.name] = {number: max(0, end - MOST_AT_ONCE // 4) for number, end in ends.items()}
+            self._next[topic.name] = {number: max(0, end - MAX_INLINE_ROWS // 4) for number, end in ends.items()}
         start = self._next[topic.name]
         number = self._recorder.looks()
         found: dict[int, list[Name]] = {partition: [] for partition in start}
@@ -177,7 +177,7 @@ class Client:
         end = topic.end_offsets()[partition]
         start = self._random.randint(0, end)
         number = self._recorder.looks()
-        until = min(end, start + self._random.randrange(MOST_AT_ONCE))
+        until = min(end, start + self._random.randrange(MAX_INLINE_ROWS))
         found = list(topic.read(partition, start=start, until=until))
         assert [record.offset for record in found] == list(range(start, until))
         run = (start, [name_of(record.value) for record in found])

@@ -220,7 +220,7 @@ def test_a_killed_reader_lets_the_index_grow_only_until_the_next_look(
 def test_appends_wait_for_a_stopped_reader_that_lets_the_index_grow_and_name_it(
     fork: Fork, board: Board, place: Path, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(index, "MOST_HELD", 1 << 20)
+    monkeypatch.setattr(index, "MAX_HELD_BYTES", 1 << 20)
     store = open_store(place, durability="none")
     reader = fork(hold_a_snapshot, place, board)
     until(lambda: board[0] == 1, "the reader")

@@ -1,4 +1,4 @@
-"""OffsetDelete: remove committed offsets of topics that a group does not subscribe to any more."""
+"""OffsetDelete: remove committed offsets of topics that a group does not subscribe to anymore."""
 
 from collections.abc import Sequence
 

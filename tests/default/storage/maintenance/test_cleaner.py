@@ -239,7 +239,7 @@ def test_space_that_was_to_be_freed_later_is_free_when_the_store_is_closed(
     with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
         fill(store.topic("t"), 20)
         if why == "many batches":
-            monkeypatch.setattr(cleaner, "MOST_AT_ONCE", 0)
+            monkeypatch.setattr(cleaner, "MAX_INLINE_ROWS", 0)
             store.delete_topic("t")
         else:
             with CleanerLock(resolve(path).file, shared=False, timeout=0):

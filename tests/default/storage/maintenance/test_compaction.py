@@ -281,7 +281,7 @@ def killed_at(path: Path, tmp_path: Path, step: int, monkeypatch: pytest.MonkeyP
 def test_a_compaction_that_is_killed_changes_no_value(
     path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(compaction, "ROWS_AT_ONCE", 20)
+    monkeypatch.setattr(compaction, "ROWS_PER_STEP", 20)
     steps, _ = compacted_until(path, 0)
     killed_at(path, tmp_path, len(steps) // 2, monkeypatch)
 

@@ -17,7 +17,7 @@ from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.storage.commit import Append
 from kafkalite.storage.maintenance import repair as repair_module
 from kafkalite.storage.maintenance.salvage import Damage, Lost
-from kafkalite.storage.maintenance.segment_space import _write_anew
+from kafkalite.storage.maintenance.segment_space import _rewrite
 from kafkalite.system import disk
 from tests.default.storage.kit import (
     LOG,

@@ -17,9 +17,9 @@ SEGMENT_BYTES = 512 * 1024
 def test_internal_records_are_written_anew_only_where_that_frees_much_more() -> None:
     sizes = {1: 1000, 2: 1000, 3: 1000}
     usage = Usage(sizes, {2: 1}, {0: {1}, 1: {1, 2}})
-    assert worth_anew(usage, {0: 100, 1: 100}) == {0, 1}
-    assert worth_anew(usage, {0: 100, 1: 200}) == set()
-    assert worth_anew(Usage(sizes, {2: 1}, {0: {2}}), {0: 1}) == set(), "it would free nothing"
+    assert worth_rewriting(usage, {0: 100, 1: 100}) == {0, 1}
+    assert worth_rewriting(usage, {0: 100, 1: 200}) == set()
+    assert worth_rewriting(Usage(sizes, {2: 1}, {0: {2}}), {0: 1}) == set(), "it would free nothing"
 
 
 def test_segments_with_the_fewest_live_bytes_are_moved_until_enough_is_live() -> None:

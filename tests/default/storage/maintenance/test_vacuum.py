@@ -12,7 +12,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.storage.maintenance.cleaner import Cleaner
 from kafkalite.storage.maintenance.log_start import remove_before
-from kafkalite.storage.maintenance.segment_space import _write_anew
+from kafkalite.storage.maintenance.segment_space import _rewrite
 from tests.default.storage.kit import LOG, append, flip, frames_of, values
 
 Open = Callable[..., kafkalite.Store]
