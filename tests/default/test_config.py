@@ -134,7 +134,7 @@ def test_a_number_out_of_range_is_named_with_the_range(scope: Scope, name: str, 
     message = refusal(scope, {name: value})
     least, greatest = SETTINGS[scope][name].valid
     assert message.startswith(f"{name}=")
-    assert f"out of range: give {least} to {greatest}" in message
+    assert f"out of range: use {least} to {greatest}" in message
 
 
 @for_each(row for row in ROWS if row.type in (int, float))

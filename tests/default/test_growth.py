@@ -96,7 +96,7 @@ def test_settings_and_partitions_are_altered_together_or_not_at_all(store: Store
 
 @pytest.mark.parametrize("count", [0, -1, 1_000_001, True, "3", 2.0])
 def test_what_is_no_number_of_partitions_is_refused(store: Store, count: Any) -> None:
-    with pytest.raises(InvalidPartitionsError, match=r"partitions=.* is not valid: give 1 to 1000000"):
+    with pytest.raises(InvalidPartitionsError, match=r"partitions=.* is not valid: use 1 to 1000000"):
         store.topic("t").alter(partitions=count)
 
 

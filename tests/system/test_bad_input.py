@@ -76,7 +76,7 @@ def test_a_store_that_may_only_be_read_is_read_and_not_written(open_to_all: Path
     found, refused = as_nobody(path, read_only=True)
     assert found == "read [b'v']"
     assert refused.startswith("error StorePermissionError"), refused
-    assert "read_only" in refused or "reading only" in refused
+    assert "read_only" in refused or "read-only" in refused
 
 
 @pytest.mark.needs("root", "nobody")
@@ -183,7 +183,7 @@ def test_a_store_on_a_read_only_medium_is_read_and_not_written(tmp_path: Path) -
     assert [line.split()[0] for line in refused] == ["append", "connect", "append", "connect", "create"]
     for line in refused:
         assert str(tmp_path) in line
-        assert "reading only" in line or "Read-only file system" in line or "read_only=True" in line
+        assert "read-only" in line or "Read-only file system" in line or "read_only=True" in line
 
 
 @pytest.mark.needs("root", "mount")

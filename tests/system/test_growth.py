@@ -76,7 +76,7 @@ def test_another_process_adds_partitions_and_the_next_batch_knows(store: Store) 
         assert producer.send(topic, b"", partition=29).result().offset == 0
         elsewhere.grow(store, "t", 31)
         assert producer.send_many(topic, [b""], partition=30).result() == {30: range(1)}
-        with pytest.raises(UnknownPartitionError, match="give 0 to 30"):
+        with pytest.raises(UnknownPartitionError, match="use 0 to 30"):
             producer.send(topic, b"", partition=31)
 
 

@@ -308,7 +308,7 @@ def test_a_column_of_another_length_is_refused(store: Store, count: int) -> None
         {"timestamps_ms": [1] * (count - 1)},
         {"headers": [()] * (count + 1)},
     ):
-        with pytest.raises(ConfigError, match="give one for each"):
+        with pytest.raises(ConfigError, match="pass one per value"):
             producer.send_many(topic, [b"v"] * count, **columns)
     producer.close()
 

@@ -134,7 +134,7 @@ def test_a_name_that_kafka_refuses_is_refused(store: Store, name: Any) -> None:
 
 @pytest.mark.parametrize("partitions", [0, -1, 1_000_001, True, 1.0, "3", [1]])
 def test_a_number_of_partitions_that_cannot_be_is_refused(store: Store, partitions: Any) -> None:
-    with pytest.raises(ConfigError, match=r"partitions=.* is not valid: give 1 to 1000000"):
+    with pytest.raises(ConfigError, match=r"partitions=.* is not valid: use 1 to 1000000"):
         store.topic("t", partitions=partitions)
     assert store.topics() == []
 
@@ -286,7 +286,7 @@ def test_a_partition_that_is_not_there_is_refused(store: Store, partition: Any) 
     ):
         with pytest.raises(UnknownPartitionError) as caught:
             use()
-        assert f"topic 't' has no partition {partition!r}: give 0 to 2" in str(caught.value)
+        assert f"topic 't' has no partition {partition!r}: use 0 to 2" in str(caught.value)
     producer.close()
     assert topic.end_offsets() == {0: 0, 1: 0, 2: 0}
 

@@ -50,7 +50,7 @@ def test_an_existing_target_fails_with_one_line(shop: Path, tmp_path: Path) -> N
     result = run(shop, tmp_path / "there.klite")
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr.startswith("kafkalite: ")
-    assert "replaces nothing" in result.stderr
+    assert "never overwrites anything" in result.stderr
     assert result.stderr.count("\n") == 1
     assert (tmp_path / "there.klite").read_text() == "not yours"
 

@@ -111,7 +111,7 @@ def test_what_is_no_store_is_refused_and_untouched(run: Run, tmp_path: Path, ver
     path.write_bytes(b"precious" * 2000)
     result = run(*verb, "--store", path)
     assert result.exit_code == 1
-    assert "is not a store of kafkalite" in result.stderr
+    assert "is not a kafkalite store" in result.stderr
     assert path.read_bytes() == b"precious" * 2000
 
 

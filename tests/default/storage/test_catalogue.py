@@ -44,7 +44,7 @@ def test_partitions_of_one_extent_and_of_several() -> None:
 
 @pytest.mark.parametrize("partition", [-1, 3, "0", None, 1.0])
 def test_a_partition_that_there_is_not(partition: int) -> None:
-    with pytest.raises(UnknownPartitionError, match="give 0 to 2"):
+    with pytest.raises(UnknownPartitionError, match="use 0 to 2"):
         TopicState("t", VALUE, 1).log_id(partition)
 
 
@@ -116,7 +116,7 @@ def test_a_handle_of_a_deleted_topic_fails_and_writes_nothing(path: Path) -> Non
         with pytest.raises(UnknownTopicError, match="deleted"):
             list(topic.read())
         store.topic("t").append(b"new")
-        with pytest.raises(UnknownTopicError, match="created anew"):
+        with pytest.raises(UnknownTopicError, match="recreated"):
             topic.append(b"lost")
         assert values(store) == [b"new"]
         assert store.check().ok
@@ -165,7 +165,7 @@ def test_settings_changed_after_growing_leave_the_partitions_alone(engine: Engin
 def test_a_topic_does_not_shrink_and_nothing_is_written(engine: Engine, count: int) -> None:
     topic = engine.create_topic("a", 3, {})
     tail = engine.index.positions().tail
-    with pytest.raises(InvalidPartitionsError, match=f"'a' has 3 partitions, and {count} would be no more"):
+    with pytest.raises(InvalidPartitionsError, match=f"'a' has 3 partitions, and {count} can only be added"):
         engine.alter_topic(topic, {"retention_ms": 7}, count)
     assert (engine.current(topic).partition_count, topic.settings["retention_ms"]) == (3, -1)
     assert engine.index.positions().tail == tail
@@ -184,6 +184,6 @@ def test_a_deleted_topic_does_not_grow(engine: Engine) -> None:
     topic = engine.create_topic("a", 1, {})
     engine.delete_topic("a")
     engine.create_topic("a", 1, {})
-    with pytest.raises(UnknownTopicError, match="created anew"):
+    with pytest.raises(UnknownTopicError, match="recreated"):
         engine.alter_topic(topic, {}, 2)
     assert engine.topic("a").partition_count == 1

@@ -280,7 +280,7 @@ def test_an_interrupt_while_it_flushes_is_raised_when_the_outcome_is_known(engin
 def test_time_that_runs_out_while_another_flushes_leaves_the_outcome_unknown(engine: Engine) -> None:
     fd = os.open(engine.place.file, os.O_RDWR)
     assert disk.is_taken(disk.lock_call(fd, locks.FIRST_BYTE + locks.FLUSH))
-    with pytest.raises(OutcomeUnknownError, match="not yet flushed"):
+    with pytest.raises(OutcomeUnknownError, match="but not flushed"):
         engine.commit(append(b"x"), timeout=0.02)
     os.close(fd)
     assert engine.commit(append(b"y")).offsets == [1]
@@ -297,7 +297,7 @@ def test_who_tries_in_vain_leaves_it_on_the_page_that_another_flushes(engine: En
     fd = os.open(engine.place.file, os.O_RDWR)
     assert disk.is_taken(disk.lock_call(fd, locks.FIRST_BYTE + locks.FLUSH))
     engine.wakeup.page.set_flush_due(1)  # long ago: it takes longer than it should
-    with pytest.raises(OutcomeUnknownError, match="not yet flushed"):
+    with pytest.raises(OutcomeUnknownError, match="but not flushed"):
         engine.commit(append(b"x"), timeout=0.02)
     assert engine.wakeup.page.flush_state()[1] == 1
     os.close(fd)
@@ -320,7 +320,9 @@ def test_time_that_runs_out_before_it_is_mended_leaves_the_outcome_unknown(
 
     with monkeypatch.context() as patch:
         patch.setattr(disk, "flush", flush_then_somebody_takes_write)
-        with pytest.raises(OutcomeUnknownError, match=r"could not be published in the time .* write lock is held"):
+        with pytest.raises(
+            OutcomeUnknownError, match=r"could not be published within the timeout .* write lock is held"
+        ):
             engine.flush(timeout=0.05)
     assert engine.index.positions().published < engine.index.positions().tail
     os.close(fd)

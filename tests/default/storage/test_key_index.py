@@ -37,7 +37,7 @@ def test_the_last_record_of_a_key_counts_within_a_batch_and_behind_it(engine: En
 def test_a_transaction_that_is_decided_later_is_refused(engine: Engine) -> None:
     topic = engine.create_topic("t", 1, {"key_index": True})
     batch = native.encode([b"1"], keys=[b"a"], base_timestamp=0, attributes=TRANSACTIONAL, producer_id=1)
-    with pytest.raises(UnsupportedError, match="key_index=True takes no transactions of Kafka clients"):
+    with pytest.raises(UnsupportedError, match="key_index=True does not accept transactions from Kafka clients"):
         engine.append([Append(LOG, batch, topic)])
     assert latest(engine, b"a") == NO_RECORD
 

@@ -401,7 +401,7 @@ def test_a_newer_format_is_refused_and_nothing_changed(path: Path) -> None:
 def test_a_file_that_is_not_a_store_is_refused_and_left_alone(tmp_path: Path, data: bytes) -> None:
     file = tmp_path / "notes.txt"
     file.write_bytes(data)
-    with pytest.raises(NotAStoreError, match="absent or empty"):
+    with pytest.raises(NotAStoreError, match="new or empty"):
         kafkalite.connect(file)
     assert content(file) == {"notes.txt": data}
 

@@ -51,7 +51,7 @@ with kafkalite.connect(sys.argv[1]) as store:
 """
     with procs.python(code, store.path if store.path.suffix else f"{store.path}/") as child:
         child.succeed()
-    with pytest.raises(UnknownTopicError, match="created anew"):
+    with pytest.raises(UnknownTopicError, match="recreated"):
         topic.append(b"lost")
     assert [record.value for record in store.topic("t").read()] == [b"new"]
 

@@ -220,7 +220,7 @@ def test_a_host_that_waits_says_for_whom(
             expected = ("b refuses this host", "a refuses this host", "c does not answer", "etcd.log")
             until(lambda: all(text in caplog.text for text in expected))
             assert "c does not answer" in ask_host(hosts[0].members["a"])["problem"]
-            assert "a runs with other --peers" in peer_problems(parse_peers(f"{peers},d=127.0.0.1:1"), "b")
+            assert "a runs with different --peers" in peer_problems(parse_peers(f"{peers},d=127.0.0.1:1"), "b")
         finally:
             for host in hosts:
                 host.stop()

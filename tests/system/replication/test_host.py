@@ -265,7 +265,7 @@ def test_a_store_of_another_cluster_is_refused(hosts: Hosts, tmp_path: Path) -> 
     hosts.stop("b")
     (tmp_path / "b").rename(tmp_path / "replica")
     (tmp_path / "other").rename(tmp_path / "b")
-    with pytest.raises(ConfigError, match="another store"):
+    with pytest.raises(ConfigError, match="a different store"):
         Host(tmp_path / "b", "b", hosts.peers, [hosts.etcd]).run()
     with kafkalite.connect(tmp_path / "b") as store:
         assert [one.value for one in store.topic("precious").read()] == [b"x"]

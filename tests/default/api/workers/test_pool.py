@@ -103,7 +103,7 @@ def test_worker_starts_no_workers(store: kafkalite.Store, monkeypatch: pytest.Mo
         ({"until": "latest"}, kafkalite.ConfigError, "until='latest'"),
         ({"dead_letter": "nowhere"}, kafkalite.UnknownTopicError, "nowhere"),
         ({"dead_letter": "jobs"}, kafkalite.ConfigError, "the group itself reads"),
-        ({"on_error": "ignore"}, kafkalite.ConfigError, "give one of 'raise', 'skip', 'dead_letter'"),
+        ({"on_error": "ignore"}, kafkalite.ConfigError, "use one of 'raise', 'skip', 'dead_letter'"),
     ],
 )
 def test_what_cannot_be_is_refused_before_a_process_is_started(

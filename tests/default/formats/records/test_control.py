@@ -62,7 +62,7 @@ def test_a_type_that_is_no_marker_is_given_as_its_number() -> None:
     ],
 )
 def test_a_record_that_is_no_control_record_is_refused(key: bytes | None, value: bytes | None) -> None:
-    with pytest.raises(CorruptRecordError, match="offset 9 is no marker"):
+    with pytest.raises(CorruptRecordError, match="offset 9 is not a transaction marker"):
         marker_of(batch_of(key, value))
 
 
@@ -72,7 +72,7 @@ def test_more_or_fewer_records_than_one_are_refused() -> None:
 
 
 def test_users_records_are_never_taken_for_a_marker() -> None:
-    with pytest.raises(CorruptRecordError, match="no control batch"):
+    with pytest.raises(CorruptRecordError, match="not a control batch"):
         marker_of(batch_of(KEY_COMMIT, VALUE_EPOCH_5, attributes=0))
 
 

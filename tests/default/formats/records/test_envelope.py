@@ -126,7 +126,7 @@ def test_a_batch_of_a_client_is_taken_as_it_is() -> None:
         ({"attributes": 5}, "compressed with codec 5"),
         ({"count": 9}, "of 9 records in 20 bytes"),
         ({"attributes": CONTROL}, "of control records"),
-        ({"attributes": LOG_APPEND_TIME}, "with the time of the append"),
+        ({"attributes": LOG_APPEND_TIME}, "with LogAppendTime"),
         ({"producer_id": 7}, "of producer 7 with epoch -1 and sequence -1"),
     ],
 )

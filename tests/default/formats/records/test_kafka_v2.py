@@ -99,18 +99,18 @@ def test_timestamp_deltas_at_the_edges_of_their_varints(delta: int) -> None:
 def test_offsets_with_gaps_keep_their_places() -> None:
     gaps = "0c 00 00 02 01 01 00  0c 00 00 08 01 01 00"
     assert read(gaps, 2).offsets == [101, 104]
-    assert "do not rise" in refusal("0c 00 00 08 01 01 00  0c 00 00 02 01 01 00", 2)
-    assert "do not rise" in refusal("0c 00 00 02 01 01 00  0c 00 00 02 01 01 00", 2)
-    assert "do not rise" in refusal("0c 00 00 01 01 01 00")
-    assert "do not rise" in refusal("0c 00 00 14 01 01 00")
+    assert "do not increase" in refusal("0c 00 00 08 01 01 00  0c 00 00 02 01 01 00", 2)
+    assert "do not increase" in refusal("0c 00 00 02 01 01 00  0c 00 00 02 01 01 00", 2)
+    assert "do not increase" in refusal("0c 00 00 01 01 01 00")
+    assert "do not increase" in refusal("0c 00 00 14 01 01 00")
 
 
 @pytest.mark.parametrize(
     ("payload", "why"),
     [
-        ("0d 00 00 00 01 01 00", "another length"),  # negative
-        ("0a 00 00 00 01 01 00", "another length"),  # too short for its fields
-        ("0e 00 00 00 01 01 00", "another length"),  # longer than its fields
+        ("0d 00 00 00 01 01 00", "length differs"),  # negative
+        ("0a 00 00 00 01 01 00", "length differs"),  # too short for its fields
+        ("0e 00 00 00 01 01 00", "length differs"),  # longer than its fields
         ("0c 00 00 00 03 01 00", "length of -2"),  # key
         ("0c 00 00 00 01 03 00", "length of -2"),  # value
         ("0c 00 00 00 01 02 00", "ends inside a record"),  # value runs into the header count
@@ -120,13 +120,13 @@ def test_offsets_with_gaps_keep_their_places() -> None:
         ("10 00 00 00 01 01 02 01 01", "without a name"),
         ("12 00 00 00 01 01 02 02 ff 01", "utf-8"),
         ("12 00 00 00 01 01 02 02 61 03", "length of -2"),  # header value
-        ("12 00 00 00 01 01 02 02 61 08", "end behind"),  # header value
+        ("12 00 00 00 01 01 02 02 61 08", "extend past"),  # header value
         ("12 00 00 00 01 01 02 08 61 62", "ends inside a record"),
-        ("0c 00 00 00 01 01 00 00", "1 bytes behind"),
-        ("1a 00 00 00 ff ff ff ff 1f 01 00 00 00 00", "goes beyond"),
-        ("18 00 00 00 80 80 80 80 80 00 01 00 00", "goes beyond"),
-        ("22 00 ff ff ff ff ff ff ff ff ff 02 00 01 01 00 00 00", "goes beyond"),
-        ("80 80 80 80 80 80 80", "goes beyond"),
+        ("0c 00 00 00 01 01 00 00", "1 bytes after"),
+        ("1a 00 00 00 ff ff ff ff 1f 01 00 00 00 00", "exceeds"),
+        ("18 00 00 00 80 80 80 80 80 00 01 00 00", "exceeds"),
+        ("22 00 ff ff ff ff ff ff ff ff ff 02 00 01 01 00 00 00", "exceeds"),
+        ("80 80 80 80 80 80 80", "exceeds"),
         ("0c 00 00 00 01 01 80", "ends inside a record"),
         ("00", "says 1 records, its payload has 1 bytes"),
         ("", "says 1 records, its payload has 0 bytes"),
@@ -186,7 +186,7 @@ def test_a_client_may_not_send_offsets_with_gaps() -> None:
 
 def test_a_batch_without_records_is_empty() -> None:
     assert [list(column) for column in read("", 0)] == [[], [], [], [], []]
-    with pytest.raises(CorruptRecordError, match="1 bytes behind its 0 records"):
+    with pytest.raises(CorruptRecordError, match="1 bytes after its 0 records"):
         read("00", 0)
 
 

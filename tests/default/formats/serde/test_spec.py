@@ -37,7 +37,7 @@ def test_serde_pickles_and_equals_another_of_its_spec(spec):
 def test_serde_does_not_change(spec):
     serde = resolve(spec)
     for name in ("is_identity", *serde.__slots__):
-        with pytest.raises(AttributeError, match=f"{name}=None cannot be set: .* make another serde"):
+        with pytest.raises(AttributeError, match=f"{name}=None cannot be set: .* create another serde"):
             setattr(serde, name, None)
 
 
@@ -76,18 +76,18 @@ def test_typed_dict_of_typing_extensions():
         (Placed | Paid | None, ["use kafkalite.optional(kafkalite.json(Placed | Paid))"]),
         (bytearray, ["use bytes"]),
         (memoryview, ["use bytes"]),
-        (b"x", ["b'x'", "valid are"]),
+        (b"x", ["b'x'", "valid types are"]),
         (bytearray(b"x"), ["use bytes"]),
         (Any, ["use kafkalite.JSON"]),
         (object, ["use kafkalite.JSON"]),
         (json, ["call it with a type: kafkalite.json(Order)"]),
         (optional, ["call it with a type: kafkalite.optional(Order)"]),
-        (Reversed, ["Reversed", "give an instance: Reversed()"]),
-        (Foreign, ["Foreign", "valid are bytes, str, int"]),
-        (Foreign(), ["valid are bytes, str, int"]),
-        ("str", ["'str'", "valid are bytes, str, int"]),
-        (stdlib_json, ["module", "valid are"]),
-        (5, ["5", "valid are"]),
+        (Reversed, ["Reversed", "pass an instance: Reversed()"]),
+        (Foreign, ["Foreign", "valid types are bytes, str, int"]),
+        (Foreign(), ["valid types are bytes, str, int"]),
+        ("str", ["'str'", "valid types are bytes, str, int"]),
+        (stdlib_json, ["module", "valid types are"]),
+        (5, ["5", "valid types are"]),
         (type("Half", (), {"serialize": lambda _self, _value: b""})(), ["no method deserialize()"]),
     ],
 )

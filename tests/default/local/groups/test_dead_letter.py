@@ -98,7 +98,7 @@ def test_failed_commit_of_a_letter_loses_nothing(store: Store, spoiled: Topic[An
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"on_error": "ignore"}, "give one of 'raise', 'skip', 'dead_letter'"),
+        ({"on_error": "ignore"}, "use one of 'raise', 'skip', 'dead_letter'"),
         ({"on_error": "dead_letter"}, "give dead_letter=TOPIC"),
         ({"on_error": "skip", "dead_letter": "dead"}, "leave one of them out"),
         ({"dead_letter": 5}, "give a topic or its name"),

@@ -230,7 +230,7 @@ def test_an_until_beyond_the_end_reads_what_there_is(store: Store) -> None:
 
 def test_a_mapping_of_a_partition_that_is_not_there_is_refused(store: Store) -> None:
     for name in ("start", "until"):
-        with pytest.raises(UnknownPartitionError, match="no partition 1: give 0 to 0"):
+        with pytest.raises(UnknownPartitionError, match="no partition 1: use 0 to 0"):
             numbered(store).read(**{name: {1: 0}})
 
 

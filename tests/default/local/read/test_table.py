@@ -142,7 +142,7 @@ def test_without_the_index_a_key_is_read_and_nothing_else(store: Store) -> None:
     topic.append(b"3", key=b"b", partition=1)
     assert [record.value for record in topic.read(key=b"a")] == [b"1", b"2"]
     for call in (lambda: topic.get(b"a"), topic.items, lambda: topic.append(b"", key=b"a", expected_key_offset=0)):
-        with pytest.raises(TopicSettingsError, match=r"no index of its keys: topic\.alter\(key_index=True\)"):
+        with pytest.raises(TopicSettingsError, match=r"no key index: topic\.alter\(key_index=True\)"):
             call()
 
 
@@ -212,7 +212,7 @@ def test_an_expectation_that_makes_no_sense_is_refused(store: Store, arguments: 
     topic = store.topic("t", key_index=True)
     with pytest.raises(ConfigError, match="expected_key_offset"):
         topic.append(b"x", **{"key": b"a", "expected_key_offset": 0} | arguments)  # type: ignore[arg-type]
-    with pytest.raises(ConfigError, match="about one key"):
+    with pytest.raises(ConfigError, match="applies to one key"):
         topic.append_many([b"x", b"y"], keys=[b"a", b"b"], expected_key_offset=-1)
     assert topic.end_offsets() == {0: 0}
 

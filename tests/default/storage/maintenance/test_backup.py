@@ -245,7 +245,7 @@ def test_a_target_that_comes_to_be_at_the_very_last_step_is_left_alone(tmp_path:
                 kafkalite.connect(target).close()
 
         disk.on_step = create
-        with pytest.raises(kafkalite.StoreExistsError, match="came to be"):
+        with pytest.raises(kafkalite.StoreExistsError, match="was created during"):
             store.backup(target)
         assert store.check().ok
     with kafkalite.connect(target, create=False) as other:
@@ -273,7 +273,7 @@ def test_a_directory_of_that_name_with_something_else_in_it_is_left_alone(tmp_pa
     other = tmp_path / "copy-unfinished" / "store of mine"
     other.mkdir(parents=True)
     with filled(tmp_path / "s.klite") as store:
-        with pytest.raises(kafkalite.StoreExistsError, match="something else is there"):
+        with pytest.raises(kafkalite.StoreExistsError, match="contains other files"):
             store.backup(tmp_path / "copy")
         assert entries(tmp_path / "copy-unfinished") == {"store of mine"}
         assert not (tmp_path / "copy").exists()

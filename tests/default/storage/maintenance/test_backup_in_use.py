@@ -105,7 +105,7 @@ def test_an_existing_target_is_refused_and_left_alone(tmp_path: Path, kind: str)
             target = store.path.with_name("s.klite-index") if "index" in kind else store.path
         before = target.read_bytes() if target.is_file() else None
         begun: list[object] = []
-        with pytest.raises(kafkalite.StoreExistsError, match="replaces nothing") as raised:
+        with pytest.raises(kafkalite.StoreExistsError, match="never overwrites anything") as raised:
             store.backup(target, progress=lambda done, total: begun.append(done))
         assert begun == []
         assert isinstance(raised.value, FileExistsError)

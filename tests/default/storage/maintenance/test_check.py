@@ -103,7 +103,7 @@ def test_a_batch_whose_payload_is_no_batch_is_found(store: kafkalite.Store) -> N
     engine_of(store).commit(Operation([Append(LOG, seal(b"\xc1", count=1, base_timestamp=1, max_timestamp=1))]))
     report = store.check()
     assert len(report.problems) == 1
-    assert "no msgpack array" in report.problems[0]
+    assert "not a msgpack array" in report.problems[0]
 
 
 def test_a_value_that_is_not_bytes_is_found(store: kafkalite.Store) -> None:
@@ -304,7 +304,7 @@ def test_spare_segments_deleted_topics_and_strays_are_noted(tmp_path: Path) -> N
         report = kafkalite.check(path)
         assert report.ok
         assert report.notes == [
-            "1 logs of deleted topics, whose space is not given back yet",
+            "1 logs of deleted topics, whose space has not been reclaimed yet",
             "segment 2 is prepared and still empty (1048576 bytes)",
             "the file notes.txt does not belong to the store",
         ]

@@ -462,7 +462,7 @@ def test_somebody_who_writes_into_an_unfinished_copy_is_noticed(
         def meddle(done: int, total: int) -> None:
             target.topic(target.topics()[0]).append(b"meddled")
 
-        with pytest.raises(kafkalite.OffsetConflictError, match="somebody else is writing the copy of topic 'a'"):
+        with pytest.raises(kafkalite.OffsetConflictError, match="another process is writing the copy of topic 'a'"):
             kafkalite.copy_topics(source, target, progress=meddle)
         kafkalite.copy_topics(source, target)
         assert contents(target, "a") == contents(source, "a")

@@ -86,7 +86,7 @@ def test_a_topic_with_an_index_gets_no_more_partitions_unless_it_is_empty(store:
     topic = store.topic("t", key_index=True)
     topic.alter(partitions=2)
     topic.append(b"x", key=b"a")
-    with pytest.raises(InvalidPartitionsError, match="has an index of its keys"):
+    with pytest.raises(InvalidPartitionsError, match="has a key index"):
         topic.alter(partitions=3)
     with pytest.raises(kafkalite.TopicSettingsError, match="has 2 partitions"):
         store.topic("t", partitions=3)

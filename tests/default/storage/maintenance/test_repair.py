@@ -128,7 +128,7 @@ def test_an_index_that_ends_who_reads_it_is_built_anew(path: Path, monkeypatch: 
     shop(path)
     monkeypatch.setattr("kafkalite.storage.maintenance.check.sys.executable", shutil.which("false"))
     report = kafkalite.repair(path)
-    assert report.problems == ["the index cannot be read: a process that reads it ends with status 1"]
+    assert report.problems == ["the index cannot be read: a process that reads it exits with status 1"]
     monkeypatch.undo()
     assert_sound(path)
 
@@ -247,7 +247,7 @@ def test_a_damage_without_trace_is_said_not_to_be_exact(path: Path) -> None:
     zero(path, at, at + BODY)
     report = reported(path)
     assert (report.lost, report.is_exact) == ([], False)
-    assert "may be lost unseen" in str(report)
+    assert "may be lost undetected" in str(report)
 
 
 @pytest.mark.parametrize("both", [True, False])
@@ -330,7 +330,7 @@ def test_one_damaged_slot_is_written_anew(path: Path) -> None:
     flip_file(repair_module.resolve(path).file, 4096 * ((state_of(path).generation + 1) % 2) + 100)
     report = reported(path)
     assert report.outcome == "index"
-    assert "of the superblock is damaged; the other one counts" in report.problems[-1]
+    assert "of the superblock is damaged; the other one is used" in report.problems[-1]
 
 
 def flip_file(file: Path, at: int) -> None:
@@ -423,7 +423,7 @@ def test_a_batch_that_was_written_unreadable_is_given_up(path: Path) -> None:
     store.close()
     report = reported(path)
     assert report.lost == [Lost(LOG, 5, 6, "t", 0)]
-    assert "no msgpack array" in report.damages[0].what
+    assert "not a msgpack array" in report.damages[0].what
     assert read(path)[:6] == [b"0", b"2", b"4", b"both", b"last", b"after"]
 
 

@@ -87,7 +87,7 @@ def test_two_backups_to_one_target_the_second_is_told(tmp_path: Path) -> None:
     try:
         child.wait_stopped()
         with kafkalite.connect(tmp_path / "s.klite") as store:
-            with pytest.raises(kafkalite.StoreBusyError, match="under way"):
+            with pytest.raises(kafkalite.StoreBusyError, match="in progress"):
                 store.backup(target)
             store.backup(tmp_path / "another.klite")
             child.resume()
