@@ -207,7 +207,7 @@ def errors_page() -> str:
         own = row.fix or "Each has its own."
         rows.append(
             (f"`{row.__name__}`", ", ".join(f"`{name}`" for name in parents if name != "Exception"), code,
-             "yes" if row.retriable else "no", inspect.cleandoc(row.__doc__ or "").replace("Attributes:", ""), own)
+             "yes" if row.retriable else "no", inspect.cleandoc(row.__doc__ or "").partition("\n\nAttributes:")[0], own)
         )  # fmt: skip
     return f"""# Errors
 
