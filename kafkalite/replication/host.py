@@ -92,7 +92,7 @@ class Host:
         insecure: bool = False,
         config: ConfigMapping | None = None,
     ) -> None:
-        crc32c(b"", b"")  # report a missing `wire` extra now, not after the cluster has formed
+        crc32c(b"", b"")  # report a missing `wire` extra now, not after replication has started
         self.members = parse_peers(peers, secret)
         if name not in self.members:
             raise ConfigError(f"--name={name!r} is not in --peers={peers!r}: use the same --peers on all hosts")

@@ -356,7 +356,7 @@ class Derivation:
                 if state.batches[-1][2] < removed.starts.get(log_id, 0):  # its later batches may be gone already
                     transaction.delete(index.PRODUCER_KEY.pack(index.PRODUCER, log_id, producer_id))
             for log_id, start in removed.starts.items():
-                if index.log_end(transaction, log_id)[0] < start:  # its last rows are gone, so no row tells its end
+                if index.log_end(transaction, log_id)[0] < start:  # its last rows are gone, so no row has its end
                     delete_batches(transaction, log_id, 0, start)
             for log_id in removed.starts.keys() | self._copied:
                 index.raise_timestamps(transaction, log_id, is_sorted=log_id not in self._copied)

@@ -15,7 +15,7 @@ class Source:
         self._names = 0
 
     def line(self, text: str) -> None:
-        """Append a line of the present block."""
+        """Append a line of the current block."""
         self._lines.append(" " * self._depth + text)
 
     @contextmanager

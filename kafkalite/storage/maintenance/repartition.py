@@ -244,7 +244,7 @@ class _Copy:
     # Copying
 
     def advance(self) -> bool:
-        """Copy the present records; return False if there were so few that the last commit can copy the rest."""
+        """Copy the current records; return False if there were so few that the last commit can copy the rest."""
         (bounds,) = transfer.ends(self._engine, [self._topic])
         self._refuse_changed([first for first, _ in bounds])
         total = sum(end - first for first, end in bounds)

@@ -136,17 +136,17 @@ def free_segments(engine: Engine) -> int:
     usage = _usage(engine)
     if not usage.sizes:
         return 0
-    live, anew = dict(usage.live), set[int]()
+    live, rewritten = dict(usage.live), set[int]()
     if not engine.is_following:
         for number in _relocate(engine, worth_moving(usage.sizes, live, engine.settings()["cleaner_min_live_ratio"])):
             del live[number]
         usage = usage._replace(live=live)
-        anew = worth_rewriting(usage, {log_id: _state_size(engine, log_id) for log_id in usage.internal})
-    for log_id in anew:
+        rewritten = worth_rewriting(usage, {log_id: _state_size(engine, log_id) for log_id in usage.internal})
+    for log_id in rewritten:
         _rewrite(engine, log_id)
-    if anew:
+    if rewritten:
         delete_rows(engine)
-    occupied = [segments for log_id, segments in usage.internal.items() if log_id not in anew]
+    occupied = [segments for log_id, segments in usage.internal.items() if log_id not in rewritten]
     dead = usage.sizes.keys() - live.keys() - set[int]().union(*occupied)
     if dead:
         engine.flush()  # makes the copies durable

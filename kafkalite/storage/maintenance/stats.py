@@ -177,7 +177,7 @@ class PartitionWatch:
                 self._catalogue = epoch
 
     def _count(self, engine: Engine, log_ids: Sequence[int]) -> None:
-        """Update the figures of these logs, and forget all others."""
+        """Update the statistics of these logs, and forget all others."""
         before, self._logs = self._logs, {}
         left = list(reversed(log_ids))
         while left:
