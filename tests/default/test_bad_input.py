@@ -85,7 +85,7 @@ def test_a_wrong_value_is_named_with_its_setting(store: Store, scope: str, value
     with pytest.raises(ConfigError) as caught:
         SCOPES[scope](store, **{name: value})
     assert f"{name}={value!r}" in str(caught.value) or f"{name}={float(value)!r}" in str(caught.value)
-    assert "give" in str(caught.value)
+    assert any(advice in str(caught.value) for advice in (": pass ", ": use "))
 
 
 @pytest.mark.parametrize("durability", ["always", "", 5, True, b"commit"])

@@ -110,7 +110,7 @@ def test_a_setting_of_another_scope_is_unknown() -> None:
 def test_a_wrong_type_is_named_with_value_and_what_is_right(scope: Scope, name: str, value: Any) -> None:
     message = refusal(scope, {name: value})
     assert message.startswith(f"{name}={value!r} has the wrong type")
-    assert f"give {SETTINGS[scope][name].type_name}, not " in message
+    assert f"pass {SETTINGS[scope][name].type_name}, not " in message
     assert message.endswith("milliseconds") == name.endswith("_ms")
 
 

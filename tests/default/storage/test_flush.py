@@ -321,7 +321,7 @@ def test_time_that_runs_out_before_it_is_mended_leaves_the_outcome_unknown(
     with monkeypatch.context() as patch:
         patch.setattr(disk, "flush", flush_then_somebody_takes_write)
         with pytest.raises(
-            OutcomeUnknownError, match=r"could not be published within the timeout .* write lock is held"
+            OutcomeUnknownError, match=r"could not be published within the timeout: .* write lock is held"
         ):
             engine.flush(timeout=0.05)
     assert engine.index.positions().published < engine.index.positions().tail

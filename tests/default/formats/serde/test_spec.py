@@ -126,7 +126,7 @@ def test_null_differs_from_empty_and_from_json_null():
 
 
 def test_optional_raises_the_inner_error_in_a_batch():
-    with pytest.raises(SerializationError, match="int 5: str is wanted"):
+    with pytest.raises(SerializationError, match="int 5: str is expected"):
         resolve(optional(str)).serialize_many(["a", None, 5])
     with pytest.raises(DeserializationError, match="cannot be read as str"):
         resolve(optional(str)).deserialize_many([b"a", None, b"\xff"])

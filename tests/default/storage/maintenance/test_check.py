@@ -223,7 +223,7 @@ def test_a_store_that_cannot_be_opened_is_explained(path: Path, tmp_path: Path) 
     assert not report.ok
     assert report.cannot_open in report.problems
     assert "damaged: segment 1" in str(report)
-    assert "repair would give up topic 't', partition 0: offsets 0 to 0" in report.problems
+    assert "repair would discard topic 't', partition 0: offsets 0 to 0" in report.problems
     assert [file.read_bytes() for file in journal_files(damaged)] == before
 
 
@@ -259,7 +259,7 @@ def test_a_store_without_its_superblock_is_explained(path: Path) -> None:
     file = resolve(path).file
     good = file.read_bytes()
     file.write_bytes(b"\xff" * superblock.SIZE + good[superblock.SIZE :])
-    assert "not a store" in kafkalite.check(path).cannot_open
+    assert "not a kafkalite store" in kafkalite.check(path).cannot_open
     file.write_bytes(good)
     assert kafkalite.check(path).ok
 

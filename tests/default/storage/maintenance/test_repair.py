@@ -176,7 +176,7 @@ def test_a_flipped_bit_costs_its_batch(path: Path) -> None:
         assert store.settings["durability"] == "interval"
         checked = store.check()
         assert checked.lost == [Lost(LOG + 1, 1, 1, "t", 1)]
-        assert "lost, and given up by a repair: topic 't', partition 1: offsets 1 to 1" in str(checked)
+        assert "lost, and discarded by a repair: topic 't', partition 1: offsets 1 to 1" in str(checked)
         assert store.topic("t").append(b"new", partition=1).offset == 5
     assert report.kept == path.with_name(f"{path.name}.damaged-1")
     assert report.kept.exists()
