@@ -78,7 +78,7 @@ def clear_acls(engine: Engine) -> None:
 
 
 def acls_of(engine: Engine) -> list[Acl]:
-    """All entries, sorted by resource."""
+    """Return all entries, sorted by resource."""
     return sorted_acls(engine.read(read_acls))
 
 

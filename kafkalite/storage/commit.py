@@ -547,7 +547,7 @@ def _end_of(transaction: lmdb.Transaction, log_id: int, topic: TopicState | None
 
 
 def moved(append: Append) -> list[Append]:
-    """Split a batch for a log that its topic no longer has into batches for the topic's present logs."""
+    """Split a batch for a log that its topic no longer has into batches for the topic's current logs."""
     log_id, batch, topic, expected = append
     if topic is None or topic.has_log(log_id):
         return [append]

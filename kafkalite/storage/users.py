@@ -76,7 +76,7 @@ def add_user(engine: Engine, name: str, password: str) -> None:
 def check_password(name: str, password: str) -> None:
     """Raise `ConfigError` for a password that is not valid."""
     if not isinstance(password, str) or not password or not password.isprintable():
-        raise ConfigError(f"the password of user {name!r} is not valid: give a str of printable characters")
+        raise ConfigError(f"the password of user {name!r} is not valid: pass a str of printable characters")
 
 
 def check_user_name(name: str) -> None:

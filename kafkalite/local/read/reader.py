@@ -155,5 +155,5 @@ class LocalReader:
         """
         if any(reader.log.has_next() for reader in self._readers) or self._has_grown():
             return True
-        self._engine.journal.segments.root.look()
+        self._engine.journal.segments.root.check_exists()
         return False

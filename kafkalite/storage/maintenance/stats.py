@@ -122,7 +122,7 @@ class PartitionStats(NamedTuple):
     size_bytes: int
     """Bytes of its batches in the journal: compressed, without their frames."""
     appended_bytes: int
-    """As `size_bytes`, but never falling: it includes what was removed since the first look."""
+    """Like `size_bytes`, but never decreasing: it includes what was removed since the first poll."""
     skipped_offsets: int = 0
     """The number of offsets that the partition never had, because a repartition made it start above them."""
 
@@ -150,7 +150,7 @@ class PartitionWatch:
         self._logs: dict[int, _Counted] = {}
 
     def look(self) -> list[PartitionStats]:
-        """The present figures, by topic and partition; raises `ClosedError`."""
+        """Return the current statistics, by topic and partition; raises `ClosedError`."""
         engine = self._engine
         self._read_topics(engine)
         self._count(engine, [log_id for topic in self._topics for log_id in topic.log_ids])

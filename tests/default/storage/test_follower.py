@@ -71,7 +71,7 @@ def copies(tmp_path: Path) -> Iterator[list[Store]]:
     with contextlib.ExitStack() as stack:
         stores = [stack.enter_context(kafkalite.connect(tmp_path / name)) for name in "ab"]
         for store in stores:
-            engine_of(store).note_replica(new_copy(), 0)
+            engine_of(store).set_replica(new_copy(), 0)
         yield stores
         for store in stores:
             report = store.check()

@@ -517,7 +517,7 @@ def test_topics_outlive_the_records_that_the_cleaner_wrote_anew(path: Path) -> N
         store.topic("gone").append(b"")
         store.delete_topic("gone")
         end = engine_of(store).index.positions().catalogue
-        _write_anew(engine_of(store), CATALOGUE_LOG)
+        _rewrite(engine_of(store), CATALOGUE_LOG)
     flip(path, batch_at(path, CATALOGUE_LOG, end) + BODY)
     report = reported(path)
     assert [(one.log_id, one.first) for one in report.lost] == [(CATALOGUE_LOG, end)]

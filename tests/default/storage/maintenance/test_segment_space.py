@@ -6,7 +6,7 @@ from pathlib import Path
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.storage.maintenance.segment_space import Usage, worth_anew, worth_moving
+from kafkalite.storage.maintenance.segment_space import Usage, worth_moving, worth_rewriting
 from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import disk
 from tests.default.storage.kit import copied, values

@@ -98,7 +98,7 @@ def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(
         fill(busy)
         fill(busy)
         remove_before(engine_of(store), {busy._state.log_id(0): 15})
-        _write_anew(engine_of(store), CATALOGUE_LOG)
+        _rewrite(engine_of(store), CATALOGUE_LOG)
         store.compact()
         assert store.check().ok
     assert kafkalite.vacuum(path).bytes_after
