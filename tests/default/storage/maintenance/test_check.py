@@ -284,9 +284,7 @@ def test_offsets_without_records_must_be_known_as_lost(path: Path) -> None:
         store.topic("t")
         engine_of(store).append([Append(LOG, native.encode([], base_timestamp=1, last_offset_delta=4))])
         problems = store.check().problems
-        assert problems == [
-            "topic 't', partition 0: offsets 0 to 4 have no records, and nothing says that they are lost"
-        ]
+        assert problems == ["topic 't', partition 0: offsets 0 to 4 have no records, and are not recorded as lost"]
         engine_of(store).append([Append(0, catalogue.batch_of([(("lost", LOG), [[0, 5]])]))])
         report = store.check()
         assert report.ok, report
