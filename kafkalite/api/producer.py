@@ -622,4 +622,6 @@ class Producer:
 def _refuse_longer(columns: Sequence[list[Any] | None]) -> None:
     """Raise `ConfigError` if other columns have more entries than there are values."""
     if any(columns):
-        raise ConfigError("keys=, headers= or timestamps_ms= has more entries than there are values: give one for each")
+        raise ConfigError(
+            "keys=, headers= or timestamps_ms= has more entries than there are values: pass one per value"
+        )

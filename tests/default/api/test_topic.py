@@ -404,7 +404,7 @@ def test_handles_of_a_deleted_topic_raise_and_go_on_raising_when_it_is_created_a
     assert (new.partition_count, list(new.read())) == (3, [])
     assert new.append(b"new").offset == 0
     for use in _uses(old):
-        with pytest.raises(UnknownTopicError, match=r"'t' was deleted and created anew: get it again"):
+        with pytest.raises(UnknownTopicError, match=r"'t' was deleted and recreated: get it again"):
             use()
     assert [record.value for record in new.read()] == [b"new"]
 

@@ -165,7 +165,9 @@ def test_settings_changed_after_growing_leave_the_partitions_alone(engine: Engin
 def test_a_topic_does_not_shrink_and_nothing_is_written(engine: Engine, count: int) -> None:
     topic = engine.create_topic("a", 3, {})
     tail = engine.index.positions().tail
-    with pytest.raises(InvalidPartitionsError, match=f"'a' has 3 partitions, and {count} can only be added"):
+    with pytest.raises(
+        InvalidPartitionsError, match=rf"'a' has 3 partitions, and partitions can only be added: .* not {count}"
+    ):
         engine.alter_topic(topic, {"retention_ms": 7}, count)
     assert (engine.current(topic).partition_count, topic.settings["retention_ms"]) == (3, -1)
     assert engine.index.positions().tail == tail

@@ -170,7 +170,7 @@ def test_a_translation_is_exact_or_says_that_it_is_not(
         counts.update(numbers(topic.read(start={place.partition: one.offset for place, one in found.items()})))
         assert set(counts) == set(range(140))
         inexact.append(found[FIRST].metadata == REPEATS)
-        assert inexact[-1] == (f"group 'g{number}' was behind" in caplog.text)
+        assert inexact[-1] == (f"group 'g{number}' was lagging" in caplog.text)
         assert inexact[-1] or counts.total() == 140
     assert inexact[-3:] == [False, False, True]
 
