@@ -71,9 +71,7 @@ class KafkaTopics:
         """Update a topic's state; raises `UnknownTopicError`, also for another topic of that name, as a store does."""
         now = self.get(topic.name)
         if now.topic_id != topic.topic_id:
-            raise UnknownTopicError(
-                f"topic {topic.name!r} was deleted and created anew: get it again with store.topic()"
-            )
+            raise UnknownTopicError(f"topic {topic.name!r} was deleted and recreated: get it again with store.topic()")
         topic.extents, topic.log_ids, topic.epoch = now.extents, now.log_ids, now.epoch
         topic.settings, topic.is_compacted = now.settings, now.is_compacted
         return topic

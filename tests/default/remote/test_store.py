@@ -132,7 +132,7 @@ def test_a_topic_that_was_created_anew_is_another_one(served: kafkalite.Store, c
     topic.append(b"old")
     served.delete_topic("t")
     served.topic("t").append(b"new")
-    with pytest.raises(kafkalite.UnknownTopicError, match="created anew"):
+    with pytest.raises(kafkalite.UnknownTopicError, match="recreated"):
         topic.end_offsets()
     assert [one.value for one in cluster.topic("t").read()] == [b"new"]
 
