@@ -110,7 +110,7 @@ def test_a_setting_of_another_scope_is_unknown() -> None:
 def test_a_wrong_type_is_named_with_value_and_what_is_right(scope: Scope, name: str, value: Any) -> None:
     message = refusal(scope, {name: value})
     assert message.startswith(f"{name}={value!r} has the wrong type")
-    assert f"give {SETTINGS[scope][name].type_name}, not " in message
+    assert f"pass {SETTINGS[scope][name].type_name}, not " in message
     assert message.endswith("milliseconds") == name.endswith("_ms")
 
 
@@ -134,7 +134,7 @@ def test_a_number_out_of_range_is_named_with_the_range(scope: Scope, name: str, 
     message = refusal(scope, {name: value})
     least, greatest = SETTINGS[scope][name].valid
     assert message.startswith(f"{name}=")
-    assert f"out of range: give {least} to {greatest}" in message
+    assert f"out of range: use {least} to {greatest}" in message
 
 
 @for_each(row for row in ROWS if row.type in (int, float))

@@ -37,7 +37,7 @@ def test_serde_pickles_and_equals_another_of_its_spec(spec):
 def test_serde_does_not_change(spec):
     serde = resolve(spec)
     for name in ("is_identity", *serde.__slots__):
-        with pytest.raises(AttributeError, match=f"{name}=None cannot be set: .* make another serde"):
+        with pytest.raises(AttributeError, match=f"{name}=None cannot be set: .* create another serde"):
             setattr(serde, name, None)
 
 
@@ -76,18 +76,18 @@ def test_typed_dict_of_typing_extensions():
         (Placed | Paid | None, ["use kafkalite.optional(kafkalite.json(Placed | Paid))"]),
         (bytearray, ["use bytes"]),
         (memoryview, ["use bytes"]),
-        (b"x", ["b'x'", "valid are"]),
+        (b"x", ["b'x'", "valid types are"]),
         (bytearray(b"x"), ["use bytes"]),
         (Any, ["use kafkalite.JSON"]),
         (object, ["use kafkalite.JSON"]),
         (json, ["call it with a type: kafkalite.json(Order)"]),
         (optional, ["call it with a type: kafkalite.optional(Order)"]),
-        (Reversed, ["Reversed", "give an instance: Reversed()"]),
-        (Foreign, ["Foreign", "valid are bytes, str, int"]),
-        (Foreign(), ["valid are bytes, str, int"]),
-        ("str", ["'str'", "valid are bytes, str, int"]),
-        (stdlib_json, ["module", "valid are"]),
-        (5, ["5", "valid are"]),
+        (Reversed, ["Reversed", "pass an instance: Reversed()"]),
+        (Foreign, ["Foreign", "valid types are bytes, str, int"]),
+        (Foreign(), ["valid types are bytes, str, int"]),
+        ("str", ["'str'", "valid types are bytes, str, int"]),
+        (stdlib_json, ["module", "valid types are"]),
+        (5, ["5", "valid types are"]),
         (type("Half", (), {"serialize": lambda _self, _value: b""})(), ["no method deserialize()"]),
     ],
 )
@@ -126,7 +126,7 @@ def test_null_differs_from_empty_and_from_json_null():
 
 
 def test_optional_raises_the_inner_error_in_a_batch():
-    with pytest.raises(SerializationError, match="int 5: str is wanted"):
+    with pytest.raises(SerializationError, match="int 5: str is expected"):
         resolve(optional(str)).serialize_many(["a", None, 5])
     with pytest.raises(DeserializationError, match="cannot be read as str"):
         resolve(optional(str)).deserialize_many([b"a", None, b"\xff"])

@@ -103,7 +103,7 @@ def test_a_batch_whose_payload_is_no_batch_is_found(store: kafkalite.Store) -> N
     engine_of(store).commit(Operation([Append(LOG, seal(b"\xc1", count=1, base_timestamp=1, max_timestamp=1))]))
     report = store.check()
     assert len(report.problems) == 1
-    assert "no msgpack array" in report.problems[0]
+    assert "not a msgpack array" in report.problems[0]
 
 
 def test_a_value_that_is_not_bytes_is_found(store: kafkalite.Store) -> None:
@@ -223,7 +223,7 @@ def test_a_store_that_cannot_be_opened_is_explained(path: Path, tmp_path: Path) 
     assert not report.ok
     assert report.cannot_open in report.problems
     assert "damaged: segment 1" in str(report)
-    assert "repair would give up topic 't', partition 0: offsets 0 to 0" in report.problems
+    assert "repair would discard topic 't', partition 0: offsets 0 to 0" in report.problems
     assert [file.read_bytes() for file in journal_files(damaged)] == before
 
 
@@ -259,7 +259,7 @@ def test_a_store_without_its_superblock_is_explained(path: Path) -> None:
     file = resolve(path).file
     good = file.read_bytes()
     file.write_bytes(b"\xff" * superblock.SIZE + good[superblock.SIZE :])
-    assert "not a store" in kafkalite.check(path).cannot_open
+    assert "not a kafkalite store" in kafkalite.check(path).cannot_open
     file.write_bytes(good)
     assert kafkalite.check(path).ok
 
@@ -284,9 +284,7 @@ def test_offsets_without_records_must_be_known_as_lost(path: Path) -> None:
         store.topic("t")
         engine_of(store).append([Append(LOG, native.encode([], base_timestamp=1, last_offset_delta=4))])
         problems = store.check().problems
-        assert problems == [
-            "topic 't', partition 0: offsets 0 to 4 have no records, and nothing says that they are lost"
-        ]
+        assert problems == ["topic 't', partition 0: offsets 0 to 4 have no records, and are not recorded as lost"]
         engine_of(store).append([Append(0, catalogue.batch_of([(("lost", LOG), [[0, 5]])]))])
         report = store.check()
         assert report.ok, report
@@ -304,7 +302,7 @@ def test_spare_segments_deleted_topics_and_strays_are_noted(tmp_path: Path) -> N
         report = kafkalite.check(path)
         assert report.ok
         assert report.notes == [
-            "1 logs of deleted topics, whose space is not given back yet",
+            "1 logs of deleted topics, whose space has not been reclaimed yet",
             "segment 2 is prepared and still empty (1048576 bytes)",
             "the file notes.txt does not belong to the store",
         ]

@@ -17,7 +17,7 @@ from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.storage.commit import Append
 from kafkalite.storage.maintenance import repair as repair_module
 from kafkalite.storage.maintenance.salvage import Damage, Lost
-from kafkalite.storage.maintenance.segment_space import _write_anew
+from kafkalite.storage.maintenance.segment_space import _rewrite
 from kafkalite.system import disk
 from tests.default.storage.kit import (
     LOG,
@@ -128,7 +128,7 @@ def test_an_index_that_ends_who_reads_it_is_built_anew(path: Path, monkeypatch: 
     shop(path)
     monkeypatch.setattr("kafkalite.storage.maintenance.check.sys.executable", shutil.which("false"))
     report = kafkalite.repair(path)
-    assert report.problems == ["the index cannot be read: a process that reads it ends with status 1"]
+    assert report.problems == ["the index cannot be read: a process that reads it exits with status 1"]
     monkeypatch.undo()
     assert_sound(path)
 
@@ -176,7 +176,7 @@ def test_a_flipped_bit_costs_its_batch(path: Path) -> None:
         assert store.settings["durability"] == "interval"
         checked = store.check()
         assert checked.lost == [Lost(LOG + 1, 1, 1, "t", 1)]
-        assert "lost, and given up by a repair: topic 't', partition 1: offsets 1 to 1" in str(checked)
+        assert "lost, and discarded by a repair: topic 't', partition 1: offsets 1 to 1" in str(checked)
         assert store.topic("t").append(b"new", partition=1).offset == 5
     assert report.kept == path.with_name(f"{path.name}.damaged-1")
     assert report.kept.exists()
@@ -247,7 +247,7 @@ def test_a_damage_without_trace_is_said_not_to_be_exact(path: Path) -> None:
     zero(path, at, at + BODY)
     report = reported(path)
     assert (report.lost, report.is_exact) == ([], False)
-    assert "may be lost unseen" in str(report)
+    assert "may be lost undetected" in str(report)
 
 
 @pytest.mark.parametrize("both", [True, False])
@@ -330,7 +330,7 @@ def test_one_damaged_slot_is_written_anew(path: Path) -> None:
     flip_file(repair_module.resolve(path).file, 4096 * ((state_of(path).generation + 1) % 2) + 100)
     report = reported(path)
     assert report.outcome == "index"
-    assert "of the superblock is damaged; the other one counts" in report.problems[-1]
+    assert "of the superblock is damaged; the other one is used" in report.problems[-1]
 
 
 def flip_file(file: Path, at: int) -> None:
@@ -423,7 +423,7 @@ def test_a_batch_that_was_written_unreadable_is_given_up(path: Path) -> None:
     store.close()
     report = reported(path)
     assert report.lost == [Lost(LOG, 5, 6, "t", 0)]
-    assert "no msgpack array" in report.damages[0].what
+    assert "not a msgpack array" in report.damages[0].what
     assert read(path)[:6] == [b"0", b"2", b"4", b"both", b"last", b"after"]
 
 
@@ -517,7 +517,7 @@ def test_topics_outlive_the_records_that_the_cleaner_wrote_anew(path: Path) -> N
         store.topic("gone").append(b"")
         store.delete_topic("gone")
         end = engine_of(store).index.positions().catalogue
-        _write_anew(engine_of(store), CATALOGUE_LOG)
+        _rewrite(engine_of(store), CATALOGUE_LOG)
     flip(path, batch_at(path, CATALOGUE_LOG, end) + BODY)
     report = reported(path)
     assert [(one.log_id, one.first) for one in report.lost] == [(CATALOGUE_LOG, end)]

@@ -12,7 +12,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.storage.maintenance.cleaner import Cleaner
 from kafkalite.storage.maintenance.log_start import remove_before
-from kafkalite.storage.maintenance.segment_space import _write_anew
+from kafkalite.storage.maintenance.segment_space import _rewrite
 from tests.default.storage.kit import LOG, append, flip, frames_of, values
 
 Open = Callable[..., kafkalite.Store]
@@ -98,7 +98,7 @@ def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(
         fill(busy)
         fill(busy)
         remove_before(engine_of(store), {busy._state.log_id(0): 15})
-        _write_anew(engine_of(store), CATALOGUE_LOG)
+        _rewrite(engine_of(store), CATALOGUE_LOG)
         store.compact()
         assert store.check().ok
     assert kafkalite.vacuum(path).bytes_after
