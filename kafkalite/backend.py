@@ -158,7 +158,7 @@ class Writer(Protocol):
 
         `OutcomeUnknownError`, raised or as the `__cause__` of an interrupt, means that it may or may not be stored.
         After another interrupt, `commit.is_done` without `commit.error` means that it is stored. Any other error means
-        that nothing was stored; after a `StoreBusyError` without `commit.is_done`, the caller may try again.
+        that nothing was stored; after a `StoreBusyError` that left `commit` untouched, the caller may try again.
         """
 
     def close(self) -> None:

@@ -5,7 +5,7 @@ from typing import Final, Unpack
 
 from kafkalite.api.store import Store, given_store_settings
 from kafkalite.config import ConfigMapping, StoreSettings, resolved
-from kafkalite.errors import ConfigError, UnsupportedError, missing_extra
+from kafkalite.errors import UnsupportedError, missing_extra
 from kafkalite.local.backend import open_local
 from kafkalite.model import Durability
 
@@ -38,8 +38,6 @@ def connect(
     Raises `StoreNotFoundError`, `NotAStoreError`, `StoreSettingsError`, `StorePermissionError`, `StoreVersionError`,
     `StoreLocationError`, `CorruptRecordError`, `ConfigError`; for a cluster `KafkaTimeoutError`, `AuthenticationError`.
     """
-    if not isinstance(target, str | os.PathLike):
-        raise ConfigError(f"target={target!r} is not valid: pass a path, ':memory:' or 'kafka://HOST:PORT'")
     if isinstance(target, str) and target.startswith(URL_SCHEME):
         try:
             from kafkalite.remote.backend import open_remote  # noqa: PLC0415  (needs an extra)

@@ -533,7 +533,7 @@ class Transaction:
             if commit.appends or commit.member_offsets or commit.group_offsets or self._has_id:
                 self._writer.commit_transaction(commit, seconds)
         except BaseException as failure:
-            if may_try_again and isinstance(failure, StoreBusyError) and not commit.is_done:
+            if may_try_again and isinstance(failure, StoreBusyError) and not commit.is_done and commit.error is None:
                 self._phase = Phase.OPEN
             else:
                 self._settle_failed(commit, failure)
@@ -542,7 +542,7 @@ class Transaction:
 
     def _settle_failed(self, commit: Commit, failure: BaseException) -> None:
         """End a transaction whose commit raised, by the rules of `Writer.commit_transaction`."""
-        is_refused = commit.is_done and commit.error is not None and not isinstance(commit.error, OutcomeUnknownError)
+        is_refused = commit.error is not None and not isinstance(commit.error, OutcomeUnknownError)
         if commit.is_done and commit.error is None and not isinstance(failure, KafkaliteError):  # interrupted
             self._finish(Phase.COMMITTED, commit, None)
         elif is_refused or not any(isinstance(one, OutcomeUnknownError) for one in (failure, failure.__cause__)):

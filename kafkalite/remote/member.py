@@ -206,7 +206,7 @@ class KafkaMember:
     # Records
 
     def sync(self) -> None:
-        """Let the library work, if it is time. A new member waits briefly for its partitions, as a local one has them."""
+        """Let the library work, if it is time. A new member waits briefly for its first partitions."""
         while self._names and not self.epoch and not self._first_assignment.passed():
             self._fetch(JOIN_POLL_SECONDS)
         if clock.monotonic() - self._served > SERVE_SECONDS:
@@ -535,8 +535,8 @@ def _protocol_settings(cluster: Cluster, settings: Mapping[str, Any]) -> dict[st
         )
     if has_timeout:
         log().warning(
-            "session_timeout_ms has no effect with the consumer protocol: the broker's group.consumer.session.timeout.ms "
-            "applies. Pass group_protocol='classic' to use it"
+            "session_timeout_ms has no effect with the consumer protocol: the broker's "
+            "group.consumer.session.timeout.ms applies. Pass group_protocol='classic' to use it"
         )
     return {"group_protocol": "consumer", "group_remote_assignor": "range" if strategy == "range" else "uniform"}
 

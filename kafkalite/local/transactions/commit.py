@@ -43,12 +43,12 @@ class TransactionCommit:
             is_known = commit.is_done or self._withdraw(failure)
             is_appended = commit.is_done and commit.error is None
             if is_known and not is_appended:
-                commit.is_done, commit.error = True, commit.error or failure
                 if isinstance(failure, OutcomeUnknownError) and self._is_withdrawn:
                     commit.error = StoreBusyError(
                         f"the transaction was withdrawn, and nothing was committed: {failure}"
                     )
                     raise commit.error from None
+                commit.error = commit.error or failure
                 raise
             if is_appended and not isinstance(failure, KafkaliteError):  # interrupted
                 raise

@@ -15,6 +15,7 @@ import kafkalite
 from kafkalite import ClosedError, ConcurrentUseError, FencedMemberError, TopicPartition, UnknownTopicError, aio
 from kafkalite.system.member_file import HEARTBEAT
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns
+from tests.kit.internals import membership
 
 ZERO = TopicPartition("t", 0)
 
@@ -316,8 +317,7 @@ async def test_a_member_that_waited_once_is_still_fenced_when_it_asks_for_nothin
             await soon(lambda: sockets(store) != [])
             await topic.append(1)
             await waiting
-            member = group._sync._member
-            assert member is not None
+            member = membership(group._sync)
             await soon(lambda: not member.file.words[HEARTBEAT])
             with pytest.raises(FencedMemberError):
                 await group.commit()
@@ -328,13 +328,12 @@ async def test_a_member_that_joined_again_may_wait_for_long(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         async with store.consumer_group("g", [topic]) as group:
-            former = group._sync._member
+            former = membership(group._sync)
             assert former is not None
             former.remove("the test says so")
             waiting = asyncio.create_task(anext(aiter(group)))  # type: ignore[arg-type]
             await soon(lambda: sockets(store) != [])
-            member = group._sync._member
-            assert member is not None
+            member = membership(group._sync)
             assert member is not former
             assert member.is_waiting
             await topic.append(1)

@@ -23,6 +23,7 @@ from kafkalite import (
 from kafkalite.system.member_file import HEARTBEAT
 from tests.default.aio.kit import held, in_loop, soon, turns, values
 from tests.default.storage.kit import busy
+from tests.kit.internals import membership
 
 ZERO = TopicPartition("source", 0)
 
@@ -392,8 +393,7 @@ async def test_a_member_that_was_removed_meanwhile_commits_nothing(path: Path) -
             with pytest.raises(FencedMemberError):  # noqa: PT012  (the block is what is tested)
                 async with store.transaction(group) as tx:
                     await tx.send(target, (await anext(aiter(group))).value)
-                    member = group._sync._member
-                    assert member is not None
+                    member = membership(group._sync)
                     await soon(lambda: not member.file.words[HEARTBEAT])
             assert (await anext(aiter(group))).value == 1
         assert await values(target) == []

@@ -37,6 +37,7 @@ from tests.default.local.groups.kit import (
     one,
     when_it_waits,
 )
+from tests.kit.internals import membership
 from tests.kit.manual_clock import ManualClock
 
 
@@ -391,8 +392,7 @@ def test_a_rewind_by_another_member_holds_when_the_partition_comes_back_unseen(
         with store.consumer_group("g", topic) as other:
             other.seek(SECOND, 2)
         if is_removed:  # as when it is killed: its file still has its old position
-            assert member._member is not None
-            member._member.remove("the test says so")
+            membership(member).remove("the test says so")
             assert next_offset(store, at=SECOND) == 2
         assert offsets(member.records()) == [2, 3, 4, 5]
 
@@ -482,11 +482,10 @@ def test_an_interrupted_look_at_the_group_is_made_up_for(store: Store, monkeypat
 
 def test_a_member_that_joined_again_notes_its_position_in_its_new_file(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
-        assert group._member is not None
-        group._member.remove("the test says so")
+        membership(group).remove("the test says so")
         records = group.records()
         assert [next(records).offset for _ in range(3)] == [0, 1, 2]
-        assert group._member.file.confirmed() == {topic._state.log_ids[0]: 2}
+        assert membership(group).file.confirmed() == {topic._state.log_ids[0]: 2}
 
 
 # Position
@@ -670,8 +669,7 @@ def test_one_batch_of_a_hundred_thousand_records(store: Store) -> None:
 def test_the_record_in_hand_stands_in_the_members_file(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         records = iter(group)
-        assert group._member is not None
-        file, log_id = group._member.file, topic._state.log_ids[0]
+        file, log_id = membership(group).file, topic._state.log_ids[0]
         for offset in range(3):
             next(records)
             assert (file.words[IN_FLIGHT], file.confirmed()) == (log_id, {log_id: offset})

@@ -20,15 +20,18 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     ProducerFencedError,
     RecordTooLargeError,
+    StoreBusyError,
     StoreFailedError,
     TransactionStateError,
     UnknownTopicError,
 )
+from kafkalite.local.transactions import transaction_log
 from kafkalite.model import RecordMetadata
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.place import resolve
 from kafkalite.system import background
 from tests.default.storage.kit import Fault, values
+from tests.kit.internals import membership
 
 OpenStore = Callable[..., Store]
 MANUAL = {"enable_auto_commit": False}
@@ -404,11 +407,11 @@ def test_a_commit_that_another_thread_has_in_hand_for_too_long_is_taken_back(
         return real(operation, *arguments, **named)
 
     monkeypatch.setattr(engine_of(store), "commit", slow)
-    with pytest.raises(OutcomeUnknownError), store.transaction() as tx:
+    with pytest.raises(StoreBusyError, match="nothing was committed"), store.transaction() as tx:
         delivery = tx.send(topic, b"x")
     with pytest.raises(TransactionStateError, match="withdrawn"):
         real(late[0])
-    assert isinstance(delivery.exception(), OutcomeUnknownError)
+    assert isinstance(delivery.exception(), StoreBusyError)
     assert values(store) == []
 
 
@@ -543,7 +546,7 @@ def test_a_member_that_was_removed_meanwhile_commits_nothing(store: Store, sourc
     with store.consumer_group("g", source, **MANUAL) as group:
         with pytest.raises(FencedMemberError), store.transaction(group) as tx:
             tx.send("out", next(group.records()).value)
-            group._entered().remove("a test")
+            membership(group).remove("a test")
         assert values(store, "out") == []
         with store.transaction(group) as tx:
             tx.send("out", next(group.records()).value)
@@ -554,7 +557,7 @@ def test_a_member_that_joined_again_within_the_transaction_commits_nothing(store
     with store.consumer_group("g", source, **MANUAL) as group:
         with pytest.raises(FencedMemberError, match="during the transaction"), store.transaction(group) as tx:
             tx.send("out", next(group.records()).value)
-            group._entered().remove("a test")
+            membership(group).remove("a test")
             tx.send("out", next(group.records()).value)
         with store.transaction(group) as tx:
             tx.send_many("out", [record.value for record in group.records()])
@@ -636,8 +639,8 @@ def test_a_claim_survives_the_index(open_store: OpenStore, tmp_path: Path) -> No
         with open_store(path) as store:
             with store.producer(transactional_id="x") as producer, producer.transaction() as tx:
                 tx.send(store.topic("t"), b"%d" % number)
-            assert producer._identity is not None
-            epochs.append((producer._identity.producer_id, producer._identity.epoch))
+            claim = engine_of(store).read(transaction_log.read, "x")
+            epochs.append((claim.producer_id, claim.epoch))
         resolve(path).index.unlink()
     assert epochs == [(epochs[0][0], number) for number in range(3)]
 

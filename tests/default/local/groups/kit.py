@@ -9,6 +9,7 @@ import kafkalite
 from kafkalite import Topic, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.local.groups.group_log import committed
+from tests.kit.internals import membership
 from tests.kit.manual_clock import until
 
 PATIENCE_S: Final = 60.0
@@ -34,7 +35,7 @@ def when_it_waits(group: Group, call: Callable[[], object]) -> Iterator[None]:
     """Another thread makes a call once the group waits for records, which it does within the block."""
 
     def wait_and_call() -> None:
-        until(lambda: group._member is not None and group._member.is_waiting, "the group waits")
+        until(lambda: group._member is not None and membership(group).is_waiting, "the group waits")
         call()
 
     thread = threading.Thread(target=wait_and_call)

@@ -18,6 +18,7 @@ from kafkalite.system.member_file import HEARTBEAT, MemberFiles, new_name
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import SECOND, Group, Store, filled, next_offset, offsets
 from tests.default.storage.kit import busy
+from tests.kit.internals import membership
 from tests.kit.manual_clock import ManualClock, until
 
 
@@ -94,8 +95,7 @@ def test_the_keeper_tells_of_topics_and_leaves_the_epoch_to_who_has_write(
     store.topic("one")
     with store.consumer_group("g", re.compile(".*")) as group:
         assert group.poll(timeout=0) == []
-        member = group._member
-        assert member is not None
+        member = membership(group)
         epochs = member.page.epochs
         epoch = epochs[member.place]
         store.topic("two")
@@ -143,8 +143,7 @@ def has_both_from_50(stays: Group, other: Group) -> None:
 
 
 def member_of(group: Group) -> Membership:
-    assert group._member is not None
-    return group._member
+    return membership(group)
 
 
 def raise_epoch(group: Group, to: int) -> None:
@@ -284,9 +283,8 @@ def test_a_group_whose_assignor_fails_does_not_keep_others_from_committing(
         store.consumer_group("bad", topic) as bad,
         store.consumer_group("g", topic, auto_commit_interval_ms=1) as group,
     ):
-        assert bad._member is not None
-        monkeypatch.setattr(bad._member, "look", Mock(side_effect=ConfigError("the assignor failed")))
-        bad._member.owes_look = True
+        monkeypatch.setattr(membership(bad), "look", Mock(side_effect=ConfigError("the assignor failed")))
+        membership(bad).owes_look = True
         records = iter(group)
         assert [next(records).offset for _ in range(3)] == [0, 1, 2]
         until(lambda: next_offset(store) == 2, "the background thread commits")

@@ -35,6 +35,7 @@ from tests.default.local.groups.kit import (
     outside,
     when_it_waits,
 )
+from tests.kit.internals import membership
 from tests.kit.manual_clock import ManualClock, until
 
 
@@ -194,8 +195,7 @@ def test_a_second_thread_is_refused(store: Store, topic: Topic[Any, Any]) -> Non
         list(group.records(until="end"))
         reader = threading.Thread(target=group.poll, kwargs={"timeout": None})
         reader.start()
-        member = group._member
-        assert member is not None
+        member = membership(group)
         until(lambda: member.is_waiting, "the other thread waits")
         for call in (group.commit, group.position, group.poll, group.lag, group.members, lambda: next(iter(group))):
             with pytest.raises(ConcurrentUseError, match="one for each thread"):
@@ -293,14 +293,13 @@ def test_a_removed_member_may_not_commit_and_iterating_joins_again(store: Store,
     with store.consumer_group("g", topic, **calls.settings()) as group:
         records = iter(group)
         assert offsets(itertools.islice(records, 3)) == [0, 1, 2]
-        member = group._member
-        assert member is not None
+        member = membership(group)
         member.remove("the test says so")
         with pytest.raises(FencedMemberError, match="no longer a member"):
             group.commit()
         until(lambda: next(records).offset == 2, "it joins again, and begins behind what it had confirmed")
         assert calls.seen == [("assigned", [FIRST]), ("lost", [FIRST]), ("assigned", [FIRST])]
-        assert group._member is not member
+        assert membership(group) is not member
         group.commit()
     assert next_offset(store) == 3
     assert member_files(store) == 0
@@ -310,8 +309,7 @@ def test_without_on_lost_the_removed_one_is_told_by_on_revoked(store: Store, top
     seen: list[Names] = []
     with store.consumer_group("g", topic, on_revoked=lambda _group, names: seen.append(names)) as group:
         one(group)
-        assert group._member is not None
-        group._member.remove("the test says so")
+        membership(group).remove("the test says so")
         group.poll(timeout=0)
         assert seen == [[FIRST]]
 
@@ -321,14 +319,12 @@ def test_what_a_fenced_member_still_hands_out_is_in_nobody_elses_hand(store: Sto
     with store.consumer_group("g", topic) as fenced:
         records = iter(fenced)
         assert offsets(itertools.islice(records, 10)) == list(range(10))
-        assert fenced._member is not None
-        fenced._member.remove("the test says so")
+        membership(fenced).remove("the test says so")
         with store.consumer_group("h", other_topic, auto_commit_interval_ms=1) as other:
             one(other)
             next(records)
             next(records)
-            assert other._member is not None
-            assert list(other._member.file.confirmed().values()) == [0]
+            assert list(membership(other).file.confirmed().values()) == [0]
             manual_clock.advance(0.12)
             assert other.committed() == {TopicPartition("u", 0): 0}
 
@@ -338,8 +334,7 @@ def test_a_member_stuck_in_its_loop_is_removed(store: Store) -> None:
     with store.consumer_group("g", topic, max_poll_interval_ms=100) as stuck:
         records = iter(stuck)
         in_hand = next(records)
-        assert stuck._member is not None
-        name = stuck._member.member_id
+        name = membership(stuck).member_id
         with store.consumer_group("g", topic) as other:
             until(lambda: name not in other.members(), "who asks for nothing is removed")
             until(lambda: other.poll(timeout=0.01) == [] and len(other.assignment) == 2, "its partitions move")
@@ -356,8 +351,7 @@ def test_a_member_that_never_asks_is_removed(store: Store, topic: Topic[Any, Any
         if how == "waited":
             list(idle.records(until="end"))
             idle.poll(timeout=0.02)
-        assert idle._member is not None
-        name = idle._member.member_id
+        name = membership(idle).member_id
         with store.consumer_group("g", topic) as other:
             until(lambda: other.poll(timeout=0.01) == [] and name not in other.members(), "it is removed")
 
@@ -366,8 +360,7 @@ def test_waiting_does_not_count_as_being_stuck(store: Store, topic: Topic[Any, A
     calls = Calls()
     with store.consumer_group("g", topic, **calls.settings()) as group:
         list(group.records(until="end"))
-        member = group._member
-        assert member is not None
+        member = membership(group)
 
         def judge_in(hours: int) -> None:
             """As the background thread does, so many hours later."""
@@ -390,8 +383,7 @@ def test_others_in_the_process_go_on_when_one_was_removed_by_others(store: Store
     removed = store.consumer_group("g", topic, max_poll_interval_ms=50)
     with removed, store.consumer_group("h", other_topic, auto_commit_interval_ms=1) as other:
         one(removed)
-        member = removed._member
-        assert member is not None
+        member = membership(removed)
         member._step(lambda _: [Fence(member.member_id, "as another's tick does")])
         manual_clock.advance(0.2)
         records = iter(other)
@@ -560,7 +552,7 @@ def test_what_goes_is_committed_before_on_revoked_is_called(store: Store, monkey
     seen: list[int | None] = []
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic, on_revoked=lambda one, _: seen.append(one.committed().get(SECOND))) as group:
-        monkeypatch.setattr(group._member, "commit_confirmed", lambda: True)  # the background thread's
+        monkeypatch.setattr(membership(group), "commit_confirmed", lambda: True)  # the background thread's
         assert [len(group.poll(timeout=0)) for _ in range(3)] == [6, 6, 0]
         with store.consumer_group("g", topic):
             group.poll(timeout=0)
@@ -625,7 +617,7 @@ def test_a_removed_member_logs_why_its_records_come_again(
     store: Store, topic: Topic[Any, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     with store.consumer_group("g", topic) as group:
-        group._member.remove("the test says so")
+        membership(group).remove("the test says so")
         group.poll(timeout=0)
     assert "max_poll_interval_ms" in caplog.text
 

@@ -22,6 +22,7 @@ from kafkalite.errors import (
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.group_log import Committed
 from tests.default.storage.kit import busy, values
+from tests.kit.internals import membership
 
 ZERO, ONE = TopicPartition("t", 0), TopicPartition("t", 1)
 
@@ -37,7 +38,7 @@ def store(open_store: Callable[..., Store], tmp_path: Path) -> Store:
 def member(store: Store) -> Iterator[Any]:
     with store.consumer_group("g", ["t"], enable_auto_commit=False) as group:
         assert group.poll(timeout=0)
-        yield group._member
+        yield membership(group)
 
 
 def metadata_of(member: Any) -> GroupMetadata:
@@ -66,7 +67,7 @@ def test_offsets_alone_are_a_transaction(store: Store) -> None:
 def test_member_that_left_is_fenced(store: Store) -> None:
     with store.consumer_group("g", ["t"], enable_auto_commit=False) as group:
         group.poll(timeout=0)
-        left = metadata_of(group._member)
+        left = metadata_of(membership(group))
     with store.transaction() as tx, pytest.raises(FencedMemberError, match="no longer, a member"):
         tx.send_offsets({ZERO: 1}, left)
 
@@ -77,7 +78,7 @@ def test_member_that_leaves_before_the_commit_takes_the_whole_transaction_with_i
         tx = store.transaction()
         tx.__enter__()
         sent = tx.send("t", b"zombie", partition=1)
-        tx.send_offsets({ZERO: 1}, metadata_of(group._member))
+        tx.send_offsets({ZERO: 1}, metadata_of(membership(group)))
     with pytest.raises(FencedMemberError):
         tx.commit()
     assert isinstance(sent.exception(0), FencedMemberError)
@@ -88,15 +89,15 @@ def test_member_that_went_on_to_another_epoch_commits_nothing_of_the_old_one(sto
     manual: Any = {"enable_auto_commit": False, "on_revoked": lambda *_: None}
     with store.consumer_group("g", ["t"], **manual) as first:
         first.poll(timeout=0)
-        old = metadata_of(first._member)
+        old = metadata_of(membership(first))
         with store.consumer_group("g", ["t"], **manual) as second:
-            assert metadata_of(first._member) == old  # it is asked to give one up, and has not
+            assert metadata_of(membership(first)) == old  # it is asked to give one up, and has not
             first.poll(timeout=0)
             second.poll(timeout=0)
             with store.transaction() as tx:
                 with pytest.raises(StaleMemberEpochError, match="is of epoch"):
                     tx.send_offsets({ZERO: 1}, old)
-                tx.send_offsets({ZERO: 1}, metadata_of(first._member))
+                tx.send_offsets({ZERO: 1}, metadata_of(membership(first)))
     assert read_offsets(engine_of(store), "g")[ZERO] == Committed(1)
 
 

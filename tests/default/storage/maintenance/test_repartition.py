@@ -24,7 +24,7 @@ from kafkalite import (
 from kafkalite.api.store import engine_of
 from kafkalite.formats.records import control, native
 from kafkalite.formats.schemas.group_records import ClassicMember, GroupMetadata
-from kafkalite.local.groups import admin, group_log
+from kafkalite.local.groups import group_log
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
 from kafkalite.storage.internal import OFFSETS_LOG
@@ -32,6 +32,7 @@ from kafkalite.storage.maintenance import copy_topics, published, repartition, t
 from kafkalite.storage.maintenance.cleaner import Cleaner
 from tests.default.local.read.test_log_reader_isolation import Wire
 from tests.default.storage.kit import Killed
+from tests.kit.internals import membership
 from tests.kit.manual_clock import until
 
 OpenStore = Callable[..., Store]
@@ -304,9 +305,7 @@ def test_others_do_not_wait_for_a_group_s_place_to_be_searched_in_the_whole_copy
     read: list[bool] = []
     fill(topic, 700)
     ends = topic.end_offsets()
-    admin.alter_offsets(
-        store, "g", {kafkalite.TopicPartition("t", 0): ends[0] - 1, kafkalite.TopicPartition("t", 1): ends[1]}
-    )
+    store.alter_offsets("g", {kafkalite.TopicPartition("t", 0): ends[0] - 1, kafkalite.TopicPartition("t", 1): ends[1]})
     decode = repartition.Step.decode
 
     def noted(value: bytes) -> repartition.Step:
@@ -410,8 +409,7 @@ def test_what_a_member_commits_of_an_old_partition_is_dropped(store: Store) -> N
         for _ in range(30):
             next(iter(group))
         group.commit()
-        old_log, member = topic._state.log_ids[0], group._member
-        assert member is not None
+        old_log, member = topic._state.log_ids[0], membership(group)
         topic.repartition(5)
         before = committed()
         assert len(before) == 5

@@ -12,6 +12,7 @@ from kafkalite import (
 from kafkalite.api.store import engine_of
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import FIRST, filled, offsets, outside
+from tests.kit.internals import membership
 
 
 def test_a_forked_child_cannot_use_a_membership(tmp_path: Path, open_store: OpenStore) -> None:
@@ -20,8 +21,7 @@ def test_a_forked_child_cannot_use_a_membership(tmp_path: Path, open_store: Open
     with store.consumer_group("g", topic) as group:
         records = iter(group)
         next(records)
-        assert group._member is not None
-        parents = group._member.file.name
+        parents = membership(group).file.name
         pid = os.fork()
         if not pid:
             status = 1
