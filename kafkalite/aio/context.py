@@ -71,6 +71,10 @@ class Context:
             self.use()
         return work()
 
+    async def encode(self, work: Callable[[], T]) -> T:
+        """Run a function that serializes records. It seldom looks up a topic, which blocks only on a connection."""
+        return await self.look_up(work) if self.is_remote else work()
+
     async def until_may_look(self) -> None:
         """Wait until a local lookup can start. A backup locks the index, and a forked child has to reopen it."""
         assert self._engine is not None

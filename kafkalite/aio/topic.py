@@ -103,7 +103,7 @@ class Topic(Generic[K, V]):
         """
         self._use_to_write()
         arguments = value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
-        commit, number = await self._context.look_up(partial(self._sync._one, *arguments))
+        commit, number = await self._context.encode(partial(self._sync._one, *arguments))
         await self._commit(commit)
         return self._sync._metadata(commit, number)
 
@@ -125,7 +125,7 @@ class Topic(Generic[K, V]):
         """
         self._use_to_write()
         arguments = values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset
-        commit = await self._context.look_up(partial(self._sync._many, *arguments))
+        commit = await self._context.encode(partial(self._sync._many, *arguments))
         if commit.appends:
             await self._commit(commit)
         return self._sync._ranges(commit)

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from kafkalite import aio
+from kafkalite.api.store import engine_of
 from kafkalite.system import disk
 
 PATIENCE = 60.0
@@ -61,7 +62,7 @@ def sockets(store: aio.Store) -> list[str]:
 
 
 def run_directory(store: aio.Store) -> Path:
-    return store._context.engine.place.run
+    return engine_of(store._sync).place.run
 
 
 async def values(topic: aio.Topic[Any, Any], **how: Any) -> list[Any]:

@@ -21,6 +21,7 @@ from kafkalite import (
     UnknownTopicError,
     aio,
 )
+from kafkalite.api.store import engine_of
 from kafkalite.system import wakeup
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns, values
 from tests.default.storage.kit import held_elsewhere
@@ -179,7 +180,7 @@ async def test_a_wake_up_that_may_not_look_at_once_is_not_lost(path: Path) -> No
             follow = asyncio.create_task(anext(topic.read(until=None)))  # type: ignore[arg-type]
             await soon(lambda: sockets(store) != [])
             await topic.append(b"1")
-            with held_elsewhere(store._context.engine.index.reading):  # while the follower wakes
+            with held_elsewhere(engine_of(store._sync).index.reading):  # while the follower wakes
                 store._context.watch().wake_all()
                 await turns(5)
             assert (await follow).value == b"1"  # type: ignore[attr-defined]
@@ -191,7 +192,7 @@ async def test_a_lost_poke_costs_a_while_and_not_for_ever(path: Path) -> None:
         patch.setattr(wakeup, "LONGEST_SLEEP", 0.01)
         async with aio.connect(path) as store:
             topic = await store.topic("t")
-            patch.setattr(store._context.engine.wakeup, "poke", lambda _: None)
+            patch.setattr(engine_of(store._sync).wakeup, "poke", lambda _: None)
             follow = asyncio.create_task(anext(topic.read(until=None)))  # type: ignore[arg-type]
             await turns(3)
             await topic.append(b"1")
@@ -202,7 +203,7 @@ async def test_a_lost_poke_costs_a_while_and_not_for_ever(path: Path) -> None:
 async def test_where_there_can_be_no_socket_it_polls(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         async with aio.connect(path) as store:
-            patch.setattr(store._context.engine.wakeup, "_bind", lambda: (None, None, ""))
+            patch.setattr(engine_of(store._sync).wakeup, "_bind", lambda: (None, None, ""))
             topic = await store.topic("t")
             follow = asyncio.create_task(anext(topic.read(until=None)))  # type: ignore[arg-type]
             await turns(3)

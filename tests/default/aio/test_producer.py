@@ -23,6 +23,7 @@ from kafkalite import (
     UnknownTopicError,
     aio,
 )
+from kafkalite.api.store import engine_of
 from kafkalite.system import disk
 from tests.default.aio.kit import held, in_loop, ours, soon, turns, values
 from tests.default.storage.kit import held_elsewhere
@@ -41,14 +42,14 @@ class Commits:
 
     def __init__(self, store: aio.Store, monkeypatch: pytest.MonkeyPatch) -> None:
         self.sizes: list[int] = []
-        commit_all = store._context.engine.commit_all
+        commit_all = engine_of(store._sync).commit_all
 
         def counted(operations: Any, *arguments: Any, **more: Any) -> None:
             commit_all(operations, *arguments, **more)
             done = [operation for operation in operations if operation.error is None]
             self.sizes.append(sum(append.batch.count for operation in done for append in operation.appends))
 
-        monkeypatch.setattr(store._context.engine, "commit_all", counted)
+        monkeypatch.setattr(engine_of(store._sync), "commit_all", counted)
 
 
 # Group commit
@@ -188,7 +189,7 @@ def test_a_slow_disk_does_not_hold_up_the_loop(path: Path, step: str) -> None:
 @in_loop
 async def test_a_lock_that_another_has_does_not_hold_up_the_loop(path: Path) -> None:
     async with opened(path) as (store, topic), store.producer() as producer:
-        with held_elsewhere(store._context.engine.locks.write):
+        with held_elsewhere(engine_of(store._sync).locks.write):
             send = asyncio.create_task(producer.send(topic, b"1"))
             append = asyncio.create_task(topic.append(b"2"))
             make = asyncio.create_task(store.topic("other"))
@@ -265,7 +266,7 @@ async def test_an_error_of_no_table_is_raised_and_leaves_the_producer_usable(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with opened(path) as (store, topic), store.producer() as producer:
-        engine = store._context.engine
+        engine = engine_of(store._sync)
         with monkeypatch.context() as patch:
             patch.setattr(engine, "commit_all", _failing(OSError(errno.EMFILE, "no descriptor")))
             works = producer.send(topic, b"1"), producer.send_many(topic, [b"2"]), topic.append(b"3")

@@ -20,6 +20,7 @@ from kafkalite import (
     UnknownTopicError,
     aio,
 )
+from kafkalite.api.store import engine_of
 from kafkalite.system import disk
 from tests.default.aio.kit import held, in_loop, ours, sockets, soon, turns, values
 from tests.default.storage.kit import held_elsewhere
@@ -176,7 +177,7 @@ async def test_a_look_up_waits_for_the_index_without_holding_up_the_loop(path: P
         topic, producer = await store.topic("t"), store.producer()
         await topic.append(b"1")
         following = topic.read(until=None)
-        with held_elsewhere(store._context.engine.index.reading):
+        with held_elsewhere(engine_of(store._sync).index.reading):
             waiting = [
                 asyncio.create_task(values(topic)),
                 asyncio.create_task(anext(following)),  # type: ignore[arg-type]
