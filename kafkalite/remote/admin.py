@@ -130,21 +130,22 @@ class KafkaAdmin:
         return dict(self._cluster.outcome(future, "listing users"))
 
     def add_user(self, name: str, password: str) -> None:
-        for mechanism in SCRAM_MECHANISMS:  # Kafka accepts one change for each user in a request
-            info = kafka.ScramCredentialInfo(mechanism, ITERATIONS)
-            self._alter_user(name, kafka.UserScramCredentialUpsertion(name, info, password.encode()))
+        infos = [kafka.ScramCredentialInfo(mechanism, ITERATIONS) for mechanism in SCRAM_MECHANISMS]
+        self._alter_user(name, [kafka.UserScramCredentialUpsertion(name, info, password.encode()) for info in infos])
         self._cluster.await_change(lambda: name in self._credentials(), f"user {name!r}")
 
     def delete_user(self, name: str) -> None:
         found = self._credentials().get(name)
         if found is None:
             raise ConfigError(f"there is no user {name!r} in {self._cluster.name}: store.users() lists the names")
-        for info in found.scram_credential_infos:
-            self._alter_user(name, kafka.UserScramCredentialDeletion(name, info.mechanism))
+        mechanisms = [info.mechanism for info in found.scram_credential_infos]
+        self._alter_user(name, [kafka.UserScramCredentialDeletion(name, mechanism) for mechanism in mechanisms])
         self._cluster.await_change(lambda: name not in self._credentials(), f"user {name!r}")
 
-    def _alter_user(self, name: str, change: object) -> None:
-        self._cluster.ask_once(f"changing user {name!r}", "alter_user_scram_credentials", [change])
+    def _alter_user(self, name: str, changes: Sequence[object]) -> None:
+        """Kafka takes one change for a user in each request. kafkalite takes all, which may end this connection."""
+        for some in [changes] if self._cluster.is_kafkalite else [[change] for change in changes]:
+            self._cluster.ask_once(f"changing user {name!r}", "alter_user_scram_credentials", some)
 
     # ACLs
 

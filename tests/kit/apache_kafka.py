@@ -97,10 +97,10 @@ class Broker(NamedTuple):
 
 
 @contextmanager
-def apache_kafka(directory: Path, partitions: int) -> Iterator[Broker]:
+def apache_kafka(directory: Path, partitions: int, *settings: str) -> Iterator[Broker]:
     """A broker; topics that are created by their first record have so many partitions."""
     port = free_port()
-    (command,) = formatted(directory, [port], f"num.partitions={partitions}")
+    (command,) = formatted(directory, [port], f"num.partitions={partitions}", *settings)
     with running(command, port, directory / "broker.log") as broker:
         yield broker
 

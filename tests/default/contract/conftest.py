@@ -1,9 +1,10 @@
 """The targets of the contract: what `kafkalite.connect` opens. One suite runs over all of them.
 
-A test takes `store`, which is new. `@over(served="reason")` leaves a target out, and says why. Apache Kafka takes
-seconds to start, so it runs only with `--full`.
+A test takes `store`, which is empty. `@over(clusters="reason")` excludes a target, and says why. Apache Kafka and three
+replicas take seconds to start, so they run only with `--full`.
 """
 
+import contextlib
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -13,6 +14,11 @@ import pytest
 import kafkalite
 from tests.default.contract.kit import TARGETS, case
 from tests.kit.apache_kafka import apache_kafka
+from tests.kit.plain_server import without_extensions
+from tests.kit.replicas import replicas
+
+SUPER_USERS = "User:ANONYMOUS;User:admin"
+AUTHORIZER = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
 OpenStore = Callable[..., kafkalite.Store]
 
@@ -23,8 +29,16 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if running := os.environ.get("KAFKALITE_BROKER"):
         yield running
         return
-    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1) as found:
+    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1, AUTHORIZER, f"super.users={SUPER_USERS}") as found:
         yield found.bootstrap
+
+
+@pytest.fixture(scope="session")
+def replicated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """One replicated store for all tests: its URL."""
+    options = "-X", f"super.users={SUPER_USERS}", "-X", "auto.create.topics.enable=false"
+    with replicas(tmp_path_factory.mktemp("replicas"), *options) as hosts:
+        yield hosts.url
 
 
 @pytest.fixture(params=[case(name) for name in TARGETS])
@@ -33,15 +47,22 @@ def target(request: pytest.FixtureRequest, tmp_path: Path, open_store: OpenStore
     places = {"file": str(tmp_path / "store.klite"), "directory": str(tmp_path / "store"), "memory": ":memory:"}
     if request.param in places:
         yield places[request.param]
-    elif request.param == "served":
-        with kafkalite.serve(open_store(":memory:"), port=0, auto_create_topics_enable=False) as server:
+    elif request.param in ("served", "plain"):
+        with without_extensions() if request.param == "plain" else contextlib.nullcontext():
+            served = open_store(":memory:")
+            server = kafkalite.serve(served, port=0, auto_create_topics_enable=False, super_users=SUPER_USERS)
+        with server:
             yield f"kafka://{server.bootstrap}"
     else:
-        address = f"kafka://{request.getfixturevalue('broker')}"
-        yield address
-        with kafkalite.connect(address) as store:
+        is_kafka = request.param == "kafka"
+        url = f"kafka://{request.getfixturevalue('broker')}" if is_kafka else request.getfixturevalue("replicated")
+        yield url
+        with kafkalite.connect(url) as store:
             for name in store.topics():
                 store.delete_topic(name)
+            for group in store.groups():
+                with contextlib.suppress(kafkalite.GroupNotEmptyError, kafkalite.GroupNotFoundError):
+                    store.delete_group(group.group_id)
 
 
 @pytest.fixture

@@ -1,21 +1,41 @@
-"""The targets of the contract, and how a test leaves one out."""
+"""The targets of the contract, and how a test excludes one."""
 
 import pytest
 
-TARGETS = ("file", "directory", "memory", "served", "kafka")
+import kafkalite
+
+LOCAL = ("file", "directory", "memory")
+SERVERS = ("served", "replicated")
+"""kafkalite's own servers. Only operations on files may be excluded for them."""
+CLUSTERS = ("plain", "kafka")
+"""Apache Kafka, and its stand-in for the default tier: a kafkalite server that hides its extension APIs."""
+TARGETS = (*LOCAL, *SERVERS, *CLUSTERS)
 
 
-def over(**left_out: str) -> pytest.MarkDecorator:
-    """Run a test over all targets but these, each with its reason."""
-    assert set(left_out) <= set(TARGETS)
-    return pytest.mark.parametrize("target", [case(name, left_out.get(name)) for name in TARGETS], indirect=True)
+def over(*, clusters: str | None = None, **excluded: str) -> pytest.MarkDecorator:
+    """Run a test on all targets except these, each with its reason. `clusters` stands for both of `CLUSTERS`."""
+    assert set(excluded) <= set(TARGETS) - set(SERVERS)
+    return only(*(name for name in TARGETS if name not in excluded and not (clusters and name in CLUSTERS)))
 
 
-def case(name: str, reason: str | None = None) -> object:
-    """A target as a parameter."""
-    marks = [pytest.mark.full] if name == "kafka" else []
-    if name in {"served", "kafka"}:
+def only(*names: str) -> pytest.MarkDecorator:
+    """Run a test on these targets: one of what they refuse, for example."""
+    return pytest.mark.parametrize("target", [case(name) for name in names], indirect=True)
+
+
+def case(name: str) -> object:
+    """Return a target as a parameter."""
+    marks = [pytest.mark.full] if name in ("replicated", "kafka") else []
+    if name == "replicated":
+        marks.append(pytest.mark.needs("etcd"))
+    if name not in LOCAL:
         marks.append(pytest.mark.real_time)
-    if reason is not None:
-        marks.append(pytest.mark.skip(reason=reason))
     return pytest.param(name, marks=marks)
+
+
+def contents(store: kafkalite.Store) -> dict[str, object]:
+    """Return everything that a refused call must leave unchanged."""
+    topics = [store.topic(name, create=False) for name in store.topics()]
+    found: dict[str, object] = {one.name: (one.beginning_offsets(), one.end_offsets(), one.settings) for one in topics}
+    offsets = {group.group_id: [one.committed for one in group.partitions] for group in store.groups()}
+    return found | {"groups": {name: committed for name, committed in offsets.items() if any(committed)}}

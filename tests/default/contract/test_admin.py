@@ -1,0 +1,98 @@
+"""Users, ACLs, settings, statistics, SQL, and the operations on files."""
+
+import contextlib
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite import Acl, UnsupportedError
+from tests.default.contract.kit import CLUSTERS, LOCAL, SERVERS, only, over
+
+LOGIN = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "admin", "sasl.password": "secret"}
+
+
+@over(plain="it takes Kafka's two requests for a user, and asks for a login after the first")
+def test_users_are_added_listed_and_deleted(
+    store: kafkalite.Store, target: str, request: pytest.FixtureRequest
+) -> None:
+    store.add_user("admin", "secret")
+    needs_login = request.node.callspec.params["target"] in SERVERS
+    with kafkalite.connect(target, config=LOGIN) if needs_login else contextlib.nullcontext(store) as admin:
+        admin.add_user("bob", "other")
+        assert admin.users() == ["admin", "bob"]
+        admin.delete_user("bob")
+        assert admin.users() == ["admin"]
+        admin.delete_user("admin")
+
+
+def test_acls_are_added_listed_and_deleted(store: kafkalite.Store) -> None:
+    acls = [
+        Acl("User:alice", "DESCRIBE", "CLUSTER", "kafka-cluster"),
+        Acl("User:*", "READ", "GROUP", "team-", "PREFIXED"),
+        Acl("User:alice", "WRITE", "TOPIC", "*", host="10.0.0.1", permission="DENY"),
+        Acl("User:alice", "ALL", "TRANSACTIONAL_ID", "job"),
+    ]
+    store.add_acls(*reversed(acls), acls[0])
+    assert store.acls() == acls
+    store.delete_acls(acls[1], acls[2], Acl("User:bob", "READ", "TOPIC", "*"))
+    assert store.acls() == [acls[0], acls[3]]
+    store.delete_acls(*acls)
+    assert store.acls() == []
+
+
+@over(clusters="its brokers have their own configuration")
+def test_the_store_is_configured_flushed_and_measured(store: kafkalite.Store) -> None:
+    store.add_acls(Acl("User:alice", "READ", "TOPIC", "t"))
+    store.clear_acls()
+    assert store.acls() == []
+    store.alter(flush_interval_ms=1234)
+    assert store.settings["flush_interval_ms"] == 1234
+    before = store.stats()
+    store.topic("t", partitions=3).append_many([b"a", b"b"], partition=0)
+    store.flush()
+    after = store.stats()
+    assert (after.topics, after.partitions) == (before.topics + 1, before.partitions + 3)
+    assert after.records >= before.records + 2
+
+
+def test_sql_and_arrow_read_topics(store: kafkalite.Store) -> None:
+    orders = store.topic("orders", partitions=2, value=kafkalite.JSON)
+    orders.append_many([{"item": item, "count": count} for item, count in (("tea", 1), ("jam", 2), ("tea", 4))])
+    rows = store.sql("SELECT item, sum(count) FROM orders GROUP BY item ORDER BY item")
+    assert [tuple(row) for row in rows] == [("jam", 2), ("tea", 5)]
+    assert sorted(orders.to_arrow().read_all()["count"].to_pylist()) == [1, 2, 4]
+
+
+def test_a_streaming_insert_resumes_where_it_stopped(store: kafkalite.Store) -> None:
+    source = store.topic("source", value=kafkalite.JSON)
+    for numbers in ([1, 2, 3], [4, 5, 6]):
+        source.append_many([{"n": n} for n in numbers])
+        next(
+            row
+            for row in store.sql("INSERT INTO even SELECT n FROM source WHERE n % 2 = 0 EMIT CHANGES")
+            if row["read"] >= 3
+        )
+    assert [record.value for record in store.topic("even", value=kafkalite.JSON).read()] == [
+        {"n": n} for n in (2, 4, 6)
+    ]
+
+
+@only(*LOCAL)
+def test_a_local_store_has_operations_on_files(store: kafkalite.Store, tmp_path: Path) -> None:
+    store.topic("t").append(b"x")
+    assert store.compact().problems == ()
+    assert kafkalite.check(store.backup(tmp_path / "backup.klite").path).ok
+
+
+@only(*SERVERS, *CLUSTERS)
+def test_a_connection_refuses_operations_on_files(store: kafkalite.Store, tmp_path: Path) -> None:
+    copy = tmp_path / "copy.klite"
+    for call in (store.check, store.compact, partial(store.backup, copy), partial(kafkalite.copy_topics, store, copy)):
+        with pytest.raises(UnsupportedError, match="works on the files of a store"):
+            call()
+    for function in (kafkalite.check, kafkalite.vacuum):
+        with pytest.raises(kafkalite.ConfigError, match="kafka://"):
+            function(store.location)
+    assert not copy.exists()

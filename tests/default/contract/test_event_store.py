@@ -1,0 +1,180 @@
+"""Conditional appends, key lookups and repartitioning: what makes a store an event store."""
+
+import threading
+from functools import partial
+
+import pytest
+
+import kafkalite
+from kafkalite import GroupMetadata, OffsetConflictError, TopicPartition, TopicSettingsError, UnsupportedError
+from tests.default.contract.kit import CLUSTERS, contents, only, over
+from tests.kit.table import check_each
+
+needs_kafkalite = over(clusters="Kafka has no conditional appends and no key index")
+
+
+@needs_kafkalite
+def test_an_append_can_expect_the_end_offset(store: kafkalite.Store) -> None:
+    topic = store.topic("t")
+    assert topic.append(b"a", expected_end_offset=0).offset == 0
+    assert topic.append_many([b"b", b"c"], expected_end_offset=1) == {0: range(1, 3)}
+    with pytest.raises(OffsetConflictError) as raised:
+        topic.append(b"late", expected_end_offset=1)
+    assert (raised.value.expected, raised.value.actual) == (1, 3)
+    assert [record.value for record in topic.read()] == [b"a", b"b", b"c"]
+
+
+@needs_kafkalite
+def test_an_append_can_expect_the_last_offset_of_its_key(store: kafkalite.Store) -> None:
+    topic = store.topic("t", partitions=3, key_index=True, key=str, value=str)
+    first = topic.append("placed", key="order-1", expected_key_offset=-1)
+    last = topic.append_many(["paid", "sent"], keys=["order-1"] * 2, expected_key_offset=first.offset)[first.partition]
+    with pytest.raises(OffsetConflictError) as raised:
+        topic.append("canceled", key="order-1", expected_key_offset=first.offset)
+    assert (raised.value.expected, raised.value.actual) == (first.offset, last[-1])
+    assert [record.value for record in topic.read(key="order-1")] == ["placed", "paid", "sent"]
+
+
+@needs_kafkalite
+def test_a_conflict_aborts_the_whole_transaction(store: kafkalite.Store) -> None:
+    accounts, audit = store.topic("accounts", key_index=True), store.topic("audit")
+    accounts.append(b"10", key=b"alice")
+
+    def transfer(expected: int) -> None:
+        with store.transaction() as transaction:
+            transaction.send(audit, b"transfer")
+            transaction.send(accounts, b"5", key=b"alice", expected_key_offset=expected)
+
+    with pytest.raises(OffsetConflictError):
+        transfer(-1)
+    assert audit.end_offsets() == {0: 0}
+    transfer(0)
+    assert (audit.end_offsets(), accounts.end_offsets()) == ({0: 1}, {0: 2})  # no markers
+
+
+@needs_kafkalite
+def test_of_concurrent_appends_with_one_expectation_one_wins(store: kafkalite.Store) -> None:
+    topic = store.topic("t", key_index=True)
+    winners: list[bytes] = []
+
+    def compete(value: bytes) -> None:
+        try:
+            topic.append(value, key=b"k", expected_key_offset=-1)
+        except OffsetConflictError:
+            return
+        winners.append(value)
+
+    threads = [threading.Thread(target=compete, args=(b"%d" % number,)) for number in range(6)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert [record.value for record in topic.read()] == winners
+    assert len(winners) == 1
+
+
+@needs_kafkalite
+def test_get_returns_the_latest_record_of_a_key(store: kafkalite.Store) -> None:
+    topic = store.topic("t", partitions=2, key_index=True)
+    topic.append_many([b"1", b"2", b"3", None], keys=[b"a", b"b", b"a", b"b"], headers=[{"h": b"v"}] * 4)
+    assert topic.get(b"a") == list(topic.read(key=b"a"))[-1]
+    assert (topic.get(b"b"), topic.get(b"never")) == (None, None)
+
+
+@needs_kafkalite
+def test_lookups_need_the_key_index(store: kafkalite.Store) -> None:
+    topic = store.topic("t")
+    topic.append(b"1", key=b"k")
+    for call in (partial(topic.get, b"k"), topic.items, partial(topic.append, b"2", key=b"k", expected_key_offset=0)):
+        with pytest.raises(TopicSettingsError, match="key_index=True"):
+            call()
+    topic.alter(key_index=True)
+    assert [record.value for record in topic.items()] == [b"1"]
+
+
+def test_items_are_the_latest_records_without_tombstones(
+    store: kafkalite.Store, request: pytest.FixtureRequest
+) -> None:
+    is_cluster = request.node.callspec.params["target"] in CLUSTERS
+    topic = store.topic("t", partitions=2) if is_cluster else store.topic("t", partitions=2, key_index=True)
+    topic.append_many([b"1", b"2", b"3", None, b"5"], keys=[b"a", b"b", b"a", b"b", b"c"])
+    assert {record.key: record.value for record in topic.items()} == {b"a": b"3", b"c": b"5"}
+
+
+@needs_kafkalite
+def test_repartitioning_keeps_the_order_of_each_key(store: kafkalite.Store) -> None:
+    topic = store.topic("t", partitions=1, key_index=True)
+    keys = [b"%d" % (number % 5) for number in range(20)]
+    topic.append_many([b"%d" % number for number in range(20)], keys=keys)
+    topic.repartition(3)
+    latest = topic.get(b"1")
+    assert latest is not None
+    topic.append(b"new", key=b"1", expected_key_offset=latest.offset)
+    assert topic.partition_count == 3
+    assert [record.value for record in topic.read(key=b"1")] == [b"1", b"6", b"11", b"16", b"new"]
+
+
+def test_a_transaction_commits_the_offsets_of_another_consumer(store: kafkalite.Store) -> None:
+    source, target = store.topic("source"), store.topic("target")
+    source.append_many([b"a", b"b"])
+    with store.transaction() as transaction:
+        transaction.send(target, b"A")
+        transaction.send_offsets({TopicPartition("source", 0): 1}, GroupMetadata("other"))
+    with store.consumer_group("other", source) as group:
+        assert [record.value for record in group.records()] == [b"b"]
+
+
+def test_offsets_of_an_unknown_member_abort_the_transaction(store: kafkalite.Store) -> None:
+    topic = store.topic("t")
+    topic.append(b"a")
+
+    def commit() -> None:
+        with store.transaction() as transaction:
+            transaction.send(topic, b"b")
+            transaction.send_offsets({TopicPartition("t", 0): 1}, GroupMetadata("fenced", "nobody", 1))
+
+    with store.consumer_group("fenced", topic, enable_auto_commit=False) as group:
+        assert len(list(group.records())) == 1
+        with pytest.raises(kafkalite.FencedMemberError):
+            commit()
+    assert [record.value for record in topic.read()] == [b"a"]
+
+
+def test_tail_counts_records_and_not_offsets(store: kafkalite.Store) -> None:
+    topic = store.topic("t", partitions=2)
+    for number in range(4):  # on Kafka, each transaction takes one more offset for its marker
+        topic.append_many([b"%da" % number, b"%db" % number], partition=0)
+    topic.append(b"only", partition=1)
+    for count, expected in ((0, []), (1, [b"3b"]), (5, [b"1b", b"2a", b"2b", b"3a", b"3b"])):
+        assert [record.value for record in topic.tail(count) if record.partition == 0] == expected
+    assert len(list(topic.tail(100))) == 9
+
+
+@only(*CLUSTERS)
+def test_a_cluster_refuses_what_it_cannot_do_before_anything_is_sent(store: kafkalite.Store) -> None:
+    topic = store.topic("t")
+    before = contents(store)
+
+    def in_transaction() -> None:
+        with store.transaction() as transaction:
+            transaction.send(topic, b"first")
+            transaction.send(topic, b"x", expected_end_offset=1)
+
+    def check(call: partial[object]) -> None:
+        with pytest.raises(UnsupportedError, match="a Kafka cluster has no"):
+            call()
+
+    calls = [
+        partial(topic.append, b"x", expected_end_offset=0),
+        partial(topic.append_many, [b"x", b"y"], keys=[b"k", b"k"], expected_key_offset=-1),
+        partial(in_transaction),
+        partial(topic.get, b"k"),
+        partial(topic.alter, key_index=True),
+        partial(topic.repartition, 2),
+        partial(store.topic, "t", key_index=True),
+        partial(store.topic, "new", key_index=True),
+        partial(store.alter, durability="none"),
+        partial(store.clear_acls),
+    ]
+    check_each(calls, check)
+    assert contents(store) == before

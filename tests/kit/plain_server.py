@@ -1,0 +1,16 @@
+"""A kafkalite server that does not advertise its extension APIs, so that clients treat it as Apache Kafka."""
+
+import contextlib
+from collections.abc import Iterator
+from unittest.mock import patch
+
+from kafkalite.formats.schemas.apis.commit import COMMIT
+from kafkalite.server import server
+from kafkalite.server.apis import ENDPOINTS
+
+
+@contextlib.contextmanager
+def without_extensions() -> Iterator[None]:
+    """Servers that are started in this block advertise only Kafka's own APIs."""
+    with patch.object(server, "ENDPOINTS", {key: one for key, one in ENDPOINTS.items() if key < COMMIT.key}):
+        yield
