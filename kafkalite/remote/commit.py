@@ -23,6 +23,7 @@ from kafkalite.errors import (
     ProducerFencedError,
     RecordTooLargeError,
     UnknownPartitionError,
+    UnknownTopicError,
 )
 from kafkalite.formats.records import compression, envelope
 from kafkalite.formats.records.native import HeaderTuple
@@ -46,6 +47,7 @@ from kafkalite.formats.schemas.extension import error_of
 from kafkalite.formats.schemas.message import encode
 from kafkalite.remote import extensions
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, Leader, Retries
+from kafkalite.remote.member import KafkaMember
 from kafkalite.storage.commit import Append, moved, new_producer_id
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
@@ -140,6 +142,10 @@ class CommitWriter:
         self.claim(timeout)
         self._run([commit], timeout, self._claims.get(disk.process_id()))
         self._claim.is_fenced |= isinstance(commit.error, ProducerFencedError)
+        if isinstance(commit.error, UnknownTopicError) and commit.member_offsets is not None:
+            member, offsets, _ = commit.member_offsets
+            assert isinstance(member, KafkaMember)
+            member.refuse_replaced(offsets)  # restarts the member in a recreated topic, and raises as a store does
         if commit.error is not None:
             raise commit.error
 

@@ -208,7 +208,8 @@ class KafkaMember:
     def sync(self) -> None:
         """Let the library work, if it is time. A new member waits briefly for its first partitions."""
         while self._names and not self.epoch and not self._first_assignment.passed():
-            self._fetch(JOIN_POLL_SECONDS)
+            with suppress(KafkaTimeoutError):  # the next fetch asks again
+                self._fetch(JOIN_POLL_SECONDS)
         if clock.monotonic() - self._served > SERVE_SECONDS:
             self._fetch(0)
 

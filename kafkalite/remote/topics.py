@@ -204,7 +204,7 @@ class KafkaTopics:
 
 def _same(topic: TopicState, now: TopicState) -> TopicState:
     if now.topic_id != topic.topic_id:
-        raise UnknownTopicError(f"topic {topic.name!r} was deleted and recreated: get it again with store.topic()")
+        raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again: get it again with store.topic()")
     return now
 
 

@@ -36,7 +36,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.fixture(scope="session")
 def replicated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """One replicated store for all tests: its URL."""
-    options = "-X", f"super.users={SUPER_USERS}", "-X", "auto.create.topics.enable=false"
+    options = "-c", f"super.users={SUPER_USERS}", "-c", "auto.create.topics.enable=false"
     with replicas(tmp_path_factory.mktemp("replicas"), *options) as hosts:
         yield hosts.url
 

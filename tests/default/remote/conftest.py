@@ -1,10 +1,11 @@
-"""A served store, and a connection to it."""
+"""A served store, and connections to it."""
 
 from collections.abc import Callable, Iterator
 
 import pytest
 
 import kafkalite
+from tests.kit.plain_server import without_extensions
 
 
 @pytest.fixture
@@ -21,4 +22,19 @@ def server(served: kafkalite.Store) -> Iterator[kafkalite.Server]:
 @pytest.fixture
 def cluster(server: kafkalite.Server) -> Iterator[kafkalite.Store]:
     with kafkalite.connect(f"kafka://{server.bootstrap}") as found:
+        yield found
+
+
+@pytest.fixture
+def plain_server(served: kafkalite.Store) -> Iterator[kafkalite.Server]:
+    """A server that clients treat as Apache Kafka."""
+    with without_extensions():
+        running = kafkalite.serve(served, port=0)
+    with running:
+        yield running
+
+
+@pytest.fixture
+def plain(plain_server: kafkalite.Server) -> Iterator[kafkalite.Store]:
+    with kafkalite.connect(f"kafka://{plain_server.bootstrap}") as found:
         yield found

@@ -25,7 +25,7 @@ async def test_topics_appends_and_reading(server: kafkalite.Server) -> None:
         assert sorted(await values(topic)) == ["a", "b", "c", "d"]
         assert (await topic.end_offsets(), len([one async for one in topic.tail(1)])) == ({0: 3, 1: 1}, 2)
         assert len([record async for record in store.read([topic, "t"])]) == 4
-        with pytest.raises(UnsupportedError, match="brokers look after"):
+        with pytest.raises(UnsupportedError, match="works on the files"):
             await store.check()
 
 

@@ -1,12 +1,13 @@
 """A member of a group of a cluster, when the cluster fails at a bad moment."""
 
 import contextlib
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
 
 import kafkalite
-from kafkalite.remote.member import Member
+from kafkalite.remote.member import KafkaMember
 
 
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
@@ -16,18 +17,17 @@ def test_a_partition_begins_later_if_the_cluster_did_not_say_where(
     """The group would have this member for its owner, and nobody would read it."""
     topic = cluster.topic("t")
     topic.append(b"x")
-    starts, failures = Member._starts, [kafkalite.KafkaTimeoutError("no answer")]
+    starts, failures = KafkaMember._starts, [kafkalite.KafkaTimeoutError("no answer")]
 
-    def fail_once(member: Member, partitions: object) -> object:
+    def fail_once(member: KafkaMember, partitions: object) -> object:
         if failures:
             raise failures.pop()
         return starts(member, partitions)
 
-    monkeypatch.setattr(Member, "_starts", fail_once)
+    monkeypatch.setattr(KafkaMember, "_starts", fail_once)
     with cluster.consumer_group("g", topic, partition_assignment_strategy=strategy) as group:
-        with pytest.raises(kafkalite.KafkaTimeoutError, match="no answer"):
-            list(group.records(until="end"))
         assert [one.value for one in group.records(until="end")] == [b"x"]
+    assert not failures
 
 
 def test_a_member_waits_for_a_partition_that_it_was_given_and_has_not_begun(cluster: kafkalite.Store) -> None:
@@ -35,17 +35,19 @@ def test_a_member_waits_for_a_partition_that_it_was_given_and_has_not_begun(clus
     with cluster.consumer_group("g", cluster.topic("t")) as group:
         assert list(group.records(until="end")) == []
         member = group._member
-        assert member.is_settled
-        member._give_up("revoked", [("t", 0)])  # as before the library reports the cluster's assignment
-        assert not member.is_settled
+        assert member._is_settled()
+        member._give_up(lambda _: None, [("t", 0)])  # as before the library reports the cluster's assignment
+        assert not member._is_settled()
 
 
 def test_a_member_leaves_although_the_group_refuses_its_last_commit(
     cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     with cluster.consumer_group("g", cluster.topic("t")):
-        monkeypatch.setattr(Member, "commit", Mock(side_effect=kafkalite.FencedMemberError("the group is changing")))
-    assert "handed out again" in caplog.text
+        monkeypatch.setattr(
+            KafkaMember, "_commit", Mock(side_effect=kafkalite.FencedMemberError("the group is changing"))
+        )
+    assert "delivered again" in caplog.text
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
@@ -69,6 +71,38 @@ def test_offsets_of_a_deleted_topic_are_not_committed_for_its_successor(
         assert [record.value for record in group.records(until="end")] == [b"a", b"b"]
 
 
-def test_the_timestamp_that_the_client_would_replace_is_refused(cluster: kafkalite.Store) -> None:
-    with pytest.raises(kafkalite.ConfigError, match="timestamp_ms=0"):
-        cluster.topic("t").append(b"x", timestamp_ms=0)
+def test_what_the_client_library_would_change_is_refused(plain: kafkalite.Store) -> None:
+    topic = plain.topic("t")
+    with plain.producer() as producer:
+        for send in (topic.append, partial(producer.send, topic)):
+            with pytest.raises(kafkalite.ConfigError, match="timestamp_ms=0"):
+                send(b"x", timestamp_ms=0)
+            with pytest.raises(kafkalite.ConfigError, match="NUL"):
+                send(b"x", headers={"a\0b": b""})
+    assert topic.end_offsets() == {0: 0}
+
+
+def test_a_server_stores_those_records_unchanged(cluster: kafkalite.Store, served: kafkalite.Store) -> None:
+    cluster.topic("t").append(b"x", timestamp_ms=0, headers={"a\0b": b""})
+    assert [(one.timestamp_ms, one.headers) for one in served.topic("t").read()] == [(0, (("a\0b", b""),))]
+
+
+def test_local_and_remote_members_share_a_group(cluster: kafkalite.Store, served: kafkalite.Store) -> None:
+    topic = served.topic("t", partitions=4)
+    with served.consumer_group("g", topic) as local, cluster.consumer_group("g", "t") as remote:
+        while not len(local.assignment) == len(remote.assignment) == 2:
+            assert local.poll(timeout=0) == remote.poll(timeout=0.01) == []
+        for partition in range(4):
+            topic.append(b"x", partition=partition)
+        for member in (local, remote):
+            assert sorted(record[:2] for record in member.records()) == member.assignment
+    assert served.groups("g")[0].lag == 0
+
+
+def test_a_server_stores_the_metadata_of_an_offset_exactly(cluster: kafkalite.Store, served: kafkalite.Store) -> None:
+    first = kafkalite.TopicPartition("t", 0)
+    cluster.topic("t").append(b"x")
+    with cluster.consumer_group("g", "t", enable_auto_commit=False) as group:
+        assert group.poll(timeout=60)
+        group.commit({first: 1}, metadata={first: "checkpoint"})
+    assert [store.groups("g")[0].partitions[0].metadata for store in (served, cluster)] == ["checkpoint"] * 2

@@ -7,10 +7,10 @@ from kafkalite import DeliveryError, RecordTooLargeError
 from tests.kit.races import paused_after_settling
 
 
-def test_a_record_that_the_cluster_refuses_fails_alone(served: kafkalite.Store, cluster: kafkalite.Store) -> None:
-    orders = cluster.topic("orders")
+def test_a_record_that_the_cluster_refuses_fails_alone(served: kafkalite.Store, plain: kafkalite.Store) -> None:
+    orders = plain.topic("orders")
     served.topic("orders").alter(max_message_bytes=300)  # which the connection has not heard of
-    with pytest.raises(DeliveryError, match="1 records were not committed") as caught, cluster.producer() as producer:  # noqa: PT012
+    with pytest.raises(DeliveryError, match="1 records were not committed") as caught, plain.producer() as producer:  # noqa: PT012
         seen = producer.send(orders, b"x" * 400, key=b"seen")
         assert isinstance(seen.exception(), RecordTooLargeError)
         producer.send(orders, b"good").result()
@@ -23,23 +23,23 @@ def test_a_record_that_the_cluster_refuses_fails_alone(served: kafkalite.Store, 
     assert [record.value for record in orders.read()] == [b"good"]
 
 
-def test_without_acknowledgement_no_offset_is_known(cluster: kafkalite.Store) -> None:
-    orders = cluster.topic("orders")
-    with cluster.producer(acks=0) as producer:
+def test_without_acknowledgement_no_offset_is_known(plain: kafkalite.Store) -> None:
+    orders = plain.topic("orders")
+    with plain.producer(acks=0) as producer:
         assert producer.send(orders, b"1").result().offset == -1
 
 
-def test_flush_does_not_report_an_acknowledged_record_as_pending(cluster: kafkalite.Store) -> None:
+def test_flush_does_not_report_an_acknowledged_record_as_pending(plain: kafkalite.Store) -> None:
     """The client counts a record until its delivery report has returned."""
-    with cluster.producer(linger_ms=100_000) as producer:
-        delivery = producer.send(cluster.topic("t"), b"x")
+    with plain.producer(linger_ms=100_000) as producer:
+        delivery = producer.send(plain.topic("t"), b"x")
         with paused_after_settling(delivery):
             assert delivery.result(0).offset == 0
             producer.flush(0)
 
 
-def test_flush_does_not_report_a_callback_that_has_returned(cluster: kafkalite.Store) -> None:
-    with cluster.producer() as producer:
-        producer.send(cluster.topic("t"), b"x").add_done_callback(lambda _: None)
+def test_flush_does_not_report_a_callback_that_has_returned(plain: kafkalite.Store) -> None:
+    with plain.producer() as producer:
+        producer.send(plain.topic("t"), b"x").add_done_callback(lambda _: None)
         producer.flush()
         producer.flush(0)

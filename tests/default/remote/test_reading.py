@@ -6,7 +6,7 @@ import pytest
 from confluent_kafka import KafkaError
 
 import kafkalite
-from kafkalite.remote import reading
+from kafkalite.remote import reader
 
 
 def test_an_end_that_a_broker_did_not_know_yet_ends_no_reading(
@@ -17,7 +17,7 @@ def test_an_end_that_a_broker_did_not_know_yet_ends_no_reading(
     topic.append(b"x")
     end = Mock(**{"topic.return_value": "t", "partition.return_value": 0, "offset.return_value": 0})
     end.error.return_value = KafkaError(KafkaError._PARTITION_EOF)
-    fetched, early = reading.fetched, [end]
-    monkeypatch.setattr(reading, "fetched", lambda *given: [early.pop()] if early else fetched(*given))
+    fetched, early = reader.fetched, [end]
+    monkeypatch.setattr(reader, "fetched", lambda *given: [early.pop()] if early else fetched(*given))
     assert [one.value for one in topic.read()] == [b"x"]
     assert [one.value for one in topic.read(0, until=100)] == [b"x"]

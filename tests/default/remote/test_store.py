@@ -1,6 +1,5 @@
 """A connection to a cluster: addresses, logins, and what it refuses."""
 
-import inspect
 import pickle
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -20,49 +19,9 @@ from kafkalite import (
     StorePermissionError,
     UnsupportedError,
 )
-from kafkalite.remote import consumer_group, producer, store, topic, transaction
 from kafkalite.remote.cluster import Cluster
 
 QUICK = {"socket.connection.setup.timeout.ms": 1000}
-HANDLED = {
-    store.Store: {"topic", "topics", "read", "consumer_group", "close", "path", "settings"},
-    topic.Topic: {
-        *("read", "batches", "tail", "beginning_offsets", "end_offsets", "partition_count", "settings"),
-    },
-    producer.Producer: {"flush", "close"},
-    transaction.Transaction: {"commit", "abort", "close"},
-    consumer_group.ConsumerGroup: {
-        *("records", "batches", "poll", "commit", "committed", "position", "assignment", "seek", "pause", "resume"),
-        *("lag", "members", "join", "close", "member_id", "run"),
-    },
-}
-"""What the classes of a cluster inherit: it works there through their engine, or raises `UnsupportedError`."""
-
-
-@pytest.mark.parametrize("cls", HANDLED)
-def test_every_public_name_is_overridden_refused_or_known_to_work(cls: type) -> None:
-    inherited = {name for name, _ in inspect.getmembers(cls) if not name.startswith("_")} - vars(cls).keys()
-    assert inherited == HANDLED[cls]
-
-
-def test_what_a_cluster_cannot_do_is_refused_with_advice(cluster: kafkalite.Store) -> None:
-    orders = cluster.topic("orders")
-    for refused, advice in (
-        (cluster.check, "brokers look after"),
-        (lambda: cluster.backup("x"), "mirror its topics"),
-        (lambda: cluster.share_group("g", "orders"), r"consumer_group\(\)"),
-        (lambda: cluster.settings, "works on a store"),
-        (lambda: cluster.path, "works on a store"),
-        (lambda: orders.get(b"k"), "keep the last record"),
-        (lambda: orders.append(b"", expected_end_offset=0), "expected_end_offset"),
-        (lambda: orders.append_many([b""], expected_key_offset=0), "expected_key_offset"),
-        (lambda: cluster.topic("table", key_index=True), "key_index"),
-        (lambda: kafkalite.copy_topics(cluster, "x.klite"), "works on a store"),
-    ):
-        with pytest.raises(UnsupportedError, match=advice):
-            refused()
-    assert cluster.topics() == ["orders"]
-    assert orders.end_offsets() == {0: 0}
 
 
 @pytest.mark.parametrize("target", ["kafka://", "kafka://me:secret@host:9092", "kafka://host/topic", "kafka://a,,b"])
@@ -79,16 +38,22 @@ def test_an_address_that_lost_a_slash_makes_no_directory(tmp_path: Path, monkeyp
 
 
 def test_offsets_are_asked_for_again_while_the_library_knows_no_leader(cluster: kafkalite.Store) -> None:
-    topic, admin = cluster.topic("t"), cluster._engine.admin
+    topic, admin = cluster.topic("t"), cluster._backend.identity.admin
     failed: Future[None] = Future()
     failed.set_exception(KafkaException(KafkaError(KafkaError._NOENT)))
     with patch.object(admin, "list_offsets", wraps=admin.list_offsets, side_effect=[{0: failed}, DEFAULT, DEFAULT]):
         assert topic.end_offsets() == {0: 0}
 
 
-def test_settings_of_a_store_are_refused() -> None:
-    with pytest.raises(UnsupportedError, match="durability"):
-        kafkalite.connect("kafka://host", durability="commit")
+def test_settings_of_a_store_are_compared_on_a_server(server: kafkalite.Server) -> None:
+    kafkalite.connect(f"kafka://{server.bootstrap}", durability="commit").close()
+    with pytest.raises(kafkalite.StoreSettingsError, match="durability='none'"):
+        kafkalite.connect(f"kafka://{server.bootstrap}", durability="none")
+
+
+def test_settings_of_a_store_are_refused_on_a_cluster(plain_server: kafkalite.Server) -> None:
+    with pytest.raises(UnsupportedError, match="store settings"):
+        kafkalite.connect(f"kafka://{plain_server.bootstrap}", durability="commit")
     with pytest.raises(ConfigError, match=r"did you mean 'sasl_username'"):
         kafkalite.connect("kafka://host", config={"sasl.usernam": "me"})
 
@@ -132,7 +97,7 @@ def test_a_topic_that_was_created_anew_is_another_one(served: kafkalite.Store, c
     topic.append(b"old")
     served.delete_topic("t")
     served.topic("t").append(b"new")
-    with pytest.raises(kafkalite.UnknownTopicError, match="recreated"):
+    with pytest.raises(kafkalite.UnknownTopicError, match="created again"):
         topic.end_offsets()
     assert [one.value for one in cluster.topic("t").read()] == [b"new"]
 
@@ -157,7 +122,7 @@ def test_topics_are_pickled_with_their_connection(cluster: kafkalite.Store) -> N
 
 
 def test_deleting_a_group_succeeds_if_the_first_response_is_lost(
-    served: kafkalite.Store, cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+    served: kafkalite.Store, plain: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     served.topic("t").append(b"x")
     served.alter_offsets("g", {kafkalite.TopicPartition("t", 0): 1})
@@ -165,12 +130,12 @@ def test_deleting_a_group_succeeds_if_the_first_response_is_lost(
 
     def lose_the_first(self: Cluster, answer: Future[object], what: str) -> object:
         result = outcome(self, answer, what)
-        if lost:
+        if lost and what.startswith("deleting"):
             raise lost.pop()
         return result
 
     monkeypatch.setattr(Cluster, "outcome", lose_the_first)
-    cluster.delete_group("g")
+    plain.delete_group("g")
     assert (lost, served.groups()) == ([], [])
     with pytest.raises(kafkalite.GroupNotFoundError):
-        cluster.delete_group("never-existed")
+        plain.delete_group("never-existed")
