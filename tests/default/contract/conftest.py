@@ -14,8 +14,6 @@ import pytest
 import kafkalite
 from tests.default.contract.kit import TARGETS, case
 from tests.kit.apache_kafka import apache_kafka
-from tests.kit.plain_server import without_extensions
-from tests.kit.replicas import replicas
 
 SUPER_USERS = "User:ANONYMOUS;User:admin"
 AUTHORIZER = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
@@ -36,6 +34,8 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.fixture(scope="session")
 def replicated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """One replicated store for all tests: its URL."""
+    from tests.kit.replicas import replicas  # the local targets also run without the optional packages
+
     options = "-c", f"super.users={SUPER_USERS}", "-c", "auto.create.topics.enable=false"
     with replicas(tmp_path_factory.mktemp("replicas"), *options) as hosts:
         yield hosts.url
@@ -48,6 +48,8 @@ def target(request: pytest.FixtureRequest, tmp_path: Path, open_store: OpenStore
     if request.param in places:
         yield places[request.param]
     elif request.param in ("served", "plain"):
+        from tests.kit.plain_server import without_extensions  # as in `replicated`
+
         with without_extensions() if request.param == "plain" else contextlib.nullcontext():
             served = open_store(":memory:")
             server = kafkalite.serve(served, port=0, auto_create_topics_enable=False, super_users=SUPER_USERS)

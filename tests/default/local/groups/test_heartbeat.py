@@ -47,7 +47,7 @@ class Other:
 
 @pytest.fixture
 def engine(tmp_path: Path, open_store: OpenStore) -> Iterator[Engine]:
-    found: Engine = open_store(tmp_path / "s.klite", durability="none")._engine
+    found = engine_of(open_store(tmp_path / "s.klite", durability="none"))
     own = found.member_files.create(new_name(), 1000)
     yield found
     found.member_files.end(own)

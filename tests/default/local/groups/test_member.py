@@ -15,6 +15,7 @@ import pytest
 from kafkalite import ClosedError, ConcurrentUseError, ConfigError, Topic, TopicPartition, UnknownTopicError
 from kafkalite.api.store import engine_of
 from kafkalite.errors import FencedMemberError
+from kafkalite.local.groups.assignment import Assignment
 from kafkalite.local.groups.heartbeat import members_of_store
 from kafkalite.local.groups.step import Stepped
 from kafkalite.system import clock
@@ -637,15 +638,15 @@ def test_a_step_that_ends_late_takes_no_progress_in_a_partition_that_came_back(s
 
 def test_a_partition_that_another_member_reads_while_it_is_begun_is_not_read_again(store: Store) -> None:
     topic, seen = filled(store, 5, partitions=2), []
-    group = store.consumer_group("g", topic)
-    gain = group._gain
+    begin, others = Assignment.begin, [store.consumer_group("g", topic)]
 
-    def gain_slowly(*given: Any) -> None:
-        gain(*given)
-        with store.consumer_group("g", topic) as other:
-            seen.extend(other.records())
+    def begin_slowly(*given: Any) -> None:
+        begin(*given)
+        if others:
+            with others.pop() as other:
+                seen.extend(other.records())
 
-    with patch.object(group, "_gain", gain_slowly), group:
+    with patch.object(Assignment, "begin", begin_slowly), store.consumer_group("g", topic) as group:
         assert len(seen) == 5
         seen.extend(group.records())
     assert len(seen) == 10
@@ -654,7 +655,7 @@ def test_a_partition_that_another_member_reads_while_it_is_begun_is_not_read_aga
 def test_a_partition_that_the_step_of_another_member_gives_back_goes_on_where_it_was(store: Store) -> None:
     topic, elsewhere = filled(store, 5, partitions=2), store.topic("elsewhere")
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
-        seen, give_up = group.poll(2), group._give_up
+        seen, give_up = group.poll(2), group._member._release
         with store.consumer_group("g", topic):
             pass
 
@@ -663,7 +664,7 @@ def test_a_partition_that_the_step_of_another_member_gives_back_goes_on_where_it
             with store.consumer_group("g", elsewhere):
                 pass
 
-        with patch.object(group, "_give_up", give_up_slowly):
+        with patch.object(group._member, "_release", give_up_slowly):
             while found := group.poll(timeout=0):
                 seen += found
     assert len(seen) == 10
@@ -671,15 +672,14 @@ def test_a_partition_that_the_step_of_another_member_gives_back_goes_on_where_it
 
 def test_the_first_offset_of_a_group_takes_back_nothing_that_another_member_read_meanwhile(store: Store) -> None:
     topic, seen = filled(store, 5, partitions=2), []
-    group = store.consumer_group("g", topic)
-    bounds_of = group._assignment._bounds_of
+    bounds_of, others = Assignment._bounds_of, [store.consumer_group("g", topic)]
 
-    def look_slowly(owners: Any) -> Any:
-        if not seen:
-            with store.consumer_group("g", topic) as other:
+    def look_up_slowly(*given: Any) -> Any:
+        if others:
+            with others.pop() as other:
                 seen.extend(other.records())
-        return bounds_of(owners)
+        return bounds_of(*given)
 
-    with patch.object(group._assignment, "_bounds_of", look_slowly), group:
+    with patch.object(Assignment, "_bounds_of", look_up_slowly), store.consumer_group("g", topic) as group:
         seen.extend(group.records())
     assert len(seen) == 10
