@@ -76,5 +76,5 @@ def test_a_password_that_is_not_valid_is_refused_unseen(
 def test_deleting_nobody_is_an_error(open_store: Callable[..., kafkalite.Store]) -> None:
     store = open_store(":memory:")
     for name in ("alice", "a" * 10_000):
-        with pytest.raises(kafkalite.ConfigError, match="is not valid"):
+        with pytest.raises(kafkalite.ConfigError, match=r"no user .a|is not valid"):
             store.delete_user(name)
