@@ -418,10 +418,6 @@ class Backend(Protocol):
         """Whether calls are still possible."""
 
     @property
-    def incarnation(self) -> int:
-        """A number that changes in a forked child."""
-
-    @property
     def is_remote(self) -> bool:
         """Whether calls wait for the network."""
 
@@ -441,12 +437,6 @@ class Backend(Protocol):
 
     def opener(self) -> "Callable[[], Backend]":
         """Return a function that can be pickled, and opens the same store in another process."""
-
-    def after_fork(self, reset: Callable[[], None]) -> None:
-        """Call a bound method in every forked child, as long as its object exists."""
-
-    def is_interrupted(self) -> bool:
-        """Return whether the caller is a signal handler that has interrupted a call that holds a lock."""
 
     def engine(self, operation: str) -> Engine:
         """Return the engine, for an operation on files. A remote backend refuses that operation."""

@@ -13,6 +13,7 @@ from kafkalite.aio.threads import READS, OwnThread, Threads, outcome
 from kafkalite.aio.waiting import Watch
 from kafkalite.api import store as sync
 from kafkalite.errors import ClosedError
+from kafkalite.system import lifecycle
 
 T = TypeVar("T")
 
@@ -33,7 +34,7 @@ class Context:
         self.is_closed = False
         self._engine = None if self.is_remote else self.backend.engine("waiting for records")
         self._reset()
-        self.backend.after_fork(self._after_fork)
+        lifecycle.reset_in_child(self._after_fork)
 
     def _reset(self) -> None:
         self.lookups = OwnThread()

@@ -24,6 +24,7 @@ from kafkalite.api.commit_queue import RETRY_SECONDS
 from kafkalite.api.delivery import Delivery, PendingBatch
 from kafkalite.errors import ClosedError, KafkaTimeoutError, noted_on
 from kafkalite.model import Headers, Raw, RecordMetadata
+from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
 
 K = TypeVar("K")
@@ -58,7 +59,7 @@ class _Turns:
         pace = sync.Pace(self._commit_later, self.commit_soon, self._check_room)
         self.producer = sync.Producer(context.store._handle, context.store._own_topic, settings, pace)
         self._begin()
-        context.backend.after_fork(self._begin)
+        lifecycle.reset_in_child(self._begin)
 
     def _begin(self) -> None:
         self._guard = threading.Lock()
@@ -149,7 +150,7 @@ class Producer:
         self._turns = _Turns(context, settings, self._was_run)
         self._sync = self._turns.producer
         self.settings: Mapping[str, Any] = self._sync.settings
-        context.backend.after_fork(self._begin)
+        lifecycle.reset_in_child(self._begin)
 
     def _begin(self) -> None:
         """Start without waiting tasks: at first, in another loop, and in a forked child."""

@@ -15,6 +15,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from kafkalite.aio.context import Context
 from kafkalite.aio.threads import COMMITS, OwnThread, outcome
 from kafkalite.errors import ClosedError, ConcurrentUseError
+from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
 
 T = TypeVar("T")
@@ -46,7 +47,7 @@ class Steps:
         self._name = name
         self._pool = pool
         self._begin_anew()
-        context.backend.after_fork(self._begin_anew)
+        lifecycle.reset_in_child(self._begin_anew)
 
     def _begin_anew(self) -> None:
         """Start without a step: at first, and in a forked child, which has none of the parent's threads."""

@@ -40,6 +40,7 @@ from kafkalite.storage.maintenance.backup import BackupReport, Progress
 from kafkalite.storage.maintenance.check import Report
 from kafkalite.storage.maintenance.cleaner import CompactReport
 from kafkalite.storage.maintenance.stats import PartitionStats, Stats
+from kafkalite.system import lifecycle
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -57,7 +58,7 @@ class Store:
         self._sync = store
         self._context = Context(store, threads or Threads())
         self._appender = BatchQueue(partial(_commit_all, store._handle.writer), self._context.threads)
-        self._context.backend.after_fork(self._appender.reset)
+        lifecycle.reset_in_child(self._appender.reset)
         self._made: weakref.WeakSet[Producer | Transaction | ConsumerGroup[Any, Any] | ShareGroup[Any, Any]]
         self._made = weakref.WeakSet()
         self._closing: Future[None] | None = None

@@ -9,10 +9,12 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, repeat
 from typing import Any, Final, Generic, Literal, TypeVar, overload
 
+from kafkalite.api.handle import Owner
 from kafkalite.backend import Fetched, Reader
 from kafkalite.errors import DeserializationError
 from kafkalite.formats.records.native import Columns
 from kafkalite.model import Record
+from kafkalite.system import lifecycle
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -144,16 +146,20 @@ def _raw(topic: str, partition: int, columns: Columns, number: int) -> Record[An
 class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
     """The batches of a reader. It keeps `owner`, the store, from being collected while it is in use."""
 
-    def __init__(self, reader: Reader, owner: object, timeout: float | None = None) -> None:
+    def __init__(self, reader: Reader, owner: Owner, timeout: float | None = None) -> None:
         self._take = reader.take
         self._owner = owner
         self._timeout = timeout
 
+    @lifecycle.resumable
     def __next__(self) -> RecordBatch[K, V]:
+        self._owner._handle.use()
         return self._take(decode_batch, self._timeout)
 
+    @lifecycle.resumable
     def next_records(self) -> Iterator[Record[K, V]]:
         """Return the records of the next batch."""
+        self._owner._handle.use()
         return self._take(decode_records, self._timeout)
 
     def records(self) -> Iterator[Record[K, V]]:

@@ -30,10 +30,10 @@ from kafkalite.errors import (
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import TopicEncoder
-from kafkalite.system import clock
+from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
-from kafkalite.system.locks import Lock, is_own
+from kafkalite.system.locks import Lock
 
 COMMIT_BYTES: Final = 16 * 1024 * 1024
 RETRY_SECONDS: Final = 0.1
@@ -43,8 +43,7 @@ LEAST_FAILED: Final = 16
 class CommitQueue:
     """Batches of one producer on their way to the store.
 
-    `lock` guards the producer's open batches, and the end of the queue. The thread that commits never takes it: a
-    signal handler that closes the store may wait for that thread while it interrupts a sender that holds `lock`.
+    `lock` guards the producer's open batches, and the end of the queue. The thread that commits never takes it.
     """
 
     def __init__(
@@ -70,6 +69,8 @@ class CommitQueue:
         self._batches: deque[PendingBatch] = deque()
         self._committing = Lock("producer's commit")
         self._callbacks = Callbacks()
+        lifecycle.register_lock(self.lock)
+        lifecycle.register_lock(self._committing.threads)
 
     def add(self, batches: Iterable[PendingBatch]) -> None:
         """Add sealed batches to the end of the queue; under `lock`."""
@@ -143,10 +144,6 @@ class CommitQueue:
                 f"the cause ({error})"
             ) from error
         self._callbacks.wait(deadline, queued)
-
-    def is_interrupted(self) -> bool:
-        """Whether the calling thread is queueing or committing already, because a signal handler interrupted it."""
-        return is_own(self.lock) or self._committing.is_interrupted()
 
     def _commit_queued(self) -> KafkaliteError | None:
         while batches := self._next():

@@ -14,7 +14,6 @@ When the group changes, it interrupts the run, and applies the change before the
 
 import contextlib
 import threading
-import warnings
 import weakref
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
@@ -51,7 +50,7 @@ from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.dead_letter import dead_letter as dead_letter_append
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.offsets import check_offsets, check_partition
-from kafkalite.system import background
+from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait
 
@@ -69,6 +68,7 @@ ANYBODY: Final = "anybody"
 _DEALT_WITH: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter topic"}
 
 
+@lifecycle.guarded(exempt=("member_id", "assignment", "run"))
 class ConsumerGroup(Generic[K, V]):
     """A member of a group, from `Store.consumer_group`. For one `with` block and one thread, except `stop`."""
 
@@ -97,7 +97,7 @@ class ConsumerGroup(Generic[K, V]):
         self._on_assigned, self._on_revoked, self._on_lost = callbacks
         self._wait = wait
         self._is_worker = is_worker
-        self._incarnation = self._backend.incarnation
+        self._forks = lifecycle.forks
         self._member: Member[Any] | None = None
         self._in_flight: InFlight | InFlightBatch | None = None
         self._taking: Hashable = None
@@ -110,12 +110,9 @@ class ConsumerGroup(Generic[K, V]):
         store._handle.children.add(self)
 
     def __del__(self) -> None:
-        if getattr(self, "_member", None) is not None and self._incarnation == self._backend.incarnation:
+        if getattr(self, "_member", None) is not None and self._forks == lifecycle.forks:
             self._on_revoked = None  # a callback could block the background thread
-            background.after(0, self.close)  # not here: the garbage collector may have interrupted a commit
-            warnings.warn(
-                f"{self!r} was not left: use `with`, or call close()", ResourceWarning, source=self, stacklevel=2
-            )
+            lifecycle.leaked(self, self.close)
 
     def __repr__(self) -> str:
         return f"<ConsumerGroup {self.group_id!r}{'' if self._member else ', not entered'}>"
@@ -148,13 +145,14 @@ class ConsumerGroup(Generic[K, V]):
 
     def close(self) -> None:
         """Leave the group: commit the confirmed offsets, give up all partitions. Idempotent; stops a waiting thread."""
-        if self._incarnation != self._backend.incarnation or self._member is None or not self._backend.is_open:
+        if self._forks != lifecycle.forks or self._member is None or not self._backend.is_open:
             self._member = None
             return
         with _Call(self, needs_member=False, patience=CLOSE_PATIENCE):
             if not self.member_id:  # another thread was faster
                 return
             member = self._entered()
+            self._cut()
             self._settle(confirms=False)
             try:
                 member.commit_confirmed()
@@ -204,6 +202,7 @@ class ConsumerGroup(Generic[K, V]):
         some = map(itemgetter(1), zip(repeat(None, max_records), found, strict=False))  # `islice` ends at an error
         return chain(some, Ending(partial(self._confirm, asker)))
 
+    @lifecycle.call
     def _confirm(self, asker: object) -> None:
         """Confirm the last record when a caller asks for more than `max_records`."""
         with _Call(self):
@@ -218,6 +217,7 @@ class ConsumerGroup(Generic[K, V]):
         asker, ends = object(), self._ends(until)
         return iter(lambda: self._next_batch(asker, ends, None, Deadline(timeout)), None)  # goes on after an error
 
+    @lifecycle.resumable
     def poll(self, max_records: int | None = None, timeout: float | None = 1.0) -> list[Record[K, V]]:
         """Up to `max_records` (`max_poll_records`) of one partition; waits up to `timeout` seconds for the first.
 
@@ -230,6 +230,7 @@ class ConsumerGroup(Generic[K, V]):
         batch = self._next_batch(POLL, None, most, Deadline(timeout))
         return [] if batch is None else list(batch)
 
+    @lifecycle.resumable
     def _next_batch(self, asker: object, ends: Ends, most: int | None, deadline: Deadline) -> RecordBatch[K, V] | None:
         with _Call(self):
             self._ask(asker)
@@ -239,6 +240,7 @@ class ConsumerGroup(Generic[K, V]):
                     return taken[1]
             return None
 
+    @lifecycle.resumable
     def _next_run(self, asker: object, ends: Ends, timeout: float | None) -> Iterator[Record[K, V]]:
         """The next run of records; raises StopIteration at the end."""
         with _Call(self):
@@ -275,6 +277,7 @@ class ConsumerGroup(Generic[K, V]):
             if self._stops:
                 self._stops = False
                 return None
+            lifecycle.before_waiting()
             partition: Hashable = member.ready(ends)
             if partition is not None or not member.wait(ends, deadline):
                 return partition
@@ -352,7 +355,7 @@ class ConsumerGroup(Generic[K, V]):
         self._in_flight = self._taking = None  # last: if Ctrl-C interrupts this, the next call repeats it
 
     def _refuse_forked(self) -> None:
-        if self._incarnation != self._backend.incarnation:
+        if self._forks != lifecycle.forks:
             raise ForkedError(f"this membership of {self.group_id!r} is the parent process's: join in the child")
 
     def _entered(self) -> Member[Any]:
@@ -647,10 +650,4 @@ class _Call:
         return self._group._thread.acquire(timeout=self._patience)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        group = self._group
-        group._thread.release()
-        if kind in (AttributeError, KeyError, ValueError):  # a signal handler may have closed the group under the call
-            if not group._backend.is_open:
-                raise ClosedError("the store was closed meanwhile: open it again") from error
-            if group._member is None and self._needs_member:
-                raise ClosedError(f"group {group.group_id!r} was closed meanwhile: enter it again") from error
+        self._group._thread.release()

@@ -18,7 +18,7 @@ from kafkalite.model import Record, RecordMetadata
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import RawColumns
-from kafkalite.system import disk
+from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
 T = TypeVar("T")
@@ -67,7 +67,7 @@ class Delivery(Generic[T]):
         if timeout is not None:
             check_timeout(timeout)
         if not pending.is_done:
-            pending.wait(Deadline(timeout))
+            _wait(pending, Deadline(timeout))
             if not pending.is_done:
                 raise KafkaTimeoutError(
                     f"the record was not committed within {timeout} s, and may still be: allow more time, or check why "
@@ -82,6 +82,7 @@ class Delivery(Generic[T]):
             raise error
         return cast("T", self._pending.outcome_of(self._token))
 
+    @lifecycle.call
     def add_done_callback(self, fn: "Callable[[Delivery[T]], object]", /) -> None:
         """Call `fn` with this delivery when it is done, in the producer's thread for callbacks, one after another.
 
@@ -95,6 +96,11 @@ class Delivery(Generic[T]):
                 log().exception("a delivery's callback failed")
 
         self._pending.call_back(call)
+
+
+@lifecycle.call
+def _wait(pending: Pending, deadline: Deadline) -> None:
+    pending.wait(deadline)
 
 
 def delivery_of(pending: Pending, token: Any = None) -> Delivery[Any]:
@@ -269,7 +275,7 @@ def _new_lock() -> None:
     _settling = threading.RLock()
 
 
-disk.at_fork(after_in_child=_new_lock)
+lifecycle.at_fork(in_child=_new_lock)
 
 
 class PendingGroup:

@@ -6,16 +6,10 @@ from typing import Final, Protocol
 from kafkalite import config
 from kafkalite.backend import Backend
 from kafkalite.errors import ClosedError, StorePermissionError
+from kafkalite.system import lifecycle
 
 DEFAULT_TIMEOUT: Final = 60.0
 """Seconds that a call without a timeout of its own waits for the store: Kafka's `default.api.timeout.ms`."""
-
-
-class Closable(Protocol):
-    """An object that is closed with its store."""
-
-    def close(self) -> None:
-        """Close it, unless it is closed already."""
 
 
 class Handle:
@@ -27,7 +21,7 @@ class Handle:
         self.is_closed = False
         self.writer = backend.writer(config.defaults("producer"))
         """Commits appends, dead letters, and transactions without a producer."""
-        self.children: weakref.WeakSet[Closable] = weakref.WeakSet()
+        self.children: weakref.WeakSet[lifecycle.Closable] = weakref.WeakSet()
         """The producers, transactions, groups and servers to close with the store."""
 
     def use(self) -> None:

@@ -10,7 +10,6 @@ The sender itself commits a full batch, which slows down a sender that is too fa
 lingering batches.
 """
 
-import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -40,7 +39,7 @@ from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.model import Headers, Raw, RecordMetadata
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.encoder import TopicEncoder, check_timestamp, header_size, header_tuple
-from kafkalite.system import background, clock
+from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
 if TYPE_CHECKING:
@@ -57,6 +56,7 @@ UNEXPECTED_RETRY_SECONDS: Final = 1.0
 SHOWN_FAILURES: Final = 3
 
 _wall_ns = clock.wall_ns
+_main = lifecycle.main
 
 
 class Pace(NamedTuple):
@@ -116,6 +116,7 @@ class _SendTarget:
         return True
 
 
+@lifecycle.guarded(exempt=("send", "send_many"))  # too hot, and unbounded: only their steps are calls
 class Producer:
     """Sends records to topics of one store; from `Store.producer`. Threads may share it."""
 
@@ -140,7 +141,7 @@ class Producer:
         self._handles: dict[str, Topic[bytes, Raw]] = {}
         self._closed = False
         self._begin()
-        self._backend.after_fork(self._begin)
+        lifecycle.reset_in_child(self._begin)
         handle.children.add(self)
 
     def _begin(self) -> None:
@@ -202,7 +203,7 @@ class Producer:
         timestamp_ms: int | None = None,
         headers: Headers = (),
     ) -> Delivery[RecordMetadata]: ...
-    def send(
+    def send(  # noqa: PLR0915  (the hot path is inlined)
         self,
         topic: Any,
         value: Any,
@@ -218,6 +219,8 @@ class Producer:
         at once, and `KafkaTimeoutError` when `buffer_memory` stays full for `max_block_ms`. The delivery has later
         errors. `timestamp_ms` is in milliseconds since 1970 UTC, by default now.
         """
+        if _main.call is not None:
+            lifecycle.refuse_handler()
         target = self._targets.get(topic) or self._target(topic)
         if value.__class__ is bytes and target.value_is_plain:
             size = len(value) + RECORD_OVERHEAD
@@ -269,6 +272,7 @@ class Producer:
         delivery._token = token
         return delivery
 
+    @lifecycle.call
     def _log_ids(self, target: _SendTarget) -> Sequence[int] | None:
         """The logs of a topic's partitions. None when there are more of them, so that the partition is chosen again."""
         log_ids = self._backend.topics.recent(target.buffer.topic).log_ids
@@ -277,6 +281,7 @@ class Producer:
         self._targets.clear()  # other handles of this topic share its open batches
         return None
 
+    @lifecycle.call
     def _target(self, topic: object) -> _SendTarget:
         """The target for a topic handle or name; created on first use."""
         self._use()
@@ -292,6 +297,7 @@ class Producer:
             target = self._targets[topic] = _SendTarget(handle, buffer)
         return target
 
+    @lifecycle.call
     def _target_anew(self, topic: object) -> _SendTarget:
         """Find the target of a deleted topic again: its name may now belong to another topic, its handle is useless."""
         if not isinstance(topic, str):
@@ -309,6 +315,7 @@ class Producer:
         target.encoder.check_size(size)
         target.most = target.buffer.topic.settings["max_message_bytes"]
 
+    @lifecycle.call
     def _open(self, buffer: _Buffer, partition: int, log_id: int) -> PendingBatch:
         """Open a new batch for a partition, unless another thread has just done so."""
         self._pace.wait_for_memory()
@@ -324,11 +331,13 @@ class Producer:
                 self._open_batches[batch] = buffer
         return batch
 
+    @lifecycle.call
     def _was_counted(self, batch: PendingBatch, token: object) -> bool:
         """Whether the batch has a record that was added while it was being sealed."""
         with self._queue.lock:
             return batch.holds(token)
 
+    @lifecycle.call
     def _seal(self, buffer: _Buffer, batch: PendingBatch) -> None:
         """Close a batch for new records, and queue it."""
         with self._queue.lock:
@@ -346,7 +355,7 @@ class Producer:
 
     def _move_to_queue(self, buffer: _Buffer, batch: PendingBatch) -> None:
         if buffer.open.get(batch.partition) is batch:
-            del buffer.open[batch.partition]  # do this first: a signal handler that sends now must open another batch
+            del buffer.open[batch.partition]
         self._open_batches.pop(batch, None)
         batch.seal()
         if buffer.sticky == batch.partition:
@@ -397,12 +406,7 @@ class Producer:
         offsets from the first record to the last; other producers' records may lie between. Raises as `send`; records
         taken before the error are sent.
         """
-        target = self._targets.get(topic) or self._target(topic)
-        try:
-            self._backend.topics.recent(target.buffer.topic)
-        except UnknownTopicError:
-            if isinstance(topic, str):  # the name may now belong to another topic
-                target = self._target_anew(topic)
+        target = self._recent_target(topic)
         buffer = target.buffer
         handle = self._handles[topic] if isinstance(topic, str) else topic
         if partition is not None:
@@ -418,6 +422,17 @@ class Producer:
             self._pace.on_full()
         return delivery_of(PendingGroup(batches))
 
+    @lifecycle.call
+    def _recent_target(self, topic: object) -> _SendTarget:
+        target = self._targets.get(topic) or self._target(topic)
+        try:
+            self._backend.topics.recent(target.buffer.topic)
+        except UnknownTopicError:
+            if isinstance(topic, str):  # the name may now belong to another topic
+                target = self._target_anew(topic)
+        return target
+
+    @lifecycle.call
     def _send_columns(
         self, encoder: TopicEncoder[Any, Any], buffer: _Buffer, taken: Sequence[list[Any] | None], partition: int | None
     ) -> list[PendingBatch]:
@@ -497,9 +512,10 @@ class Producer:
             self._linger_from_now(RETRY_SECONDS)
         return error
 
+    @lifecycle.call
     def _make_room(self) -> None:
         """Commit the sealed batches; wait while `buffer_memory` is full."""
-        with suppress(InterruptedCallError):  # a signal handler is sending: the interrupted call commits this batch too
+        with suppress(InterruptedCallError):  # a finalizer is sending: the interrupted commit takes this batch too
             if not self._queue.start():
                 self._commit(Deadline(None))
         self._wait_for_memory()
@@ -571,13 +587,9 @@ class Producer:
         self._seal_all()
         self._queue.flush(deadline)
 
-    def _is_interrupted(self) -> bool:
-        """Whether the caller is a signal handler that interrupts this producer while it holds a lock."""
-        return self._queue.is_interrupted()
-
     def __del__(self) -> None:
         if not getattr(self, "_closed", True) and self._backend.is_open:
-            warnings.warn(f"{self!r} was not closed: use `with`, or call close()", ResourceWarning, stacklevel=2)
+            lifecycle.leaked(self, None)  # it has no pending batches, or the background thread would refer to it
 
     def _refuse_more(self) -> None:
         """Count as closed, whatever is not committed."""

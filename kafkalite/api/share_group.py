@@ -6,7 +6,6 @@ expires or the member's process ends. Records have no order: a partition is not 
 """
 
 import threading
-import warnings
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
@@ -18,9 +17,8 @@ from kafkalite.local.share_groups.state_machine import MAX_DELIVERY_COUNT, Verb
 from kafkalite.model import Record, TopicPartition
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
-from kafkalite.system import background
+from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.locks import interrupted_call
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -31,6 +29,7 @@ MAX_DELAY: Final = 365 * 24 * 3600
 """Seconds."""
 
 
+@lifecycle.guarded(exempt=("archived_count", "run"))
 class ShareGroup(Generic[K, V]):
     """A member of a share group, from `Store.share_group`; a context manager, which is entered once.
 
@@ -98,20 +97,14 @@ class ShareGroup(Generic[K, V]):
 
     def __del__(self) -> None:
         if not getattr(self, "_closed", True) and self._is_entered and self._member.is_here:
-            background.after(0, self.close)  # not here: the garbage collector may have interrupted a commit
-            warnings.warn(f"{self!r} was not closed: use `with`, or call close()", ResourceWarning, stacklevel=2)
+            lifecycle.leaked(self, self.close)
 
     def close(self) -> None:
         """Leave: write the acknowledgements, release all other records. Idempotent. Raises as any commit."""
         if not self._closed:
-            if self._is_interrupted():
-                raise interrupted_call()
             self._closed = True
             if self._is_entered and self._member.is_here:
                 self._member.leave()
-
-    def _is_interrupted(self) -> bool:
-        return self._member.is_here and self._member.is_interrupted()
 
     def stop(self) -> None:
         """End the running iteration, or else the next one, as if there were no more records.
@@ -132,7 +125,7 @@ class ShareGroup(Generic[K, V]):
 
     def _check_open(self) -> None:
         member = self._member
-        if member.incarnation != member.engine.incarnation:
+        if member.forks != lifecycle.forks:
             raise ForkedError(
                 f"the share group {self.group_id!r} belongs to the parent process: make another in the child"
             )
@@ -169,6 +162,7 @@ class ShareGroup(Generic[K, V]):
         ends = self._use().ends() if until == "end" else None
         return Reading(ends, max_records)
 
+    @lifecycle.resumable
     def poll(self, max_records: int = 500, timeout: float | None = 1.0) -> list[ShareRecord[K, V]]:
         """Return up to `max_records`; wait up to `timeout` seconds for the first. The next `poll` accepts them.
 
@@ -198,6 +192,7 @@ class ShareGroup(Generic[K, V]):
             member.is_stopped = member.is_stopped and bool(found)
             return found
 
+    @lifecycle.resumable
     def _next(self, reading: "Reading", timeout: float | None) -> ShareRecord[K, V]:
         """The next record; raises StopIteration at the end."""
         self._use()

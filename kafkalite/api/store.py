@@ -6,20 +6,16 @@ take as long to import as everything else, so methods import them on first use.
 
 # ruff: noqa: PLC0415
 
-import atexit
 import contextlib
 import os
 import re
-import threading
-import warnings
-import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches
-from kafkalite.api.handle import Closable, Handle
+from kafkalite.api.handle import Handle
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
@@ -39,7 +35,7 @@ from kafkalite.storage.catalogue import TopicState, check_name, check_partitions
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.offsets import check_offset, check_partition
 from kafkalite.storage.schedule import cleaner_of
-from kafkalite.system import background
+from kafkalite.system import lifecycle
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.wakeup import Wait
 
@@ -57,9 +53,6 @@ if TYPE_CHECKING:  # imported when first used, with the groups: half of what thi
 K = TypeVar("K")
 V = TypeVar("V")
 
-EXIT_TIMEOUT: Final = 10.0
-_open_stores: "weakref.WeakSet[Store]" = weakref.WeakSet()
-
 
 def given_store_settings(
     durability: str | None, settings: Mapping[str, Any], dotted: ConfigMapping | None
@@ -69,6 +62,7 @@ def given_store_settings(
     return config_table.given("store", wanted, dotted)
 
 
+@lifecycle.guarded(exempt=("location",))
 class Store:
     """An open store, from `kafkalite.connect`; a context manager. Threads may share it.
 
@@ -80,7 +74,7 @@ class Store:
         self._is_owned = True
         self._backend = backend
         self._handle = Handle(backend, read_only=read_only)
-        _open_stores.add(self)
+        lifecycle.closed_at_exit.add(self)
 
     def __repr__(self) -> str:
         return f"<Store {self.location!r}{', closed' if self._handle.is_closed else ''}>"
@@ -105,11 +99,7 @@ class Store:
 
     def __del__(self) -> None:
         if hasattr(self, "_handle") and not self._handle.is_closed:
-            background.after(0, self.close)  # not here: the garbage collector may have interrupted a commit
-            if self._is_owned:
-                warnings.warn(
-                    f"{self!r} was not closed: use `with`, or call close()", ResourceWarning, source=self, stacklevel=2
-                )
+            lifecycle.leaked(self, self.close, warns=self._is_owned)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _unpickled, (self._backend.opener(), self._handle.read_only)
@@ -618,18 +608,14 @@ class Store:
     def close(self) -> None:
         """Flush the store's producers and close it. Idempotent. Raises what could not be delivered or flushed.
 
-        In a signal handler that interrupts a call of this store, this returns at once: a thread closes the store when
-        the interrupted call has ended, and Python waits for that thread before it exits.
+        In a signal handler that interrupts kafkalite, this returns immediately and wakes a call that waits for records.
+        The store is closed when the interrupted call returns or raises.
         """
         handle = self._handle
         if handle.is_closed:
             return
-        checks = [getattr(child, "_is_interrupted", bool) for child in handle.children]
-        if self._backend.is_interrupted() or any(is_interrupted() for is_interrupted in checks):
-            threading.Thread(target=self.close, name="kafkalite-close").start()
-            return
         handle.is_closed = True
-        _open_stores.discard(self)
+        lifecycle.closed_at_exit.discard(self)
         with contextlib.ExitStack() as stack:
             stack.callback(self._backend.close)
             stack.callback(handle.writer.close)
@@ -695,15 +681,6 @@ def _unpickled(opener: Callable[[], Backend], read_only: bool) -> Store:
     return store
 
 
-@atexit.register
-def _close_all() -> None:
-    """Close stores that a script left open, so that they need no recovery."""
-    for store in list(_open_stores):
-        with contextlib.suppress(Exception):
-            store.close()
-    background.finish(EXIT_TIMEOUT)  # the thread may be closing a store that was dropped just before
-
-
 def engine_of(store: Store, operation: str = "this operation") -> Engine:
     """Return the engine of a local store, for an operation on its files. Raises `UnsupportedError` for `kafka://`."""
     return store._backend.engine(operation)
@@ -714,6 +691,6 @@ def check_writable(store: Store) -> None:
     store._handle.use_to_write()
 
 
-def close_with(store: Store, resource: Closable) -> None:
+def close_with(store: Store, resource: lifecycle.Closable) -> None:
     """Call `resource.close()` when the store is closed. The store keeps only a weak reference."""
     store._handle.children.add(resource)

@@ -7,6 +7,7 @@ may share it.
 
 import base64
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import config as config_table
@@ -21,6 +22,7 @@ from kafkalite.model import Headers, Position, Record, RecordMetadata, Until
 from kafkalite.storage.catalogue import TopicState, check_partitions
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import TopicEncoder
+from kafkalite.system import lifecycle
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.wakeup import Wait
 
@@ -35,6 +37,7 @@ V = TypeVar("V")
 _new = tuple.__new__
 
 
+@lifecycle.guarded()
 class Topic(Generic[K, V]):
     """A topic of a store, from `Store.topic`."""
 
@@ -46,7 +49,7 @@ class Topic(Generic[K, V]):
         self.name = state.name
         self.key_serde = key
         self.value_serde = value
-        self._encoder: TopicEncoder[K, V] = TopicEncoder(state, key, value, self._backend.topics.current)
+        self._encoder: TopicEncoder[K, V] = TopicEncoder(state, key, value, partial(_current, self._backend))
 
     def __repr__(self) -> str:
         return f"<Topic {self.name!r}, {self._state.partition_count} partitions, of {self._store!r}>"
@@ -374,6 +377,12 @@ class Topic(Generic[K, V]):
         _check_deletion(self.name, before, self._backend.topics.bounds(state, list(before)))
         if before:
             self._backend.topics.delete_records(state, before)
+
+
+@lifecycle.call
+def _current(backend: Backend, state: TopicState) -> TopicState:
+    """Refresh a topic's state. `Producer.send` gets here without being a call itself."""
+    return backend.topics.current(state)
 
 
 def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:

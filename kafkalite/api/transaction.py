@@ -58,7 +58,7 @@ from kafkalite.storage.encoder import (
 from kafkalite.storage.frame import MOST_OVERHEAD
 from kafkalite.storage.key_index import Expectation
 from kafkalite.storage.offsets import check_offsets
-from kafkalite.system import clock
+from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
 if TYPE_CHECKING:
@@ -186,6 +186,7 @@ class _Batches:
                 batch.settle(commit.offsets_of(index))
 
 
+@lifecycle.guarded()
 class Transaction:
     """Records that are committed atomically; from `Producer.transaction` or `Store.transaction`, for one `with` block.
 
@@ -214,7 +215,7 @@ class Transaction:
         self._on_end = on_end
         self._group_offsets: list[GroupOffsets] = []
         self._max_block: float = settings["max_block_ms"] / 1000
-        self._incarnation = handle.backend.incarnation
+        self._forks = lifecycle.forks
         self._phase = Phase.NEW
         self._why = ""
         self._lock = threading.RLock()
@@ -248,7 +249,7 @@ class Transaction:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        if self._incarnation != self._backend.incarnation:
+        if self._forks != lifecycle.forks:
             return  # the parent process ends its own transaction
         with self._lock:
             if error is not None:
@@ -464,7 +465,7 @@ class Transaction:
         raise TransactionStateError("the transaction is open: ask for outcomes after its block has ended")
 
     def _refuse_forked(self) -> None:
-        if self._incarnation != self._backend.incarnation:
+        if self._forks != lifecycle.forks:
             raise ForkedError("this transaction belongs to the parent process: begin one in the child")
 
     def _refuse_over(self) -> None:
@@ -499,7 +500,7 @@ class Transaction:
 
     def close(self) -> None:
         """Abort the transaction if it is open. Closing its producer or store calls this."""
-        if self._incarnation != self._backend.incarnation:
+        if self._forks != lifecycle.forks:
             return
         with self._lock:
             if self._phase is Phase.OPEN:

@@ -81,10 +81,6 @@ class LocalBackend:
     def is_open(self) -> bool:
         return self._engine.is_open
 
-    @property
-    def incarnation(self) -> int:
-        return self._engine.incarnation
-
     def use(self) -> None:
         self._engine.use()
 
@@ -101,12 +97,6 @@ class LocalBackend:
         path = (self._engine.here() if self._engine.is_open else self._engine.place).path
         target = str(path) if path.suffix else f"{path}{os.sep}"
         return partial(open_local, target, {}, create=False, read_only=self._read_only)
-
-    def after_fork(self, reset: Callable[[], None]) -> None:
-        self._engine.after_fork(reset)
-
-    def is_interrupted(self) -> bool:
-        return self._engine.is_interrupted()
 
     def engine(self, operation: str) -> Engine:
         return self._engine

@@ -84,10 +84,6 @@ class RemoteBackend:
     def is_open(self) -> bool:
         return self._cluster.is_open
 
-    @property
-    def incarnation(self) -> int:
-        return self._cluster.incarnation
-
     def use(self) -> None:
         self._cluster.use()
 
@@ -99,12 +95,6 @@ class RemoteBackend:
 
     def opener(self) -> Callable[[], Backend]:
         return self._opener
-
-    def after_fork(self, reset: Callable[[], None]) -> None:
-        self._cluster.after_fork(reset)
-
-    def is_interrupted(self) -> bool:
-        return False
 
     def engine(self, operation: str) -> Engine:
         raise UnsupportedError(

@@ -28,7 +28,7 @@ from kafkalite.errors import (
 from kafkalite.log import log
 from kafkalite.remote.failure import client_code, failure
 from kafkalite.storage.catalogue import TopicState
-from kafkalite.system import clock, disk
+from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 
 T = TypeVar("T")
@@ -46,7 +46,6 @@ _HOPELESS: Final = {client_code("AUTHENTICATION"), KafkaError.SASL_AUTHENTICATIO
 """Errors of a connection that trying again does not mend."""
 
 
-_after_fork: Final[list[weakref.WeakMethod[Callable[[], None]]]] = []
 _clients: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 _connecting: Final[list[Deadline]] = []
 """The end of the newest client's `CONNECTING_SECONDS`, if there was a client."""
@@ -74,12 +73,9 @@ def _keep_for_ever() -> None:
     """In a forked child, never delete the parent's clients: the library would wait for threads that are not there."""
     for client in list(_clients):
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(client))
-    for reference in _after_fork:
-        if (begin_anew := reference()) is not None:
-            begin_anew()
 
 
-disk.at_fork(before=_let_clients_connect, after_in_child=_keep_for_ever)
+lifecycle.at_fork(before=_let_clients_connect, in_child=_keep_for_ever)
 
 
 def hosts_of(target: str) -> str:
@@ -142,15 +138,10 @@ class Cluster:
             self._trouble = error
 
     @property
-    def incarnation(self) -> int:
-        """Another number in each process, as an engine's."""
-        return disk.process_id()
-
-    @property
     def admin(self) -> AdminClient:
         """This process's client for administration."""
         self.use()
-        process = self.incarnation
+        process = lifecycle.forks
         if process not in self._admins:
             self._admins[process] = self.client(AdminClient)
         return self._admins[process]
@@ -159,11 +150,6 @@ class Cluster:
         """Raise `ClosedError` unless this is open."""
         if not self.is_open:
             raise ClosedError(f"the connection to {self.name} is closed: open it again with kafkalite.connect()")
-
-    def after_fork(self, begin_anew: Callable[[], None]) -> None:
-        """Call a bound method in every forked child, as long as its object exists."""
-        _after_fork[:] = [known for known in _after_fork if known() is not None]
-        _after_fork.append(weakref.WeakMethod(begin_anew))
 
     def close(self) -> None:
         """Refuse further calls."""
@@ -191,7 +177,7 @@ class Cluster:
 
     def outcome(self, answer: "Future[T]", what: str) -> T:
         """The answer to a request; raises it as an error of kafkalite."""
-        _held = self._admins.get(self.incarnation)  # another thread may replace the client that has to answer
+        _held = self._admins.get(lifecycle.forks)  # another thread may replace the client that has to answer
         try:
             return answer.result(CALL_SECONDS)
         except KafkaException as error:
@@ -242,7 +228,7 @@ class Cluster:
         """Use a new client from now on: the old one remembers a group's coordinator even when that is gone."""
         if brokers := self._brokers():
             self._settings["bootstrap.servers"] = ",".join(dict.fromkeys([*brokers, *hosts_of(self.name).split(",")]))
-            self._admins[self.incarnation] = self.client(AdminClient)
+            self._admins[lifecycle.forks] = self.client(AdminClient)
 
     def refuse_replaced(self, topic: TopicState) -> None:
         """Raise `UnknownTopicError` if a topic was deleted, even if a new one has its name. One request."""

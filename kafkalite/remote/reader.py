@@ -29,7 +29,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.remote.cluster import CALL_SECONDS, Cluster, Consumer
 from kafkalite.remote.failure import client_code, failure
-from kafkalite.system import clock
+from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 
 T = TypeVar("T")
@@ -97,7 +97,7 @@ class KafkaReader:
     def __init__(self, cluster: Cluster, topics: Topics, sources: Sequence[Source], *, follow: bool) -> None:
         self._topics = topics
         self._cluster = cluster
-        self._incarnation = cluster.incarnation
+        self._forks = lifecycle.forks
         self._follow = follow
         self._sources = {source.topic.name: source for source in sources}
         self._left: dict[Place, tuple[int, int | None]] = {
@@ -136,7 +136,7 @@ class KafkaReader:
     def _fill(self, deadline: Deadline) -> None:
         """Wait until there is a run. Raises StopIteration at the end, or at the deadline."""
         while not self._runs:
-            if self._incarnation != self._cluster.incarnation:
+            if self._forks != lifecycle.forks:
                 raise ForkedError("this iterator belongs to the parent process: read again in the child")
             if not self._left:
                 self._close()
@@ -144,6 +144,7 @@ class KafkaReader:
             if self._failure is not None:
                 raise self._failure
             self._cluster.use()
+            lifecycle.before_waiting()
             self._fetch(self._consumer or self._begin(), min(WAIT_SECONDS, max(deadline.left(), MIN_WAIT_SECONDS)))
             if not self._runs and deadline.passed() and self._is_idle():
                 raise StopIteration

@@ -33,7 +33,7 @@ from kafkalite.remote.cluster import Cluster, Consumer, Producer
 from kafkalite.remote.failure import client_code, failure, unsupported
 from kafkalite.remote.member import KafkaMember
 from kafkalite.storage.catalogue import TopicState
-from kafkalite.system import clock, disk
+from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 
 POLL_SECONDS: Final = 0.002
@@ -93,7 +93,7 @@ class _Client:
         if transactional_id is not None:
             given |= {"transactional_id": transactional_id, "enable_idempotence": True, "acks": "all"}
         self.producer = cluster.client(Producer, **given)
-        self.incarnation = cluster.incarnation
+        self.forks = lifecycle.forks
         self.is_broken = False
         """Whether the client had a fatal error, and sends nothing anymore."""
         self.is_fenced = False
@@ -170,7 +170,7 @@ class TransactionalClients:
         self._settings = settings
         self._name: str | None = settings["transactional_id"]
         self._reset()
-        cluster.after_fork(self._reset)
+        lifecycle.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         self._idle: list[_Client] = []
@@ -281,7 +281,7 @@ class KafkaWriter:
             except KafkaliteError as error:
                 commit.error, commit.is_done = error, True
         client = self._client
-        if client is None or client.is_broken or client.incarnation != self._cluster.incarnation:
+        if client is None or client.is_broken or client.forks != lifecycle.forks:
             client = self._client = _Client(self._cluster, self._settings)
         client.send([sent for _, appends in prepared for sent in appends])
         for commit, appends in prepared:

@@ -29,7 +29,7 @@ from kafkalite.server.brokers import Cluster, Envelope
 from kafkalite.server.listener import Listener
 from kafkalite.server.tls import server_context
 from kafkalite.storage.engine import Engine
-from kafkalite.system import disk
+from kafkalite.system import disk, lifecycle
 
 PORT: Final = 9092
 """Kafka's."""
@@ -111,7 +111,7 @@ class Server:
             self._thread.start()
             started.result()
             on_error.pop_all()
-        self._engine.after_fork(self._abandon)
+        lifecycle.reset_in_child(self._abandon)
         close_with(store, self)
         if cluster is not None:
             cluster.on_start(self._answer)
@@ -142,6 +142,7 @@ class Server:
         with noted_on(error, "closing the server"):
             self.close()
 
+    @lifecycle.closing
     def close(self) -> None:
         """Answer the requests that have come, and close all connections; idempotent."""
         if self._is_closed:

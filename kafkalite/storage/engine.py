@@ -42,9 +42,9 @@ from kafkalite.storage.index import Positions
 from kafkalite.storage.leadership import Follows
 from kafkalite.storage.place import Place, resolve
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
-from kafkalite.system import background, disk
+from kafkalite.system import background, disk, lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.locks import FIRST_BYTE, SERVER, HeldForFork, interrupted_call, is_free_within
+from kafkalite.system.locks import FIRST_BYTE, SERVER, is_free_within
 from kafkalite.system.member_file import MemberFiles
 from kafkalite.system.shared_page import ARMED_MASK
 from kafkalite.system.wakeup import Wakeup
@@ -61,18 +61,15 @@ RETRY_SECONDS: Final = 1.0
 
 _engines: dict[tuple[int, int], "Engine"] = {}
 _registry = threading.RLock()
-_held: Final = HeldForFork()
 
 
 class Engine:
-    """An open store. `incarnation` counts the forks between the process that opened it and this one."""
+    """An open store."""
 
     def __init__(self, place: Place, opened: opening.Opened) -> None:
         self.place = place
-        self.incarnation = 0
         self.users = 0
         self.is_open = True
-        self._after_fork: list[weakref.WeakMethod[Callable[[], None]]] = []
         self._topics: dict[str, TopicState] = {}
         self.schedule: Schedule | None = None
         """When this process cleans the store; see `schedule_of`."""
@@ -141,8 +138,8 @@ class Engine:
         if not self._is_ready:
             self._make_writable()
         committer, flush = self.committer, self.locks.flush
-        if (flush.is_held and flush.is_interrupted()) or self.index.is_interrupted():
-            raise interrupted_call()
+        if (flush.is_held and lifecycle.is_own(flush.threads)) or lifecycle.is_own(self.index.reading):
+            raise lifecycle.interrupted_call()  # the flush would wait for this thread
         try:
             if not operations[-1].is_done:
                 try:
@@ -559,13 +556,6 @@ class Engine:
         if settings.get("durability") == "commit":
             self.flush()
 
-    def is_interrupted(self) -> bool:
-        """Return whether a signal handler is interrupting a call in the same thread that holds a lock."""
-        if self.is_read_only or not self.is_open or self._needs_reopening:
-            return False
-        locks = (self.locks.flush, self.locks.spare, self.locks.write)
-        return any(lock.is_interrupted() for lock in locks) or self.index.is_interrupted()
-
     # Closing
 
     def close(self) -> None:
@@ -617,22 +607,12 @@ class Engine:
         """Wait until this process has no transaction and no flush in progress, and prevent new ones."""
         if not self.is_read_only:
             for lock in (self.locks.flush, self.locks.spare, self.locks.write):
-                _held.take(lock.threads, lock)
-        _held.take(self.index.reading)
-        _held.take(self.index.copying)
-
-    def after_fork(self, begin_anew: Callable[[], None]) -> None:
-        """Call a bound method in every forked child, as long as its object exists."""
-        self._after_fork = [known for known in self._after_fork if known() is not None]
-        self._after_fork.append(weakref.WeakMethod(begin_anew))
+                lifecycle.hold_for_fork(lock.threads, lock)
+        lifecycle.hold_for_fork(self.index.reading)
+        lifecycle.hold_for_fork(self.index.copying)
 
     def after_fork_in_child(self) -> None:
         """Close what was inherited, without unlocking: the locks are the parent's too."""
-        self.incarnation += 1
-        for reference in self._after_fork:
-            begin_anew = reference()
-            if begin_anew is not None:
-                begin_anew()
         self._needs_reopening = True
         self._is_ready = False
         self.index.abandon()
@@ -713,23 +693,18 @@ def _compare_settings(engine: Engine, wanted: Mapping[str, Any]) -> None:
 
 
 def _before_fork() -> None:
-    _held.take(_registry)
+    lifecycle.hold_for_fork(_registry)
     for engine in _open_engines():
         engine.before_fork()
 
 
 def _after_fork_in_child() -> None:
-    background.forget()
     for engine in _open_engines():
         engine.after_fork_in_child()
-    _held.release()
 
 
 def _open_engines() -> list[Engine]:
     return [engine for engine in _engines.values() if engine.is_active]
 
 
-# If a signal handler raises, Python ends the interrupted function, drops the exception, and goes on with the fork. So
-# the functions are registered twice: the second call does what Ctrl-C kept the first one from doing.
-disk.at_fork(before=_before_fork, after_in_parent=_held.release)
-disk.at_fork(before=_before_fork, after_in_parent=_held.release, after_in_child=_after_fork_in_child)
+lifecycle.at_fork(before=_before_fork, in_child=_after_fork_in_child)

@@ -47,9 +47,8 @@ import msgpack
 
 from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError
 from kafkalite.log import log
-from kafkalite.system import clock, disk
+from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.locks import is_own
 from kafkalite.system.shared_page import Flushed, SharedPage
 
 SCHEMA: Final = 6
@@ -183,6 +182,7 @@ class Index:
     def __init__(self, path: Path, *, read_only: bool = False, create: bool = False) -> None:
         self.path = path
         self.reading = threading.RLock()
+        lifecycle.register_lock(self.reading)
         self.copying = threading.RLock()
         """Held during `copy`. Calls that must wait until no transaction is open take it after `reading`."""
         if not read_only:
@@ -320,10 +320,6 @@ class Index:
                 if deadline.passed():
                     raise self.translated(error) from error
                 clock.sleep(READER_PAUSE)
-
-    def is_interrupted(self) -> bool:
-        """Return whether a signal handler is interrupting a read transaction in the same thread."""
-        return is_own(self.reading)
 
     def _readers(self) -> list[Reader]:
         """Return the read transactions of all processes."""

@@ -16,7 +16,7 @@ from kafkalite.log import Guard
 from kafkalite.storage import index
 from kafkalite.storage.catalogue import CATALOGUE_LOG
 from kafkalite.storage.engine import Engine
-from kafkalite.system import background, clock
+from kafkalite.system import background, clock, lifecycle
 
 if TYPE_CHECKING:
     from kafkalite.storage.maintenance.cleaner import Cleaner
@@ -48,7 +48,7 @@ class Schedule:
         self._expire_groups: Callable[[Engine], object] | None = None
         """None until the schedule is started."""
         self._reset()
-        engine.after_fork(self._reset)
+        lifecycle.reset_in_child(self._reset)
 
     def cleaner(self, engine: Engine) -> "Cleaner":
         """Return the cleaner, imported and created on first use."""

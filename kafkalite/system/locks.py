@@ -26,8 +26,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
-from kafkalite.errors import ClosedError, InterruptedCallError, StoreBusyError
-from kafkalite.system import clock, disk
+from kafkalite.errors import ClosedError, StoreBusyError
+from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import SharedPage
 
@@ -53,15 +53,6 @@ def is_free_within(threads: "threading.Lock | threading.RLock", timeout: float |
     acquire = functools.partial(threads.acquire, True, -1 if timeout is None else timeout)
     calls: Iterable[Callable[[], object]] = (acquire, threads.release)
     return bool(list(itertools.takewhile(bool, map(_call, calls))))
-
-
-_is_owned: Final = operator.methodcaller("_is_owned")
-"""`RLock` has no public way to ask for its owner. `threading.Condition` relies on this method too."""
-
-
-def is_own(threads: threading.RLock) -> bool:
-    """Whether the calling thread holds this lock."""
-    return bool(_is_owned(threads))
 
 
 class Lock:
@@ -140,14 +131,10 @@ class Lock:
             self._poll(Deadline(timeout))
         self._note()
 
-    def is_interrupted(self) -> bool:
-        """Whether the calling thread holds the lock already: a signal handler is calling, and must not wait."""
-        return is_own(self.threads)
-
     def _refuse(self) -> NoReturn:
         if self.is_closed:
             raise ClosedError("the store was closed meanwhile: open it again")
-        raise interrupted_call()
+        raise lifecycle.interrupted_call()
 
     def _is_taken(self) -> bool:
         """Take it now, or return False."""
@@ -179,38 +166,6 @@ class Lock:
             f"the {self.name} lock is held by {whose}: continue or end that process (kill -CONT "
             f"{pid or 'PID'}), or allow more time"
         )
-
-
-class HeldForFork(threading.local):
-    """The locks between threads that a thread has taken for its fork. A call that was interrupted can be repeated."""
-
-    def __init__(self) -> None:
-        self._taken: list[tuple[threading.RLock, Lock | None]] = []
-
-    def take(self, threads: threading.RLock, lock: Lock | None = None) -> None:
-        """Take `threads`, unless this thread has it. Mark its `lock` as held, so that a signal handler is refused."""
-        if not is_own(threads):
-            self._taken.append((threads, lock))
-            threads.acquire()
-        if lock is not None and (threads, lock) in self._taken:
-            lock.is_held = True
-
-    def release(self) -> None:
-        """Release what `take` took."""
-        for threads, lock in reversed(self._taken):
-            if is_own(threads):
-                if lock is not None:
-                    lock.is_held = False
-                threads.release()
-        self._taken.clear()
-
-
-def interrupted_call() -> InterruptedCallError:
-    """The error for a signal handler that calls the store while it interrupts another call."""
-    return InterruptedCallError(
-        "a signal handler called the store while it interrupted another call of the same thread, which has to end "
-        "first: in the handler set a flag, call store.close() or raise SystemExit, and do the rest afterwards"
-    )
 
 
 class OpenLock:
@@ -269,6 +224,8 @@ class Locks:
         self.spare = self._lock(SPARE, page)
         self.write = self._lock(WRITE, page)
         self.server = self._lock(SERVER, page)
+        for lock in (self.flush, self.spare, self.write):
+            lifecycle.register_lock(lock.threads)
 
     def _lock(self, number: int, page: SharedPage | None = None) -> Lock:
         name = f"store's {NAMES[number]}"

@@ -107,7 +107,7 @@ class MemberFiles:
     def __init__(self, fd: int, run: Path | None) -> None:
         self._fd = fd
         self._directory = disk.OpenFile(disk.open_directory(run / DIRECTORY)) if run else None
-        """Read it once in a call: another thread or a signal handler may close the store."""
+        """Read it once in a call: another thread may close the store."""
         self._is_read_only = run is None
         self.own: dict[str, MemberFile] = {}
 

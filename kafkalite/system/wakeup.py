@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kafkalite.errors import StoreFailedError
-from kafkalite.system import clock, disk, permissions
+from kafkalite.system import clock, disk, lifecycle, permissions
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import SharedPage
 
@@ -84,6 +84,7 @@ class Wakeup:
                     return True
                 if deadline.passed():
                     return False
+                lifecycle.before_waiting(lambda: self.poke(logs))
                 sleeper.sleep(deadline.left())
 
     def sleeper(self) -> "Sleeper":

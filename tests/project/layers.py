@@ -137,6 +137,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "replication.secret": "starts openssl, which makes keys",
     },
     "signal": {
+        "system.lifecycle": "recognizes the frames of signal handlers",
         "replication.etcd_process": "ends an etcd that is not its child",
         "api.workers.worker": "a worker ends on SIGTERM",
         "api.workers.pool": "the supervisor receives signals and ends its workers",

@@ -29,7 +29,7 @@ from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system import clock
+from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.member_file import HEARTBEAT, TIMEOUT, file_name
 from kafkalite.system.shared_page import epoch_place
@@ -55,7 +55,7 @@ class Heartbeat:
         self._last = 0
         self._guard = Guard("looking after the members of groups")
         self._thread = BackgroundThread("kafkalite-heartbeat")
-        engine.after_fork(self._begin)
+        lifecycle.reset_in_child(self._begin)
 
     def _begin(self) -> None:
         """In a forked child: forget the members, which are the parent's.

@@ -14,6 +14,7 @@ from kafkalite.formats.records.native import Columns, with_key
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import FetchedBatch, LogReader
 from kafkalite.storage.engine import Engine
+from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Wait
 
@@ -65,7 +66,7 @@ class LocalReader:
         select: Callable[[PartitionReader, Columns], Columns] | None = None,
     ) -> None:
         self._engine = engine
-        self._incarnation = engine.incarnation
+        self._forks = lifecycle.forks
         self._follow = follow
         self._wait = wait
         self._select = select
@@ -94,7 +95,7 @@ class LocalReader:
     def _next(self, timeout: float | None) -> Fetched:
         deadline = None if timeout is None else Deadline(timeout)
         while True:
-            if self._incarnation != self._engine.incarnation:
+            if self._forks != lifecycle.forks:
                 raise ForkedError("this iterator belongs to the parent process: read again in the child")
             if not self._engine.is_open:
                 self._engine.use()

@@ -8,7 +8,7 @@ is shared evenly and fast work costs little. Acquired records that were never ha
 delivery is not counted.
 
 `_visiting` lets one thread at a time step the store: a user's thread or the background thread. `_lock` guards the lists
-above, briefly. `_visiting` is taken before `_lock`. Both know their owner, so a signal handler never waits for itself.
+above, briefly. `_visiting` is taken before `_lock`.
 """
 
 import threading
@@ -30,9 +30,8 @@ from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import SHARE_LOG
 from kafkalite.storage.snapshot import WritableSnapshot
-from kafkalite.system import background, clock
+from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.locks import interrupted_call, is_own
 from kafkalite.system.member_file import new_name
 from kafkalite.system.wakeup import Wait
 
@@ -84,7 +83,7 @@ class ShareMember:
     ) -> None:
         self.engine = engine
         self.group_id = group_id
-        self.incarnation = engine.incarnation
+        self.forks = lifecycle.forks
         self.archived_count = 0
         self.is_stopped = self.is_closed = False
         self.is_worker = False
@@ -112,6 +111,8 @@ class ShareMember:
         self._turn = 0
         self._visiting = threading.RLock()
         self._lock = threading.RLock()
+        lifecycle.register_lock(self._visiting)
+        lifecycle.register_lock(self._lock)
         self._ready: deque[Item] = deque()
         self._noted: dict[SharePartitionKey, list[Acknowledgement]] = {}
         self._messages: dict[SharePartitionKey, dict[int, str]] = {}
@@ -122,7 +123,7 @@ class ShareMember:
     @property
     def is_here(self) -> bool:
         """Whether this is the process that entered the group, with the store still open."""
-        return self.incarnation == self.engine.incarnation and self.engine.is_open
+        return self.forks == lifecycle.forks and self.engine.is_open
 
     @property
     def member_id(self) -> str:
@@ -138,10 +139,6 @@ class ShareMember:
             return ()
 
         self.engine.decide(decide, timeout, waits=False)
-
-    def is_interrupted(self) -> bool:
-        """Whether a signal handler calls while it interrupts a call of the same thread that holds a lock."""
-        return is_own(self._visiting) or is_own(self._lock)
 
     def enter(self) -> None:
         """Join the group, and make it a share group. Raises `ConfigError` when it is a consumer group with members."""
@@ -255,8 +252,6 @@ class ShareMember:
 
         `message` goes into its dead letter.
         """
-        if is_own(self._lock):
-            raise interrupted_call()
         with self._lock:
             item = self.hand.held.pop((record.topic, record.partition, record.offset), None)
             if item is None or (item.until_ms <= clock.boot_ms() and not self.is_worker):
@@ -420,8 +415,6 @@ class ShareMember:
         is_last: bool = False,
     ) -> Visit:
         """Write acknowledgements, acquire and read records, and send archived ones to the dead letter topic."""
-        if self.is_interrupted():
-            raise interrupted_call()
         with self._visiting:
             if self.is_closed and not is_last:
                 raise ClosedError(f"the share group {self.group_id!r} was closed meanwhile: enter it again")

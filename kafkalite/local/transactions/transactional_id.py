@@ -12,7 +12,7 @@ from kafkalite.local.transactions.transaction_log import read, step
 from kafkalite.storage.commit import Append, new_producer_id
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system import clock
+from kafkalite.system import clock, lifecycle
 
 TIMEOUT_MS: Final = 60_000
 """Recorded with a claim, as Kafka's producers do. An embedded transaction is one commit and cannot time out."""
@@ -24,10 +24,10 @@ class Identity:
     def __init__(self, engine: Engine, name: str) -> None:
         self.name = name
         self._engine = engine
-        self._incarnation = -1
+        self._forks = -1
         self._lock = threading.Lock()
         self.producer_id = self.epoch = -1
-        engine.after_fork(self._begin)
+        lifecycle.reset_in_child(self._begin)
 
     def _begin(self) -> None:
         self._lock = threading.Lock()
@@ -38,7 +38,7 @@ class Identity:
         Raises `StoreBusyError` when the store is not free within `timeout` seconds.
         """
         with self._lock:
-            if self._incarnation == self._engine.incarnation:
+            if self._forks == lifecycle.forks:
                 return
             found: list[TransactionalId] = []
 
@@ -50,11 +50,11 @@ class Identity:
 
             self._engine.decide(decide, timeout)
             self.producer_id, self.epoch = found[0].producer_id, found[0].epoch
-            self._incarnation = self._engine.incarnation
+            self._forks = lifecycle.forks
 
     def is_fenced(self) -> bool:
         """Whether another producer has claimed the id since."""
-        if self._incarnation != self._engine.incarnation:
+        if self._forks != lifecycle.forks:
             return False
         now = self._engine.read(lambda snapshot: read(snapshot, self.name))
         return now.producer_id != NO_PRODUCER and (now.producer_id, now.epoch) != (self.producer_id, self.epoch)

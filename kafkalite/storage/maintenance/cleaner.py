@@ -55,7 +55,7 @@ from kafkalite.storage.maintenance import compaction, published
 from kafkalite.storage.maintenance.log_start import remove_before
 from kafkalite.storage.maintenance.segment_space import delete_rows, free_segments
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system import background, clock
+from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.locks import CleanerLock
 
 Progress = Callable[[int, int], object]
@@ -166,7 +166,7 @@ class Cleaner:
         self._warned: set[tuple[str, str]] = set()
         self._rests_until = 0.0
         self._reset()
-        engine.after_fork(self._reset)
+        lifecycle.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         """Start without tasks and a thread. A forked child does not have its parent's."""

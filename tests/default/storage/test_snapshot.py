@@ -10,6 +10,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import ClosedError, UnknownTopicError
 from kafkalite.storage.commit import Append
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
+from kafkalite.system import lifecycle
 
 
 @pytest.fixture
@@ -41,7 +42,7 @@ def test_refreshing_a_deleted_topic_fails(store: kafkalite.Store) -> None:
     store.delete_topic("t")
     with pytest.raises(UnknownTopicError, match="was deleted"):
         engine_of(store).read(Snapshot.refresh, state)
-    assert not engine_of(store).is_interrupted()  # the error released the lock
+    assert not lifecycle.is_own(engine_of(store).reading)  # the error released the lock
 
 
 def test_only_a_decision_sets_volatile_state(store: kafkalite.Store) -> None:

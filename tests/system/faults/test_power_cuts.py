@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.api.store import _open_stores
 from kafkalite.storage import frame, recovery, segment, superblock
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
@@ -24,6 +23,7 @@ from kafkalite.storage.journal import Journal
 from kafkalite.storage.maintenance.cleaner import Cleaner
 from kafkalite.system import background, disk
 from kafkalite.system.clock import Deadline
+from kafkalite.system.lifecycle import closed_at_exit
 from kafkalite.system.shared_page import SharedPage
 from tests.kit.ledger import LEDGER
 from tests.kit.power import KEPT, LOST, Change, Disk, Image, Machine, scratch, torn
@@ -396,7 +396,9 @@ def test_no_reader_sees_what_a_cut_could_take(workshop: Path, monkeypatch: pytes
 
     def look(machine: Machine) -> None:
         if machine.changes and (workshop / "machine commit" / layout).exists():
-            found = [store for store in _open_stores if not store._handle.is_closed and workshop in store.path.parents]
+            found = [
+                store for store in closed_at_exit if not store._handle.is_closed and workshop in store.path.parents
+            ]
             seen.extend((len(machine.changes), outage.count(outage.read(store))) for store in found)
 
     flush = Machine._flush

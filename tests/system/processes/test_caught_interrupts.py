@@ -10,9 +10,9 @@ from types import FrameType
 from typing import Any, Self
 
 import pytest
-from kafkalite.local.read.iterators import BatchIterator
 
 import kafkalite
+from kafkalite.api.batches import Batches
 from kafkalite.api.store import engine_of
 
 PACKAGE = str(Path(kafkalite.__file__).parent)
@@ -149,7 +149,7 @@ def test_a_share_group_goes_on_after_an_interrupt_at_any_moment(
 
 # Once broken: the batch that the interrupted call had read was left out.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-@pytest.mark.parametrize("take", [next, BatchIterator.next_records], ids=["batches", "read"])
+@pytest.mark.parametrize("take", [next, Batches.next_records], ids=["batches", "read"])
 def test_a_reader_goes_on_after_an_interrupt_at_any_moment(
     open_store: Callable[..., kafkalite.Store], tmp_path: Path, take: Callable[[Any], Any]
 ) -> None:

@@ -11,7 +11,6 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import KafkaliteError
-from tests.system.processes.test_signal_handlers import wait_for_closing
 
 PACKAGE = str(Path(kafkalite.__file__).parent)
 VALUES = [b"0", b"1", b"2"]
@@ -71,8 +70,7 @@ def run(program: Program, path: Path, closes_at: Line | None = None) -> set[Line
 
     def reach(line: Line) -> None:
         if line == closes_at and line not in lines:
-            with contextlib.suppress(KafkaliteError):
-                store.close()
+            store.close()  # like a signal handler, a trace function is passed the frame that it interrupts
         lines.add(line)
 
     with kafkalite.connect(path, durability="none") as store:
@@ -80,7 +78,6 @@ def run(program: Program, path: Path, closes_at: Line | None = None) -> set[Line
         store.topic("copy")
         with contextlib.suppress(KafkaliteError), before_each_line(reach):
             program(store, seen)
-    wait_for_closing()
     with kafkalite.connect(path) as again:
         program(again, seen)
         assert set(seen) == set(VALUES)
@@ -107,7 +104,7 @@ def close_at_each(program: Program, path: Path, is_wanted: Callable[[Line], bool
         (iterate, "ConsumerGroup._settle"),
         (iterate, "MemberFiles.create"),
         (iterate, "Lock.holding"),
-        (copy, "ConsumerGroup._decoded"),
+        (copy, "ConsumerGroup._take"),
         (share, "ShareMember.take"),
         (produce, "Producer._move_to_queue"),
     ],

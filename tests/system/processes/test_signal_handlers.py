@@ -1,43 +1,50 @@
-"""Signal handlers that call the store while they interrupt another call of it: they are served, or told so at once."""
+"""A signal handler that interrupts kafkalite may call only `stop()` and `close()`, on a file and over kafka://."""
 
 import contextlib
 import signal
+import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 import pytest
 
 import kafkalite
-from kafkalite.api.store import engine_of
-from kafkalite.errors import ClosedError, InterruptedCallError
-from kafkalite.storage.index import Index
-from kafkalite.system import disk
-from kafkalite.system.clock import Deadline
+from kafkalite import Store
+from kafkalite.errors import ClosedError, DeliveryError, InterruptedCallError
+from kafkalite.system import disk, wakeup
 
 Handle = Callable[[Callable[[], object]], None]
-
-CALLS: dict[str, Callable[[Any, Any], object]] = {
-    "append": lambda topic, _: topic.append(b"handler"),
-    "append_many": lambda topic, _: topic.append_many([b"handler"]),
-    "result": lambda topic, producer: producer.send(topic, b"handler").result(),
-    "flush": lambda topic, producer: (producer.send(topic, b"handler"), producer.flush()),
-}
+NEVER_MS = 3_600_000
+STEPS = ["write", "index commit", "flush"]
 
 
 @pytest.fixture
 def handle() -> Iterator[Handle]:
-    """Make a call the handler of SIGUSR1."""
+    """Install a function as the handler of SIGUSR1."""
     before = signal.getsignal(signal.SIGUSR1)
     yield lambda call: signal.signal(signal.SIGUSR1, lambda *_: call()) and None
     signal.signal(signal.SIGUSR1, before)
     disk.on_step = None
+    sys.setprofile(None)
+
+
+@pytest.fixture(params=["file", "served"])
+def target(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path | str]:
+    """A store with an empty topic `t`. Another handle keeps it open."""
+    with kafkalite.connect(tmp_path / "s.klite") as store:
+        store.topic("t")
+        if request.param == "file":
+            yield store.path
+            return
+        with kafkalite.serve(store, port=0) as server:
+            yield f"kafka://{server.address}"
 
 
 def interrupt_at(step: str) -> None:
-    """Send this process the signal at the next such step on the disk that the main thread takes."""
+    """Raise the signal at the main thread's next disk step of this name."""
 
     def hook(name: str) -> None:
         if name == step and threading.current_thread() is threading.main_thread():
@@ -47,136 +54,192 @@ def interrupt_at(step: str) -> None:
     disk.on_step = hook
 
 
-@pytest.mark.parametrize("step", ["write", "index commit", "flush"])
-@pytest.mark.parametrize("call", CALLS)
-def test_a_handler_that_would_wait_for_the_call_it_interrupts_is_told_so(
-    open_store: Callable[..., kafkalite.Store], tmp_path: Path, handle: Handle, call: str, step: str
-) -> None:
-    store = open_store(tmp_path / "s.klite")
-    topic = store.topic("t")
-    errors: list[BaseException] = []
-    with store.producer(linger_ms=3_600_000) as producer:
+def interrupt_in(*functions: str) -> None:
+    """Run the handler when one of these functions of kafkalite starts, and pass it that frame as Python does."""
 
-        def called() -> None:
-            try:
-                CALLS[call](topic, producer)
-            except InterruptedCallError as error:
-                errors.append(error)
+    def profile(frame: FrameType, event: str, _: object) -> None:
+        if event == "call" and frame.f_code.co_name in functions and "kafkalite" in frame.f_globals["__name__"]:
+            sys.setprofile(None)
+            signal.getsignal(signal.SIGUSR1)(signal.SIGUSR1, frame)
 
-        handle(called)
-        interrupt_at(step)
-        assert topic.append(b"interrupted").offset == 0
-        assert [type(error) for error in errors] == [InterruptedCallError]
-        assert "store.close()" in str(errors[0])
-    left = [b"handler"] if call in ("result", "flush") else []  # what was sent is committed later
-    assert [record.value for record in topic.read()] == [b"interrupted", *left]
+    sys.setprofile(profile)
 
 
-@pytest.mark.parametrize("call", CALLS)
-def test_a_handler_that_interrupts_a_look_into_the_index_does_not_wait(
-    open_store: Callable[..., kafkalite.Store], tmp_path: Path, handle: Handle, call: str
-) -> None:
-    """Another thread may lead the flush and wait for that look, as its commit waits for the flush."""
-    store = open_store(tmp_path / "s.klite")
-    topic = store.topic("t")
-    with store.producer(linger_ms=3_600_000) as producer:
+def values(target: Path | str) -> list[bytes]:
+    with kafkalite.connect(target) as store:
+        return [record.value for record in store.topic("t").read()]
 
-        def called() -> None:
-            with pytest.raises(InterruptedCallError):
-                CALLS[call](topic, producer)
 
-        handle(called)
-        with engine_of(store).reading, engine_of(store).snapshot():
+def outcome(call: Callable[[], object]) -> type:
+    try:
+        return type(call())
+    except kafkalite.KafkaliteError as error:
+        return type(error)
+
+
+def test_every_other_call_is_refused_and_has_no_effect(target: Path | str, handle: Handle) -> None:
+    with (
+        kafkalite.connect(target) as store,
+        store.producer(linger_ms=NEVER_MS) as producer,
+        store.consumer_group("g", ["t"]) as group,
+        store.transaction() as transaction,
+    ):
+        topic = store.topic("t")
+        producer.send(topic, b"before").result()
+        reader, found = topic.batches(), []
+        calls = [
+            lambda: topic.append(b"handler"),
+            lambda: topic.append_many([b"handler"]),
+            lambda: producer.send(topic, b"handler"),
+            lambda: producer.send_many(topic, [b"handler"]),
+            lambda: transaction.send(topic, b"handler"),
+            lambda: topic.partition_count,
+            lambda: next(reader),
+            *(producer.flush, transaction.commit, topic.end_offsets, store.topics, group.commit, group.poll),
+        ]
+        handle(lambda: found.extend(map(outcome, calls)))
+        interrupt_in("commit_all")
+        assert topic.append(b"interrupted").offset == 1
+        assert found == [InterruptedCallError] * len(calls)
+    assert values(target) == [b"before", b"interrupted"]
+
+
+def test_a_handler_that_deletes_its_arguments_is_recognized(tmp_path: Path, handle: Handle) -> None:
+    found = []
+
+    def handler(number: int, frame: object) -> None:
+        del number, frame
+        found.append(outcome(store.topics))
+
+    with kafkalite.connect(tmp_path / "s.klite") as store:
+        topic = store.topic("t")
+        signal.signal(signal.SIGUSR1, handler)
+        interrupt_at("write")
+        topic.append(b"v")
+    assert found == [InterruptedCallError]
+
+
+def test_user_code_and_handlers_that_interrupt_it_may_call_anything(target: Path | str, handle: Handle) -> None:
+    with kafkalite.connect(target) as store:
+        topic = store.topic("t")
+
+        def user_code(*_: object) -> None:
+            topic.append(b"user")
             signal.raise_signal(signal.SIGUSR1)
-            time.sleep(0)  # the handler has run
+
+        handle(lambda: topic.append(b"handler"))
+        topic.append_many(user_code() or b"many" for _ in range(1))
+        with store.consumer_group("g", ["t"], on_assigned=user_code) as group:
+            for _ in group.records(max_records=1):
+                user_code()
+    assert values(target) == [b"user", b"handler", b"many", *[b"user", b"handler"] * 2]
 
 
-def wait_for_closing() -> None:
-    for thread in threading.enumerate():
-        if thread.name == "kafkalite-close":
-            thread.join(60)
-
-
-@pytest.mark.parametrize("step", ["write", "index commit", "flush"])
-def test_a_handler_closes_the_store_while_it_interrupts_an_append(tmp_path: Path, handle: Handle, step: str) -> None:
+@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.parametrize("call", ["append", "result"])
+def test_close_completes_when_the_interrupted_commit_returns(
+    tmp_path: Path, handle: Handle, call: str, step: str
+) -> None:
     store = kafkalite.connect(tmp_path / "s.klite")
-    topic = store.topic("t")
+    topic, producer = store.topic("t"), store.producer(linger_ms=NEVER_MS)
     handle(store.close)
     interrupt_at(step)
-    assert topic.append(b"interrupted").offset == 0
-    wait_for_closing()
-    with pytest.raises(ClosedError):
-        topic.append(b"after")
+    done = topic.append(b"interrupted") if call == "append" else producer.send(topic, b"interrupted").result()
+    assert done.offset == 0
+    assert outcome(store.topics) is ClosedError
     with kafkalite.connect(tmp_path / "s.klite") as again:
         assert [record.value for record in again.topic("t").read()] == [b"interrupted"]
         assert again.check().ok
 
 
-def test_closing_waits_for_a_commit_in_progress_before_the_last_flush(tmp_path: Path, handle: Handle) -> None:
-    store = kafkalite.connect(tmp_path / "s.klite")
-    topic = store.topic("t")
-    engine_of(store).flusher.settle(Deadline(10))  # so that closing has nothing to write into the index
-    handle(lambda: (store.close(), time.sleep(0.3)))
-    interrupt_at("index commit")
-    assert topic.append(b"interrupted").offset == 0
-    wait_for_closing()
+def test_close_completes_and_flushes_when_the_interrupted_call_raises(target: Path | str, handle: Handle) -> None:
+    store = kafkalite.connect(target)
+    topic, producer = store.topic("t"), store.producer(linger_ms=NEVER_MS)
+    producer.send(topic, b"pending")
+    handle(lambda: (store.close(), sys.exit(repr(store))))
+    interrupt_in("commit_all")
+    with pytest.raises(SystemExit) as caught:
+        topic.append(b"interrupted")
+    assert "closed" not in str(caught.value).rpartition("'")[2]
+    assert outcome(store.topics) is ClosedError
+    assert values(target) == [b"pending"]
 
 
-def test_a_handler_closes_the_store_while_it_interrupts_a_producer(tmp_path: Path, handle: Handle) -> None:
-    store = kafkalite.connect(tmp_path / "s.klite")
-    topic = store.topic("t")
-    producer = store.producer(linger_ms=3_600_000)  # so that this thread commits, not the background thread
-    handle(store.close)
-    interrupt_at("write")
-    delivery = producer.send(topic, b"interrupted")
-    assert delivery.result(60).offset == 0
-    wait_for_closing()
-    with pytest.raises(ClosedError):
-        topic.append(b"after")
-    with kafkalite.connect(tmp_path / "s.klite") as again:
-        assert [record.value for record in again.topic("t").read()] == [b"interrupted"]
-        assert again.check().ok
-
-
-def test_a_handler_closes_the_store_while_it_interrupts_a_reader(
+def test_a_deferred_close_that_fails_does_not_fail_a_committed_append(
     tmp_path: Path, handle: Handle, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store = kafkalite.connect(tmp_path / "s.klite")
-    topic = store.topic("t")
-    topic.append(b"v")
-    look = Index.seen
-    handle(store.close)
-
-    def interrupted(index: Index, transaction: Any) -> Any:
-        monkeypatch.setattr(Index, "seen", look)
-        signal.raise_signal(signal.SIGUSR1)
-        return look(index, transaction)
-
-    monkeypatch.setattr(Index, "seen", interrupted)
-    with contextlib.suppress(ClosedError):  # which its next look may meet
-        assert topic.end_offsets() == {0: 1}
-    wait_for_closing()
-    with pytest.raises(ClosedError):
-        topic.end_offsets()
-    with kafkalite.connect(tmp_path / "s.klite") as again:
-        assert again.check().ok
+    printed = []
+    monkeypatch.setattr(sys, "excepthook", lambda kind, *_: printed.append(kind))
+    with kafkalite.connect(tmp_path / "s.klite") as store:
+        topic, producer = store.topic("t"), store.producer(linger_ms=NEVER_MS)
+        producer.send(store.topic("deleted"), b"lost")
+        store.delete_topic("deleted")
+        handle(producer.close)
+        interrupt_at("write")
+        assert topic.append(b"v").offset == 0
+    assert printed == [DeliveryError]
 
 
-@pytest.mark.parametrize("call", ["commit", "close"])
-def test_a_handler_that_interrupts_a_share_group_does_not_wait_for_it(
-    open_store: Callable[..., kafkalite.Store], tmp_path: Path, handle: Handle, call: str
+WAITS: dict[str, Callable[[Store, contextlib.ExitStack], tuple[Any, Callable[[], Any]]]] = {
+    "read": lambda store, _: (store, store.topic("t").read(until=None).__next__),
+    "group": lambda store, stack: (
+        group := stack.enter_context(store.consumer_group("g", ["t"])),
+        iter(group).__next__,
+    ),
+    "poll": lambda store, stack: (
+        group := stack.enter_context(store.consumer_group("g", ["t"])),
+        lambda: group.poll(timeout=None)[0],
+    ),
+    "share": lambda store, stack: (group := stack.enter_context(store.share_group("g", ["t"])), iter(group).__next__),
+}
+
+
+@pytest.mark.parametrize("closes", ["store", "itself", "unrelated"])
+@pytest.mark.parametrize("wait", WAITS)
+def test_close_wakes_a_call_that_waits_for_records(
+    target: Path | str, handle: Handle, monkeypatch: pytest.MonkeyPatch, wait: str, closes: str
 ) -> None:
-    store = open_store(tmp_path / "s.klite")
-    store.topic("t").append(b"v")
-    refused: list[object] = []
-    with store.share_group("g", ["t"]) as group:
+    if wait == "share" and isinstance(target, str):
+        pytest.skip("share groups need a local store")
+    monkeypatch.setattr(wakeup, "LONGEST_SLEEP", 3600.0)
+    with kafkalite.connect(target) as store, contextlib.ExitStack() as stack:
+        owner, take = WAITS[wait](store, stack)
+        producer = stack.enter_context(store.producer(linger_ms=NEVER_MS))
+        handle({"store": store, "itself": owner, "unrelated": producer}[closes].close)
+        if closes == "unrelated":
+            producer.send("t", b"flushed by close")
+        interrupt_in("_fetch" if isinstance(target, str) else "sleep")
+        if closes == "unrelated":
+            assert take().value == b"flushed by close"
+        else:
+            assert outcome(take) is ClosedError
 
-        def called() -> None:
-            with pytest.raises(InterruptedCallError):
-                getattr(group, call)()
-            refused.append(call)
 
-        handle(called)
+@pytest.mark.parametrize("closes", ["store", "group"])
+def test_a_rebalance_callback_may_close(target: Path | str, closes: str) -> None:
+    with kafkalite.connect(target) as store:
+        store.topic("t").append(b"v")
+        group = store.consumer_group("g", ["t"], on_assigned=lambda *_: (store if closes == "store" else group).close())
+        with pytest.raises(ClosedError), group:
+            list(group.records())
+
+
+def test_close_ends_a_send_many_of_an_endless_iterable(target: Path | str, handle: Handle) -> None:
+    with kafkalite.connect(target) as store, store.producer() as producer:
+        handle(producer.close)
+        interrupt_in("by_partition")
+        assert outcome(lambda: producer.send_many("t", iter(lambda: b"v", None))) is ClosedError
+    assert len(values(target)) == kafkalite.api.producer.STREAM_RECORDS
+
+
+def test_a_share_group_refuses_a_commit_and_defers_close(tmp_path: Path, handle: Handle) -> None:
+    found = []
+    with kafkalite.connect(tmp_path / "s.klite") as store, store.share_group("g", [store.topic("t")]) as group:
+        store.topic("t").append(b"v")
+        handle(lambda: found.extend(map(outcome, (group.commit, group.close))))
         interrupt_at("index commit")
-        assert [record.value for record in group.records()] == [b"v"]
-    assert refused == [call]
+        assert outcome(group.poll) in (list, ClosedError)
+        assert found == [InterruptedCallError, type(None)]
+        assert outcome(group.poll) is ClosedError
+        with store.share_group("g", ["t"]) as other:
+            assert [record.value for record in other.records()] == [b"v"]

@@ -64,7 +64,7 @@ def test_a_consumer_group_collected_inside_a_commit_leaves_after_it(
     with store.consumer_group("g", topic) as other:
         assert other.assignment == []
         abandon(groups)
-        append_while_collecting(topic, monkeypatch, "was not left")
+        append_while_collecting(topic, monkeypatch, "was not closed")
         until(lambda: other.poll(1, timeout=0.05), "the other member gets a record")
         assert other.position() == {FIRST: 2}  # 0 and 1 were confirmed, 2 was in hand
 
