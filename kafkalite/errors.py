@@ -365,9 +365,9 @@ class ConcurrentUseError(KafkaliteError, RuntimeError):
 
 
 class InterruptedCallError(ConcurrentUseError):
-    """A signal handler called the store while interrupting another store call in the same thread."""
+    """A signal handler interrupted kafkalite, and called something other than `stop()` or `close()`."""
 
-    fix = "In the handler, only set a flag, call store.close() or raise SystemExit; do other work after it returns."
+    fix = "In the handler, only set a flag, call stop() or close(), or raise SystemExit; do other work afterward."
 
 
 class ClosedError(KafkaliteError, ValueError):

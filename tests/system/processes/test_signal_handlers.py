@@ -40,7 +40,7 @@ def target(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path | st
             yield store.path
             return
         with kafkalite.serve(store, port=0) as server:
-            yield f"kafka://{server.address}"
+            yield f"kafka://{server.bootstrap}"
 
 
 def interrupt_at(step: str) -> None:

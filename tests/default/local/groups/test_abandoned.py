@@ -39,7 +39,7 @@ def test_callbacks_of_an_abandoned_group_are_not_called(
     called: list[object] = []
     groups = [store.consumer_group("g", topic, on_revoked=lambda _, partitions: called.append(partitions))]
     groups[0].join()
-    with pytest.warns(ResourceWarning, match="was not left"):
+    with pytest.warns(ResourceWarning, match="was not closed"):
         groups.clear()
     with store.consumer_group("g", topic) as other:
         until(lambda: other.poll(1, timeout=0.05), "the other member gets a record")

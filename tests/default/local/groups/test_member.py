@@ -230,7 +230,7 @@ def test_a_dropped_member_warns_and_leaves(store: Store, topic: Topic[Any, Any])
     group = store.consumer_group("g", topic)
     group.join()
     one(group)
-    with pytest.warns(ResourceWarning, match="was not left"):  # noqa: PT031
+    with pytest.warns(ResourceWarning, match="was not closed"):  # noqa: PT031
         del group
         gc.collect()
     until(lambda: member_files(store) == 0, "the member left")
