@@ -237,7 +237,7 @@ def test_a_share_group_refuses_a_commit_and_defers_close(tmp_path: Path, handle:
     with kafkalite.connect(tmp_path / "s.klite") as store, store.share_group("g", [store.topic("t")]) as group:
         store.topic("t").append(b"v")
         handle(lambda: found.extend(map(outcome, (group.commit, group.close))))
-        interrupt_at("index commit")
+        interrupt_in("commit_all")
         assert outcome(group.poll) in (list, ClosedError)
         assert found == [InterruptedCallError, type(None)]
         assert outcome(group.poll) is ClosedError
