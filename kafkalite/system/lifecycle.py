@@ -190,7 +190,8 @@ def interrupted_call() -> InterruptedCallError:
 
 
 def _holds_lock() -> bool:
-    return any(lock is not None and is_own(lock) for lock in map(operator.call, _locks.copy().values()))
+    references = list(_locks.values())  # atomic; `dict.copy` is not, if the garbage collector removes an entry
+    return any((lock := reference()) is not None and is_own(lock) for reference in references)
 
 
 def _close_deferred(close: Action) -> None:
@@ -235,7 +236,7 @@ def _is_handler(frame: FrameType) -> bool:
     code, values = frame.f_code, frame.f_locals
     has_varargs = bool(code.co_flags & 0x04)  # `inspect.CO_VARARGS`; that module is slow to import
     names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount + has_varargs]
-    arguments = [values.get(name) for name in names]
+    arguments: list[Any] = [values.get(name) for name in names]
     if has_varargs and type(arguments[-1]) is tuple:
         arguments += arguments.pop()
     if any(argument is frame.f_back for argument in arguments):
@@ -316,7 +317,7 @@ def _start_child() -> None:
     background.forget()
     for in_child in _in_child:
         in_child()
-    for reference, reset in _resets.copy().values():
+    for reference, reset in list(_resets.values()):
         if (target := reference()) is not None:
             reset(target)
     _release_held()
