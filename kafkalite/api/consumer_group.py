@@ -145,11 +145,11 @@ class ConsumerGroup(Generic[K, V]):
 
     def close(self) -> None:
         """Leave the group: commit the confirmed offsets, give up all partitions. Idempotent; stops a waiting thread."""
-        if self._forks != lifecycle.forks or self._member is None or not self._backend.is_open:
+        if self._forks != lifecycle.forks or not self._backend.is_open:
             self._member = None
             return
         with _Call(self, needs_member=False, patience=CLOSE_PATIENCE):
-            if not self.member_id:  # another thread was faster
+            if not self.member_id:  # checked under the lock, because another thread may be joining or leaving
                 return
             member = self._entered()
             self._cut()

@@ -18,7 +18,7 @@ PRINTING = ("cli",)
 """Packages that talk to a terminal; the rest of a library has nothing to print."""
 
 TEXT = {"", ".cfg", ".ini", ".json", ".md", ".py", ".sh", ".toml", ".txt", ".yaml", ".yml"}
-FINALIZERS_MAY_CALL = {"getattr", "warnings.warn", "background.after"}
+FINALIZERS_MAY_CALL = {"getattr", "hasattr", "lifecycle.leaked"}
 """The garbage collector may run a `__del__` inside a commit of the same thread, which holds the store's locks."""
 
 NOT_OURS = re.compile(r"^(\..*|build|dist|site|.*\.egg-info|__pycache__)$")
@@ -192,7 +192,7 @@ def test_canary_print(bad: Path) -> None:
 
 def test_canary_finalizer(bad: Path) -> None:
     bad.write_text(
-        "class C:\n    def __del__(self):\n        warnings.warn('x')\n    def f(self):\n        self.close()\n"
+        "class C:\n    def __del__(self):\n        lifecycle.leaked(self, None)\n    def f(self):\n        self.close()\n"
     )
     assert finalizer_complaints(bad) == []
     bad.write_text("class C:\n    def __del__(self):\n        self.close()\n")

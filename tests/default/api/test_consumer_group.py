@@ -2,6 +2,7 @@
 
 import itertools
 import sys
+import threading
 import types
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,7 @@ from kafkalite import (
     TopicPartition,
 )
 from kafkalite.api.in_flight import InFlight
-from kafkalite.errors import ClosedError, FencedMemberError, StoreBusyError
+from kafkalite.errors import FencedMemberError, StoreBusyError
 from kafkalite.local.groups.assignment import Assignment
 from kafkalite.local.groups.heartbeat import PROBE_SECONDS, Heartbeat
 from kafkalite.local.groups.member import Membership
@@ -675,20 +676,25 @@ def test_the_record_in_hand_stands_in_the_members_file(store: Store, topic: Topi
             assert (file.words[IN_FLIGHT], file.confirmed()) == (log_id, {log_id: offset})
 
 
-def test_a_store_that_is_closed_while_a_member_joins_says_so(
+def test_a_store_is_not_closed_under_a_member_that_joins(
     tmp_path: Path, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
     store.topic("t")
     group = store.consumer_group("g", ["t"])
 
-    def close_and_look(members: Heartbeat) -> None:
-        store.close()  # as a signal handler does
-        assert members.engine.wakeup.page.epochs[0]
+    closer, waits = threading.Thread(target=store.close), threading.Event()
 
-    monkeypatch.setattr(Heartbeat, "expel_dead", close_and_look)
-    with pytest.raises(ClosedError, match="closed meanwhile"):
-        group.join()
+    def close_and_read(members: Heartbeat) -> None:
+        closer.start()
+        assert waits.wait(20)
+        assert members.engine.is_open
+
+    monkeypatch.setattr(group, "stop", waits.set)
+    monkeypatch.setattr(Heartbeat, "expel_dead", close_and_read)
+    group.join()
+    closer.join()
+    assert not group.member_id
 
 
 def test_a_partition_that_was_asked_for_and_left_goes_on_where_it_was(open_store: OpenStore) -> None:
