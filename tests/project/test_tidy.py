@@ -192,7 +192,7 @@ def test_canary_print(bad: Path) -> None:
 
 def test_canary_finalizer(bad: Path) -> None:
     bad.write_text(
-        "class C:\n    def __del__(self):\n        lifecycle.leaked(self, None)\n    def f(self):\n        self.close()\n"
+        "class C:\n    def __del__(self):\n        lifecycle.leaked(self)\n    def f(self):\n        self.close()\n"
     )
     assert finalizer_complaints(bad) == []
     bad.write_text("class C:\n    def __del__(self):\n        self.close()\n")
