@@ -117,10 +117,10 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "replication.copying": "removes a replaced store, and unfinished copies",
         "replication.etcd_process": "finds the program etcd, and rotates its log",
         "replication.secret": "finds the program openssl",
-        "api.store": "removes the temporary directory of a `:memory:` store",
+        "local.backend": "removes the temporary directory of a `:memory:` store",
     },
     "tempfile": {
-        "api.store": "makes the temporary directory of a `:memory:` store",
+        "local.backend": "makes the temporary directory of a `:memory:` store",
         "cli.bench": "makes the store that it measures",
         "storage.maintenance.check": "makes the index that it compares with the store's",
     },

@@ -10,6 +10,8 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.local.groups.admin import STATEMENT_GROUP
+from kafkalite.sql.insertion import name_of
 
 pytest.importorskip("duckdb")
 
@@ -237,3 +239,7 @@ def test_the_earliest_timestamp_of_a_kafka_client_can_be_queried(store: kafkalit
     engine_of(store).append([Append(log_id, native.encode([b'{"amount": 60}'], base_timestamp=-(2**61)))])
     assert len(list(store.sql("SELECT * FROM orders WHERE _timestamp < TIMESTAMPTZ '1960-01-01 00:00:00Z'"))) == 1
     assert catch_up(store, LARGE)["written"] == 1
+
+
+def test_the_group_of_a_statement_never_expires() -> None:
+    assert STATEMENT_GROUP.fullmatch(name_of("target", ["SELECT"], ()))

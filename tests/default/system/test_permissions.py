@@ -9,7 +9,6 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.mirror import Mirror
 from kafkalite.storage import checkpoint
 from kafkalite.storage.maintenance.repair import repair
 from kafkalite.storage.maintenance.vacuum import vacuum
@@ -74,7 +73,6 @@ def test_a_new_copy_is_as_private_as_its_source(tmp_path: Path) -> None:
     path.chmod(0o600)
     for suffix in ("", ".klite"):
         kafkalite.copy_topics(path, tmp_path / f"copy{suffix}")
-        Mirror(path, tmp_path / f"mirror{suffix}").run(until="end")
     assert modes(tmp_path) == {("file", 0o600), ("directory", 0o700)}
 
 

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import kafkalite
 from kafkalite import TopicPartition
-from kafkalite.sql.insertion import name_of
 from tests.kit.manual_clock import ManualClock
 
 Open = Callable[..., kafkalite.Store]
@@ -30,7 +29,7 @@ def test_only_abandoned_groups_expire(open_store: Open, tmp_path: Path, manual_c
     store = open_store(tmp_path / "s.klite", config={"offsets.retention.minutes": 7 * 24 * 60})
     topic = store.topic("t")
     topic.append(b"a")
-    statement = name_of("target", ["SELECT"], ())
+    statement = "sql-target-0123456789ab"
     for name in ("abandoned", "returns", "stays"):
         with store.consumer_group(name, topic) as group:
             assert len(list(group.records(until="end"))) == 1

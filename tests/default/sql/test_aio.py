@@ -10,6 +10,8 @@ from kafkalite import aio
 from kafkalite.system import background
 from tests.default.aio.kit import in_loop, sockets, soon
 
+pytestmark = pytest.mark.real_time
+
 pytest.importorskip("duckdb")
 
 

@@ -1,0 +1,79 @@
+"""The rules of docs/internals.md that are not about the order of imports."""
+
+import ast
+import importlib
+import inspect
+import pkgutil
+import re
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite import aio
+
+ROOT = Path(__file__).parents[2]
+PACKAGE = ROOT / "kafkalite"
+SOURCES = {path.relative_to(PACKAGE).as_posix(): path.read_text() for path in PACKAGE.rglob("*.py")}
+PUBLIC_CLASSES = ("Store", "Topic", "Producer", "Transaction", "ConsumerGroup", "ShareGroup", "QueryResult")
+OPTIONAL = (
+    "remote",
+    "server",
+    "replication",
+    "sql",
+    "registry",
+    "mirror",
+    "metrics.py",
+    "console",
+    "cli",
+    "pytest_plugin.py",
+)
+LIBRARY_TESTS = ("api", "aio", "formats", "local", "storage", "system")
+
+
+def test_nothing_subclasses_a_public_class() -> None:
+    for module in pkgutil.walk_packages(kafkalite.__path__, "kafkalite."):
+        importlib.import_module(module.name)
+    classes = [getattr(api, name) for api in (kafkalite, aio) for name in PUBLIC_CLASSES]
+    assert all(map(inspect.isclass, classes))
+    assert [child for one in classes for child in one.__subclasses__()] == []
+
+
+def test_only_connect_chooses_a_backend() -> None:
+    importers = {
+        name
+        for name, source in SOURCES.items()
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.ImportFrom) and re.match(r"kafkalite\.(remote|local\.backend)", node.module or "")
+    }
+    assert {name for name in importers if not name.startswith(("local/", "remote/"))} == {"api/connect.py"}
+
+
+def test_private_names_cross_only_between_api_and_aio() -> None:
+    lint = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]["lint"]
+    exempt = {pattern for pattern, rules in lint["per-file-ignores"].items() if "SLF001" in rules}
+    assert exempt == {"tests/**", "kafkalite/api/**", "kafkalite/aio/**"}
+    assert [name for name, source in SOURCES.items() if "SLF001" in source] == []
+
+
+def test_the_library_passes_its_tests_without_the_optional_packages(
+    tmp_path: Path, pytestconfig: pytest.Config
+) -> None:
+    """A sample runs the API's tests and imports the others. `--full` runs them all."""
+    shutil.copytree(PACKAGE, tmp_path / "kafkalite", ignore=lambda at, _: OPTIONAL if Path(at) == PACKAGE else ())
+    shutil.copytree(ROOT / "tests", tmp_path / "tests")
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    chosen = () if pytestconfig.getoption("full") else ("-k", "test_store or test_topic or test_transaction")
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:kafkalite", *chosen]
+    done = subprocess.run(
+        [*command, *(f"tests/default/{name}" for name in LIBRARY_TESTS)],
+        cwd=tmp_path, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stdout[-5000:]
+    probe = "import kafkalite; print(kafkalite.__file__)"
+    used = subprocess.run([sys.executable, "-c", probe], cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert Path(used.stdout.strip()).is_relative_to(tmp_path)
