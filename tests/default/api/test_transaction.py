@@ -555,7 +555,7 @@ def test_a_member_that_was_removed_meanwhile_commits_nothing(store: Store, sourc
 
 def test_a_member_that_joined_again_within_the_transaction_commits_nothing(store: Store, source: Any) -> None:
     with store.consumer_group("g", source, **MANUAL) as group:
-        with pytest.raises(FencedMemberError, match="during the transaction"), store.transaction(group) as tx:
+        with pytest.raises(FencedMemberError, match="was removed from group"), store.transaction(group) as tx:
             tx.send("out", next(group.records()).value)
             membership(group).remove("a test")
             tx.send("out", next(group.records()).value)

@@ -9,8 +9,22 @@ import pytest
 import kafkalite
 from kafkalite import Acl, UnsupportedError
 from tests.default.contract.kit import CLUSTERS, LOCAL, SERVERS, only, over
+from tests.kit.manual_clock import until
 
 LOGIN = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "admin", "sasl.password": "secret"}
+
+
+def log_in(url: str) -> kafkalite.Store:
+    """Connect as the new user. As in Kafka, the other brokers learn of a user a moment after the one that stored it."""
+    stores: list[kafkalite.Store] = []
+
+    def is_accepted() -> bool:
+        with contextlib.suppress(kafkalite.AuthenticationError):
+            stores.append(kafkalite.connect(url, config=LOGIN))
+        return bool(stores)
+
+    until(is_accepted)
+    return stores[0]
 
 
 @over(plain="it takes Kafka's two requests for a user, and asks for a login after the first")
@@ -19,7 +33,7 @@ def test_users_are_added_listed_and_deleted(
 ) -> None:
     store.add_user("admin", "secret")
     needs_login = request.node.callspec.params["target"] in SERVERS
-    with kafkalite.connect(target, config=LOGIN) if needs_login else contextlib.nullcontext(store) as admin:
+    with log_in(target) if needs_login else contextlib.nullcontext(store) as admin:
         admin.add_user("bob", "other")
         assert admin.users() == ["admin", "bob"]
         admin.delete_user("bob")

@@ -127,12 +127,10 @@ def test_records_are_joined_when_they_are_handled(store: kafkalite.Store) -> Non
 
 
 def test_a_deleted_group_begins_anew(store: kafkalite.Store) -> None:
-    from kafkalite.local.groups.admin import delete_group
-
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append({"item": "tea", "amount": 1})
     catch_up(store, TOTALS)
-    delete_group(store, store.groups()[0].group_id)
+    store.delete_group(store.groups()[0].group_id)
     catch_up(store, TOTALS)
     assert latest(store, "totals")[b"tea"]["n"] == 1
     store.delete_topic(store.groups()[0].group_id)  # which has the counts
