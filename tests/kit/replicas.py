@@ -58,6 +58,14 @@ class Replicas:
         process.kill()
         process.wait()
 
+    def restart(self) -> None:
+        """Kill and start all hosts, once they are in sync."""
+        self.leader()
+        for name in NAMES:
+            self.kill(name)
+        self.start()
+        self.leader()
+
     def stop(self) -> None:
         """Kill all hosts and their etcd processes."""
         for name in list(self._running):

@@ -8,6 +8,7 @@ import contextlib
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -32,13 +33,13 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.fixture(scope="session")
-def replicated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """One replicated store for all tests: its URL."""
+def replicated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    """One replicated store for all tests: its `Replicas`."""
     from tests.kit.replicas import replicas  # the local targets also run without the optional packages
 
     options = "-c", f"super.users={SUPER_USERS}", "-c", "auto.create.topics.enable=false"
     with replicas(tmp_path_factory.mktemp("replicas"), *options) as hosts:
-        yield hosts.url
+        yield hosts
 
 
 @pytest.fixture(params=[case(name) for name in TARGETS])
@@ -57,7 +58,7 @@ def target(request: pytest.FixtureRequest, tmp_path: Path, open_store: OpenStore
             yield f"kafka://{server.bootstrap}"
     else:
         is_kafka = request.param == "kafka"
-        url = f"kafka://{request.getfixturevalue('broker')}" if is_kafka else request.getfixturevalue("replicated")
+        url = f"kafka://{request.getfixturevalue('broker')}" if is_kafka else request.getfixturevalue("replicated").url
         yield url
         with kafkalite.connect(url) as store:
             for name in store.topics():

@@ -32,13 +32,15 @@ def test_users_are_added_listed_and_deleted(
     store: kafkalite.Store, target: str, request: pytest.FixtureRequest
 ) -> None:
     store.add_user("admin", "secret")
-    needs_login = request.node.callspec.params["target"] in SERVERS
-    with log_in(target) if needs_login else contextlib.nullcontext(store) as admin:
+    name = request.node.callspec.params["target"]
+    with log_in(target) if name in SERVERS else contextlib.nullcontext(store) as admin:
         admin.add_user("bob", "other")
         assert admin.users() == ["admin", "bob"]
         admin.delete_user("bob")
         assert admin.users() == ["admin"]
         admin.delete_user("admin")
+    if name == "replicated":  # a server that has had users asks for a login until it is restarted
+        request.getfixturevalue("replicated").restart()
 
 
 def test_acls_are_added_listed_and_deleted(store: kafkalite.Store) -> None:
