@@ -84,6 +84,7 @@ from kafkalite.model import (
     GroupPartition,
     Record,
     RecordMetadata,
+    ShareRecord,
     TopicPartition,
 )
 
@@ -91,7 +92,6 @@ if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
-    from kafkalite.local.share_groups.records import ShareRecord
     from kafkalite.server.server import Server, serve
     from kafkalite.storage.maintenance.backup import BackupReport
     from kafkalite.storage.maintenance.check import Report
@@ -208,7 +208,6 @@ _LATER = {
     "Report": "kafkalite.storage.maintenance.check",
     "Server": "kafkalite.server.server",
     "ShareGroup": "kafkalite.api.share_group",
-    "ShareRecord": "kafkalite.local.share_groups.records",
     "Stats": "kafkalite.storage.maintenance.stats",
     "Transaction": "kafkalite.api.transaction",
     "check": "kafkalite.storage.maintenance.repair",

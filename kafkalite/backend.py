@@ -8,7 +8,9 @@ A topic is a `TopicState` on both sides. On a Kafka cluster, the log id of a par
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.serde import BatchSerde
@@ -318,6 +320,124 @@ class Member(Protocol[P]):
         """Return all members of the group with their partitions."""
 
 
+# Share groups
+
+MAX_DELIVERY_COUNT: Final = 2**15 - 1
+MAX_ACQUIRE_TIMEOUT_MS: Final = 3_600_000
+MAX_DELAY_MS: Final = 365 * 24 * 3_600_000
+
+
+class AcknowledgeType(StrEnum):
+    """What a member does with records that it has acquired (KIP-932)."""
+
+    ACCEPT = "accept"
+    RELEASE = "release"
+    RETURN = "return"
+    """Release records that the application never saw, without counting the delivery."""
+    REJECT = "reject"
+    RENEW = "renew"
+    """Restart the lock."""
+    SKIP = "skip"
+    """Kafka's gap: the offset is a control record's, or compaction removed its record."""
+
+
+class Acknowledgement(NamedTuple):
+    """The acknowledgement of offsets `first` to `last`. Released records become available after `delay_ms`."""
+
+    first: int
+    last: int
+    type: AcknowledgeType
+    delay_ms: int = 0
+    message: str | None = None
+    """Why the record at `first` is rejected, for its dead letter."""
+
+
+class ShareConfig(NamedTuple):
+    """What a member of a share group joins with."""
+
+    group_id: str
+    sources: Sequence[Source]
+    max_delivery_count: int
+    acquire_timeout_ms: int
+    dead_letter: TopicState | None
+
+
+class AcquiredBatch(NamedTuple):
+    """Records that are locked for a member until `until_ms`, in milliseconds since this host booted."""
+
+    fetched: Fetched
+    delivery_count: int
+    until_ms: int
+    record_bytes: int
+    """The approximate size of one record."""
+
+
+ShareEnds = Mapping[TopicPartition, int] | None
+"""The offsets before which a member acquires records. With None, it follows the partitions."""
+
+
+@dataclass(slots=True)
+class Exchange:
+    """Acknowledgements to write and a number of records to acquire, and then the outcome.
+
+    The member fills in the outcome as it proceeds, so the outcome is valid after an error or an interrupt too.
+    """
+
+    acknowledgements: Mapping[TopicPartition, Sequence[Acknowledgement]]
+    max_records: int = 0
+    """More than 0 only if the caller holds no unacknowledged record."""
+    ends: ShareEnds = None
+    is_last: bool = False
+    """Whether to leave the group afterward, even after an error. That releases all of the member's records."""
+
+    is_settled: bool = False
+    """Whether each acknowledgement is written or in `refused`. If not, the caller passes them again."""
+    refused: list[tuple[TopicPartition, Acknowledgement]] = field(default_factory=list)
+    """Acknowledgements that were late, or that may have been lost with a connection."""
+    has_lost_locks: bool = False
+    """Whether the records of all earlier exchanges are no longer the member's."""
+    acquired: list[AcquiredBatch] = field(default_factory=list)
+    archived_count: int = 0
+
+
+class ShareMember(Protocol):
+    """One member of a share group. One `exchange` runs at a time, and other threads may call the other methods."""
+
+    @property
+    def member_id(self) -> str:
+        """The owner of the member's locks. It changes if the member has to join again."""
+
+    def join(self) -> None:
+        """Join the group. Raises `ConfigError` if it is a consumer group."""
+
+    def check_delay(self) -> None:
+        """Raise `UnsupportedError` if a release cannot be delayed. Does not block."""
+
+    def exchange(self, exchange: Exchange) -> None:
+        """Write acknowledgements, then acquire the records that are available now."""
+
+    def wait(self, ends: ShareEnds, deadline: Deadline, is_stopping: Callable[[], bool], sleep: Wait | None) -> bool:
+        """Wait until records may be available. Return False at the deadline, or if all before `ends` are finished.
+
+        `sleep` is `MemberConfig.wait`.
+        """
+
+    def wake(self) -> None:
+        """Make `wait` check `is_stopping` soon. Any thread or signal handler may call this."""
+
+    def renew(self, member_ids: Collection[str], timeout: float) -> None:
+        """Restart the unexpired locks of other members. This member does not need to have joined."""
+
+    def end_offsets(self) -> dict[TopicPartition, int]:
+        """Return the current end of every subscribed partition."""
+
+    def lag(self) -> dict[TopicPartition, int]:
+        """Return the number of unfinished records in every subscribed partition."""
+
+    def describe(self) -> list[dict[str, Any]]:
+        """Return the state of every subscribed partition, as `ShareGroup.describe` does."""
+
+
 # The backend
 
 
@@ -458,3 +578,6 @@ class Backend(Protocol):
 
     def member(self, config: MemberConfig) -> Member[Any]:
         """Join a consumer group. The member gets its partitions in `sync`."""
+
+    def share_member(self, config: ShareConfig) -> ShareMember:
+        """Return a member of a share group that has not joined yet."""

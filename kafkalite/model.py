@@ -168,6 +168,19 @@ class Record(NamedTuple, Generic[K_co, V_co]):
         return datetime.fromtimestamp(self.timestamp_ms / 1000, UTC)
 
 
+class ShareRecord(Record[K_co, V_co]):
+    """A `Record` that a share group delivered (KIP-932).
+
+    Attributes:
+        delivery_count: How many times the group has delivered the record, including this delivery.
+    """
+
+    delivery_count: int
+
+    def __repr__(self) -> str:
+        return f"{super().__repr__()[:-1]}, delivery_count={self.delivery_count})"
+
+
 RawRecord = Record[bytes, Raw]
 
 RecordRow = tuple[str, int, int, int, Any, Any, tuple[tuple[str, bytes | None], ...]]

@@ -15,8 +15,8 @@ from kafkalite.aio.iteration import RECORDS_A_TURN
 from kafkalite.aio.steps import CANCELLED, Steps, nothing_yet
 from kafkalite.api import share_group as sync
 from kafkalite.errors import ClosedError, noted_on
-from kafkalite.local.share_groups.records import ShareRecord
-from kafkalite.model import Record, TopicPartition
+from kafkalite.model import Record, ShareRecord, TopicPartition
+from kafkalite.system.clock import check_timeout
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -67,7 +67,7 @@ class ShareGroup(Generic[K, V]):
         """Become a member. Runs in a thread."""
         if self._sync is None:
             self._sync = self._make()
-            self._sync._member.wait = nothing_yet
+            self._sync._acquisitions.sleep = nothing_yet
         self._sync.__enter__()
 
     def _leave(self) -> None:
@@ -75,7 +75,7 @@ class ShareGroup(Generic[K, V]):
             self._sync.close()
 
     def _withdraw(self) -> None:
-        self._use()._member.withdraw()
+        self._use()._acquisitions.withdraw()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         with noted_on(error, "leaving the share group"):
@@ -116,7 +116,7 @@ class ShareGroup(Generic[K, V]):
     ) -> AsyncIterator[ShareRecord[K, V]]:
         """Records as they become available, for `async for`; as the synchronous `ShareGroup.records`."""
         group = self._use()
-        sync.check_reading(until, max_records)
+        sync.check_reading(until, max_records, timeout)
         return _Records(self, lambda: group._reading(until, max_records), timeout)
 
     async def poll(self, max_records: int = 500, timeout: float | None = 1.0) -> list[ShareRecord[K, V]]:
@@ -125,6 +125,7 @@ class ShareGroup(Generic[K, V]):
         Like the synchronous `ShareGroup.poll`.
         """
         group = self._use()
+        check_timeout(timeout)
         return await self._take(lambda left: group.poll(max_records, left), timeout)
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T:
@@ -188,19 +189,19 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         if not self._left:
             self._left = RECORDS_A_TURN
             await asyncio.sleep(0)
-        found = self._at_hand()
+        found = self._next_ready()
         if found is None:
             found = await self._group._take(self._next, self._timeout)
         if found is None:
             raise StopAsyncIteration
         return found
 
-    def _at_hand(self) -> ShareRecord[K, V] | None:
+    def _next_ready(self) -> ShareRecord[K, V] | None:
         """The next record that is already acquired, unless a thread is using the member. Runs in the loop."""
         if self._reading is None or self._reading.is_over or not self._group._steps.is_idle:
             return None
         with self._group._steps.one_task():
-            return self._group._use()._at_hand(self._reading)
+            return self._group._use()._next_ready(self._reading)
 
     def _next(self, left: float | None) -> ShareRecord[K, V] | None:
         """The next record; None at the end. Runs in a thread."""

@@ -400,7 +400,7 @@ class Store:
         self._context.use()
         self._sync._handle.use_to_write()
         sync_share_group.check_settings(group_id, max_delivery_count, acquire_timeout_ms)
-        wanted = [handle_of(one) for one in ([topics] if isinstance(topics, str | Topic) else topics)]
+        wanted = [handle_of(one) for one in sync_share_group.listed(topics)]
         letters = None if dead_letter is None else handle_of(dead_letter)
 
         def make() -> sync_share_group.ShareGroup[Any, Any]:

@@ -567,7 +567,7 @@ class ConsumerGroup(Generic[K, V]):
 
         Raises `ConfigError`, `ConcurrentUseError`, `UnknownTopicError`, `WorkerError`.
         """
-        from kafkalite.api.workers import pool  # noqa: PLC0415  (which makes members itself, in its processes)
+        from kafkalite.api.workers import pool  # noqa: PLC0415  (multiprocessing is slow to import)
 
         pool.run(
             self,

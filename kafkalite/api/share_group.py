@@ -6,26 +6,32 @@ expires or the member's process ends. Records have no order: a partition is not 
 """
 
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
+from kafkalite.api.acquisitions import Acquisitions, Unacknowledged
+from kafkalite.api.handle import Owner
+from kafkalite.api.topic import Topic
+from kafkalite.backend import (
+    MAX_ACQUIRE_TIMEOUT_MS,
+    MAX_DELAY_MS,
+    MAX_DELIVERY_COUNT,
+    AcknowledgeType,
+    ShareConfig,
+    ShareEnds,
+    Source,
+)
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
 from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.share_groups.member import Ends, Hand, ShareMember, ShareSource
-from kafkalite.local.share_groups.records import ShareRecord
-from kafkalite.local.share_groups.state_machine import MAX_DELIVERY_COUNT, Verb
-from kafkalite.model import Record, TopicPartition
-from kafkalite.storage.catalogue import TopicState
-from kafkalite.storage.engine import Engine
+from kafkalite.model import Record, ShareRecord, TopicPartition
 from kafkalite.system import lifecycle
-from kafkalite.system.clock import Deadline
+from kafkalite.system.clock import Deadline, check_timeout
 
 K = TypeVar("K")
 V = TypeVar("V")
 
-MAX_ACQUIRE_TIMEOUT_MS: Final = 3_600_000
 MAX_POLL_RECORDS: Final = 2**31 - 1
-MAX_DELAY: Final = 365 * 24 * 3600
+MAX_DELAY: Final = MAX_DELAY_MS // 1000
 """Seconds."""
 
 
@@ -38,57 +44,33 @@ class ShareGroup(Generic[K, V]):
     and `stop`.
     """
 
-    def __init__(
-        self,
-        engine: Engine,
-        group_id: str,
-        sources: Sequence[ShareSource],
-        *,
-        max_delivery_count: int = 5,
-        acquire_timeout_ms: int = 30_000,
-        dead_letter: TopicState | None = None,
-        store: object = None,
-        run_workers: Callable[..., object] | None = None,
-    ) -> None:
-        """`run` calls `run_workers`: the pool of workers, which is a layer above this one."""
+    def __init__(self, store: Owner, config: ShareConfig, *, is_worker: bool = False) -> None:
         self._closed = True
         self._store = store
         """Keeps the store open as long as this group is in use."""
-        check_settings(group_id, max_delivery_count, acquire_timeout_ms)
-        _check_topics(sources, dead_letter)
-        self.group_id = group_id
-        self._engine = engine
-        self._sources = list(sources)
-        self._settings: dict[str, Any] = {
-            "max_delivery_count": max_delivery_count,
-            "acquire_timeout_ms": acquire_timeout_ms,
-            "dead_letter": dead_letter,
-        }
-        self._member = ShareMember(engine, group_id, sources, **self._settings)
-        self._run_workers = run_workers
+        self._backend = store._handle.backend
+        self._config = config
+        self.group_id = config.group_id
+        self._acquisitions = Acquisitions(self._backend, config, is_worker=is_worker)
         self._busy = threading.Lock()
         self._is_entered = False
         self._closed = False
 
-    @property
-    def _backend(self) -> Any:
-        return self._store._backend  # type: ignore[attr-defined]
-
     def __repr__(self) -> str:
-        path = str(self._member.engine.place.path)
-        return f"<ShareGroup {self.group_id!r} of {path!r}{', closed' if self._closed else ''}>"
+        return f"<ShareGroup {self.group_id!r} of {self._backend.location!r}{', closed' if self._closed else ''}>"
 
     @property
     def archived_count(self) -> int:
         """Records that this member archived: rejected, or delivered too often."""
-        return self._member.archived_count
+        return self._acquisitions.archived_count
 
     # Being a member
 
     def __enter__(self) -> Self:
         self._check_open()
-        self._member.enter()
-        self._is_entered = True
+        if not self._is_entered:
+            self._acquisitions.member.join()
+            self._is_entered = True
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -96,47 +78,46 @@ class ShareGroup(Generic[K, V]):
             self.close()
 
     def __del__(self) -> None:
-        if not getattr(self, "_closed", True) and self._is_entered and self._member.is_here:
+        if not getattr(self, "_closed", True) and self._is_entered and self._acquisitions.is_usable:
             lifecycle.leaked(self, self.close)
 
     def close(self) -> None:
         """Leave: write the acknowledgements, release all other records. Idempotent. Raises as any commit."""
         if not self._closed:
             self._closed = True
-            if self._is_entered and self._member.is_here:
-                self._member.leave()
+            if self._is_entered and self._acquisitions.is_usable:
+                self._acquisitions.leave()
 
     def stop(self) -> None:
         """End the running iteration, or else the next one, as if there were no more records.
 
         Asking for the next record still accepts the one in hand. Any thread or signal handler may call this.
         """
-        if self._member.is_here:
-            self._member.stop()
+        if self._acquisitions.is_usable:
+            self._acquisitions.stop()
 
     @property
     def _stops(self) -> bool:
         """Whether `stop` was called, which also ends the workers of `run`."""
-        return self._member.is_stopped
+        return self._acquisitions.is_stopped
 
     @_stops.setter
     def _stops(self, value: bool) -> None:
-        self._member.is_stopped = value
+        self._acquisitions.is_stopped = value
 
     def _check_open(self) -> None:
-        member = self._member
-        if member.forks != lifecycle.forks:
+        if self._acquisitions.forks != lifecycle.forks:
             raise ForkedError(
                 f"the share group {self.group_id!r} belongs to the parent process: make another in the child"
             )
-        if self._closed or not member.engine.is_open:
+        if self._closed or not self._backend.is_open:
             raise ClosedError(f"the share group {self.group_id!r} is closed: get another with store.share_group()")
 
-    def _use(self) -> ShareMember:
+    def _use(self) -> Acquisitions:
         self._check_open()
         if not self._is_entered:
             raise ClosedError(f"the share group {self.group_id!r} is used outside of its block: enter it with `with`")
-        return self._member
+        return self._acquisitions
 
     # Taking records
 
@@ -155,11 +136,11 @@ class ShareGroup(Generic[K, V]):
         record (asking for the next one rejects it), `UnknownTopicError`, `CorruptRecordError`, `ClosedError`,
         `ForkedError`, `ConcurrentUseError`, and what a commit raises.
         """
-        check_reading(until, max_records)
+        check_reading(until, max_records, timeout)
         return _Records(self, self._reading(until, max_records), timeout)
 
     def _reading(self, until: Literal["end"] | None, max_records: int | None) -> "Reading":
-        ends = self._use().ends() if until == "end" else None
+        ends = self._use().member.end_offsets() if until == "end" else None
         return Reading(ends, max_records)
 
     @lifecycle.resumable
@@ -170,26 +151,27 @@ class ShareGroup(Generic[K, V]):
         alone. Raises as iterating does.
         """
         _check_number("max_records", max_records, MAX_POLL_RECORDS)
+        check_timeout(timeout)
         deadline = Deadline(timeout)
-        member = self._use()
+        acquisitions = self._use()
         with self._alone():
-            member.confirm(is_poll=True)
-            member.new_hand(Hand(is_poll=True))
+            acquisitions.confirm(is_poll=True)
+            acquisitions.switch_to(Unacknowledged(is_poll=True))
             found: list[ShareRecord[K, V]] = []
-            while not member.is_stopped and len(found) < max_records:
-                item = member.take()
+            while not acquisitions.is_stopped and len(found) < max_records:
+                item = acquisitions.take()
                 if item is None:
-                    if found or not member.fetch(max_records, None, deadline):
+                    if found or not acquisitions.fetch(max_records, None, deadline):
                         break
                     self._use()
                 elif item.error is None:
                     found.append(item.record)
                 elif found:
-                    member.put_back(item)
+                    acquisitions.put_back(item)
                     break
                 else:
                     raise item.error
-            member.is_stopped = member.is_stopped and bool(found)
+            acquisitions.is_stopped = acquisitions.is_stopped and bool(found)
             return found
 
     @lifecycle.resumable
@@ -198,21 +180,21 @@ class ShareGroup(Generic[K, V]):
         self._use()
         with self._alone():
             deadline = Deadline(timeout)
-            while (record := self._at_hand(reading)) is None:
+            while (record := self._next_ready(reading)) is None:
                 if not self._fetch(reading, deadline):
                     reading.is_over = True
-                    self._member.is_stopped = False
-                    self._member.give_back()
+                    self._acquisitions.is_stopped = False
+                    self._acquisitions.return_ready()
                     raise StopIteration
             return record
 
-    def _at_hand(self, reading: "Reading") -> ShareRecord[K, V] | None:
+    def _next_ready(self, reading: "Reading") -> ShareRecord[K, V] | None:
         """The next record, if it is acquired already. Takes no lock of the store."""
-        member = self._use()
-        if member.hand is not reading.hand:
-            member.new_hand(reading.hand)
-        member.confirm(is_poll=False)
-        item = member.take() if not member.is_stopped and reading.left else None
+        acquisitions = self._use()
+        if acquisitions.in_flight is not reading.in_flight:
+            acquisitions.switch_to(reading.in_flight)
+        acquisitions.confirm(is_poll=False)
+        item = acquisitions.take() if not acquisitions.is_stopped and reading.left else None
         if item is None:
             return None
         reading.left -= 1
@@ -223,11 +205,11 @@ class ShareGroup(Generic[K, V]):
 
     def _fetch(self, reading: "Reading", deadline: Deadline) -> bool:
         """Acquire more, or wait for more; False at the end."""
-        member = self._member
-        if member.is_stopped or not reading.left:
+        acquisitions = self._acquisitions
+        if acquisitions.is_stopped or not reading.left:
             return False
-        want = member.next_count() if reading.left < 0 else min(member.next_count(), reading.left)
-        return member.fetch(want, reading.ends, deadline)
+        want = acquisitions.next_count() if reading.left < 0 else min(acquisitions.next_count(), reading.left)
+        return acquisitions.fetch(want, reading.ends, deadline)
 
     def _alone(self) -> threading.Lock:
         """The lock to hold while taking records; raises `ConcurrentUseError` when another thread holds it.
@@ -249,7 +231,7 @@ class ShareGroup(Generic[K, V]):
         The acceptance is written within 100 ms, or by `commit`. If the member is killed before, the record is delivered
         again.
         """
-        self._use().acknowledge(record, Verb.ACCEPT)
+        self._use().acknowledge(_checked(record), AcknowledgeType.ACCEPT)
 
     def release(self, record: Record[K, V], delay: float = 0.0) -> None:
         """Release a record: it is delivered again, after `delay` seconds. At the delivery limit it is archived. Raises
@@ -257,15 +239,15 @@ class ShareGroup(Generic[K, V]):
 
         A power cut ends the delay.
         """
-        if not isinstance(delay, int | float) or not 0 <= delay <= MAX_DELAY:
+        if isinstance(delay, bool) or not isinstance(delay, int | float) or not 0 <= delay <= MAX_DELAY:
             raise ConfigError(f"delay={delay!r} is not valid: give seconds, 0 to {MAX_DELAY}")
-        self._use().acknowledge(record, Verb.RELEASE, delay)
+        self._use().acknowledge(_checked(record), AcknowledgeType.RELEASE, delay)
 
     def reject(self, record: Record[K, V]) -> None:
         """Reject a record: it cannot be processed. It goes to the dead letter topic if there is one. Raises as
         `accept`.
         """
-        self._use().acknowledge(record, Verb.REJECT)
+        self._use().acknowledge(_checked(record), AcknowledgeType.REJECT)
 
     def commit(self) -> None:
         """Write all acknowledgements now; they are as durable on return as the store promises.
@@ -299,19 +281,19 @@ class ShareGroup(Generic[K, V]):
 
         Raises `ConfigError`, `ConcurrentUseError`, `WorkerError` when no worker can start.
         """
-        assert self._run_workers is not None, "a worker's own member has no pool"
-        self._run_workers(self, handler, workers=workers, job_timeout=job_timeout, until=until)
+        from kafkalite.api.workers import pool  # noqa: PLC0415  (multiprocessing is slow to import)
+
+        pool.run_share_group(self, handler, workers=workers, job_timeout=job_timeout, until=until)
 
     # Looking
 
     def lag(self) -> dict[TopicPartition, int]:
         """How many records of each partition are not finished: not delivered yet, in hand, or to be delivered again."""
-        found = self._use().unfinished()
-        return dict(sorted((TopicPartition(key.topic.name, key.partition), count) for key, count in found.items()))
+        return dict(sorted(self._use().member.lag().items()))
 
     def describe(self) -> list[dict[str, object]]:
         """Each partition's state, as plain data: start offset, end offset, and the runs of records between."""
-        return self._use().describe()
+        return self._use().member.describe()
 
 
 class Reading:
@@ -319,12 +301,12 @@ class Reading:
     ends.
     """
 
-    __slots__ = ("ends", "hand", "is_over", "left")
+    __slots__ = ("ends", "in_flight", "is_over", "left")
 
-    def __init__(self, ends: Ends, max_records: int | None) -> None:
+    def __init__(self, ends: ShareEnds, max_records: int | None) -> None:
         self.ends = ends
         self.left = -1 if max_records is None else max_records
-        self.hand = Hand()
+        self.in_flight = Unacknowledged()
         self.is_over = False
 
 
@@ -349,12 +331,13 @@ def check_settings(group_id: str, max_delivery_count: int, acquire_timeout_ms: i
     _check_number("acquire_timeout_ms", acquire_timeout_ms, MAX_ACQUIRE_TIMEOUT_MS)
 
 
-def check_reading(until: object, max_records: int | None) -> None:
+def check_reading(until: object, max_records: int | None, timeout: float | None) -> None:
     """Raise `ConfigError` for arguments that `records` does not take."""
     if until not in ("end", None):
         raise ConfigError(f"until={until!r} is not valid: give 'end', or None to wait for more")
     if max_records is not None:
         _check_number("max_records", max_records, 2**63 - 1)
+    check_timeout(timeout)
 
 
 def _check_number(name: str, value: Any, most: int) -> None:
@@ -362,9 +345,30 @@ def _check_number(name: str, value: Any, most: int) -> None:
         raise ConfigError(f"{name}={value!r} is not valid: give an int, 1 to {most}")
 
 
-def _check_topics(sources: Sequence[ShareSource], dead_letter: TopicState | None) -> None:
-    names = [source.topic.name for source in sources]
+def _checked(record: Record[K, V]) -> Record[K, V]:
+    if not isinstance(record, Record):
+        raise ConfigError(f"record={record!r} is not valid: pass a record that this share group delivered")
+    return record
+
+
+def listed(topics: Any) -> list[Any]:
+    """Return the `topics` argument of `Store.share_group` as a list."""
+    return list(topics) if isinstance(topics, Iterable) and not isinstance(topics, str | bytes | Topic) else [topics]
+
+
+def share_config(
+    group_id: str,
+    topics: Sequence[Topic[Any, Any]],
+    max_delivery_count: int,
+    acquire_timeout_ms: int,
+    dead_letter: Topic[Any, Any] | None,
+) -> ShareConfig:
+    """Return a member's configuration. Raises `ConfigError` for topics that a share group cannot have."""
+    names = [topic.name for topic in topics]
     if not names or len(set(names)) < len(names):
-        raise ConfigError(f"topics={names!r} is not valid: give at least one topic, each once")
+        raise ConfigError(f"topics={names!r} is not valid: pass at least one topic, each once")
     if dead_letter is not None and dead_letter.name in names:
-        raise ConfigError(f"dead_letter={dead_letter.name!r} is a topic of the group itself: give another")
+        raise ConfigError(f"dead_letter={dead_letter.name!r} is a topic that the group reads: use another topic")
+    sources = [Source(topic._state, topic.key_serde, topic.value_serde) for topic in topics]
+    letters = None if dead_letter is None else dead_letter._state
+    return ShareConfig(group_id, sources, max_delivery_count, acquire_timeout_ms, letters)

@@ -485,23 +485,14 @@ class Store:
         after `max_delivery_count` deliveries; it then goes to the topic `dead_letter`, if there is one. A group begins
         with the first record. Topics given by name have bytes as values. Raises `ConfigError`, `UnknownTopicError`.
         """
-        from kafkalite.api.share_group import ShareGroup
-        from kafkalite.api.workers.pool import run_share_group
-        from kafkalite.local.share_groups.member import ShareSource
+        from kafkalite.api.share_group import ShareGroup, check_settings, listed, share_config
 
         self._handle.use_to_write()
-        wanted = [topics] if isinstance(topics, str | Topic) else topics
-        handles = [one if isinstance(one, Topic) else self.topic(one, create=False) for one in wanted]
-        letters = self.topic(dead_letter, create=False) if isinstance(dead_letter, str) else dead_letter
+        check_settings(group_id, max_delivery_count, acquire_timeout_ms)
+        handles = [self._own_topic(one) for one in listed(topics)]
+        letters = None if dead_letter is None else self._own_topic(dead_letter)
         group: ShareGroup[Any, Any] = ShareGroup(
-            self._backend.engine("share_group()"),
-            group_id,
-            [ShareSource(topic._state, topic.key_serde, topic.value_serde) for topic in handles],
-            max_delivery_count=max_delivery_count,
-            acquire_timeout_ms=acquire_timeout_ms,
-            dead_letter=None if letters is None else letters._state,
-            store=self,
-            run_workers=run_share_group,
+            self, share_config(group_id, handles, max_delivery_count, acquire_timeout_ms, letters)
         )
         self._handle.children.add(group)
         return group

@@ -13,7 +13,18 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kafkalite.backend import Backend, Fetched, Member, MemberConfig, Progress, Reader, Source, Writer
+from kafkalite.backend import (
+    Backend,
+    Fetched,
+    Member,
+    MemberConfig,
+    Progress,
+    Reader,
+    ShareConfig,
+    ShareMember,
+    Source,
+    Writer,
+)
 from kafkalite.errors import UnsupportedError
 from kafkalite.local.cleaning import keep_clean
 from kafkalite.local.read import log_reader, table
@@ -131,6 +142,11 @@ class LocalBackend:
         if config.settings["group_protocol"] == "classic":
             raise UnsupportedError("group_protocol='classic' needs a server: omit it, or connect through kafka://")
         return LocalMember(self._engine, config)
+
+    def share_member(self, config: ShareConfig) -> ShareMember:
+        from kafkalite.local.share_groups.member import LocalShareMember
+
+        return LocalShareMember(self._engine, config)
 
 
 class LocalTopics:

@@ -9,7 +9,20 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from kafkalite.backend import Admin, Backend, Fetched, Member, MemberConfig, Range, Reader, Source, Topics, Writer
+from kafkalite.backend import (
+    Admin,
+    Backend,
+    Fetched,
+    Member,
+    MemberConfig,
+    Range,
+    Reader,
+    ShareConfig,
+    ShareMember,
+    Source,
+    Topics,
+    Writer,
+)
 from kafkalite.config import defaults
 from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError, UnsupportedError
 from kafkalite.formats.schemas.apis.commit import COMMIT
@@ -24,6 +37,8 @@ from kafkalite.remote.failure import unsupported
 from kafkalite.remote.member import KafkaMember
 from kafkalite.remote.reader import KafkaReader, TableReader
 from kafkalite.remote.server import ServerAdmin, ServerTopics
+from kafkalite.remote.share_consumer import KafkaShareMember
+from kafkalite.remote.share_member import ServerShareMember
 from kafkalite.remote.topics import KafkaTopics
 from kafkalite.remote.writer import KafkaWriter, TransactionalClients
 from kafkalite.storage import key_index
@@ -146,3 +161,8 @@ class RemoteBackend:
     def member(self, config: MemberConfig) -> Member[Any]:
         writer = None if self._server is None else CommitWriter(self._server, defaults("producer"))
         return KafkaMember(self._cluster, self.topics, config, writer)
+
+    def share_member(self, config: ShareConfig) -> ShareMember:
+        if self._server is None:
+            return KafkaShareMember(self._cluster, config)
+        return ServerShareMember(self._server, config)

@@ -209,7 +209,7 @@ class Connection:
         """Lend a link to the leader. An exception in the block closes it. Raises `OSError`, `NotLeaderError`."""
         self.check_open()
         pid = disk.process_id()
-        link = self._idle_link(pid) or self._open_leader(deadline)
+        link = self._idle_link(pid) or self.open_leader(deadline)
         try:
             self._busy[link] = pid
             self.check_open()
@@ -253,7 +253,13 @@ class Connection:
         brokers = self._brokers
         return brokers[next(self._turns) % len(brokers)]
 
-    def _open_leader(self, deadline: Deadline) -> Link:
+    def renew_login(self, link: Link, deadline: Deadline) -> None:
+        """Authenticate again on a link whose login is about to expire (KIP-368)."""
+        if link.expiry.passed():
+            self._authenticate(link, deadline)
+
+    def open_leader(self, deadline: Deadline) -> Link:
+        """Open a link to the leader, which the caller closes. Raises `OSError`, `NotLeaderError`."""
         link = self._open(self._next_broker(), deadline)
         try:
             request = MetadataRequest(topics=(), allow_auto_topic_creation=False)

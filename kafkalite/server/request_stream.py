@@ -109,6 +109,9 @@ class RequestStream(asyncio.BufferedProtocol):
         self.is_over = False
         """Whether no more requests will come. Earlier ones can still be read."""
         self._is_lost = False
+        self._kept_until = 0.0
+        self.on_close: Callable[[], None] | None = None
+        """Called after the last request has been handled."""
 
     # Called by the transport
 
@@ -200,6 +203,8 @@ class RequestStream(asyncio.BufferedProtocol):
     async def close(self) -> None:
         """Return when the peer has received all responses, or has disconnected."""
         self.transport.close()
+        if self.on_close is not None:
+            self.on_close()
         while not self._is_lost:
             await self._change()
 
@@ -233,6 +238,10 @@ class RequestStream(asyncio.BufferedProtocol):
         finally:
             self._reserved_bytes = 0
 
+    def keep_open(self, seconds: float) -> None:
+        """Do not count the peer as idle for this long."""
+        self._kept_until = self._loop.time() + seconds
+
     def log_in(self, user: str) -> None:
         """Record that the peer has proved its name."""
         self.user, self.is_trusted = user, True
@@ -260,7 +269,9 @@ class RequestStream(asyncio.BufferedProtocol):
             return False
         if not self.is_trusted:
             return self._loop.time() - self._connected_at > TRANSFER_SECONDS
-        return self.idle_seconds() > (TRANSFER_SECONDS if self.is_transferring() else self._idle_seconds)
+        if self.is_transferring():
+            return self.idle_seconds() > TRANSFER_SECONDS
+        return self.idle_seconds() > self._idle_seconds and self._loop.time() > self._kept_until
 
     def drop(self, reason: str) -> None:
         """Close the connection at once, and drop the waiting requests."""

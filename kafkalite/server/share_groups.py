@@ -5,15 +5,20 @@ first, and end first. A session remembers the client's partitions, and counts it
 and then its records are free at once. A client that is silent for `SESSION_TIMEOUT_S` is removed.
 
 All members have all partitions of their topics, as embedded members do.
+
+A client of kafkalite uses the Share API instead, and is `Attached`. Both kinds count against one limit of members.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 from kafkalite.aio.threads import Threads
-from kafkalite.errors import KafkaliteError, UnknownTopicError
+from kafkalite.backend import ShareConfig
+from kafkalite.errors import InvalidRequestError, KafkaliteError, StoreBusyError, UnknownTopicError
 from kafkalite.formats.schemas.internal_records import check_group_id
+from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.log import Guard
 from kafkalite.server.admission import Admission, MemberKey, Peer, subscription_bytes
@@ -28,6 +33,8 @@ from kafkalite.system import clock
 
 SESSION_TIMEOUT_S: Final = 45.0
 TICK_SECONDS: Final = 0.1
+PARTITION_BYTES: Final = 400
+"""The memory that an attached member needs for each of its partitions."""
 MOST_ID: Final = 36
 """Most characters of a member's id, which the client chooses: those of a UUID."""
 MOST_EPOCH: Final = 2**31 - 1
@@ -68,6 +75,14 @@ class Session:
         self.epoch = 1 if self.epoch == MOST_EPOCH else self.epoch + 1
 
 
+class Attached(NamedTuple):
+    """A member of the Share API, and the connection with which it ends."""
+
+    member: LocalShareMember
+    config: ShareConfig
+    stream: RequestStream
+
+
 class ShareGroups:
     """The members of all share groups that a server serves. For one loop."""
 
@@ -78,7 +93,42 @@ class ShareGroups:
         self._settings = settings
         self._sessions: dict[tuple[str, str], Session] = {}
         self._ticking: asyncio.Task[None] | None = None
-        self._admission = Admission(self._sessions.__contains__, self._evict, descriptors().members // 2)
+        self._admission = Admission(self._is_member, self._evict, descriptors().members // 2)
+        self.attached: dict[MemberKey, Attached] = {}
+
+    # Members of the Share API
+
+    async def attach(self, attached: Attached) -> None:
+        """Have a member join its group, for as long as its connection is open."""
+        member, config, stream = attached
+        if stream.on_close is not None:
+            raise InvalidRequestError("this connection has already joined a share group: use one for each member")
+        key, topics = (config.group_id, member.member_id), [source.topic for source in config.sources]
+        size = subscription_bytes([one.name for one in topics]) + PARTITION_BYTES * sum(
+            one.partition_count for one in topics
+        )
+        try:
+            self._admission.admit(key, stream, size)
+        except RefusalError as error:
+            raise StoreBusyError(str(error)) from error
+        self.attached[key] = attached
+        try:
+            await self._threads.call(member.join)
+        except KafkaliteError:
+            self.attached.pop(key, None)
+            raise
+        stream.on_close = partial(self.detach, key)
+
+    def detach(self, key: MemberKey) -> None:
+        """Remove a member, and have a thread release its records."""
+        if (attached := self.attached.pop(key, None)) is not None:
+            self._threads.start(attached.member.abandon)
+
+    def keep_connected(self, group_id: str, member_ids: Iterable[str]) -> None:
+        """Exempt the connections of members from the idle timeout until their current locks expire."""
+        for member_id in member_ids:
+            if (attached := self.attached.get((group_id, member_id))) is not None:
+                attached.stream.keep_open(attached.config.acquire_timeout_ms / 1000)
 
     # Heartbeats
 
@@ -207,9 +257,15 @@ class ShareGroups:
             self._ticking = asyncio.get_running_loop().create_task(self._tick())
         return session
 
+    def _is_member(self, key: MemberKey) -> bool:
+        return key in self._sessions or key in self.attached
+
     def _evict(self, key: MemberKey) -> None:
-        """Have the next tick remove a client."""
-        self._sessions[key].seen_at -= SESSION_TIMEOUT_S + 1
+        """Have a client removed soon."""
+        if key in self.attached:
+            self.attached[key].stream.end()
+        else:
+            self._sessions[key].seen_at -= SESSION_TIMEOUT_S + 1
 
     async def _tick(self) -> None:
         """Release the records of lost clients, and remove silent ones, a few times a second."""
@@ -233,3 +289,5 @@ class ShareGroups:
             self._ticking.cancel()
         for session in self._sessions.values():
             self._threads.start(session.member.end)
+        for key in list(self.attached):
+            self.detach(key)

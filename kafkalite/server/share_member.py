@@ -12,13 +12,14 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.local.share_groups.member import report_archived
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, Visit
-from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acknowledgement, Acquired, Verb
+from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
 from kafkalite.model import TopicPartition
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.partition_log import Fetched, PartitionLogs, Wanted
@@ -138,7 +139,7 @@ class ServedMember:
     def release(self, *, is_lost: bool) -> None:
         """Release all records. Those of a client that is lost count as delivered: one of them may have killed it."""
         holds, self._holds = list(self._holds), set()
-        everything = [Acknowledgement(0, MAX_OFFSET - 1, Verb.RETURN)]
+        everything = [Acknowledgement(0, MAX_OFFSET - 1, AcknowledgeType.RETURN)]
         if holds:
             self._commit(Visit(leaves=holds) if is_lost else Visit(dict.fromkeys(holds, everything)))
 
@@ -231,7 +232,7 @@ class ServedMember:
         for key, acquired in visit.taken:
             taken = found.setdefault((key.topic.topic_id, key.partition), Taken())
             if size >= max_bytes > 0:
-                said = [Acknowledgement(acquired.first, acquired.last, Verb.RETURN)]
+                said = [Acknowledgement(acquired.first, acquired.last, AcknowledgeType.RETURN)]
             else:
                 before = len(taken.batches)
                 said = self._read_run(key, acquired, taken, max_bytes - size)
@@ -251,7 +252,9 @@ class ServedMember:
         if not isinstance(fetched, Fetched):
             is_damaged = isinstance(fetched, CorruptRecordError)
             taken.error_code = code_of(fetched) if is_damaged else 0
-            return [Acknowledgement(run.first, run.last, Verb.RELEASE if is_damaged else Verb.RETURN)]
+            return [
+                Acknowledgement(run.first, run.last, AcknowledgeType.RELEASE if is_damaged else AcknowledgeType.RETURN)
+            ]
         said: list[Acknowledgement] = []
         offset, read_to = run.first, run.first - 1
         for header, batch in _committed(fetched):
@@ -260,13 +263,13 @@ class ServedMember:
                 continue
             first = max(offset, header.base_offset)
             if first > offset:
-                said.append(Acknowledgement(offset, first - 1, Verb.SKIP))
+                said.append(Acknowledgement(offset, first - 1, AcknowledgeType.SKIP))
             taken.add(header, batch, Acquired(first, read_to, run.delivery_count, run.until_ms))
             offset = read_to + 1
         if read_to >= offset:
-            said.append(Acknowledgement(offset, read_to, Verb.SKIP))
+            said.append(Acknowledgement(offset, read_to, AcknowledgeType.SKIP))
         if read_to < run.last:
-            said.append(Acknowledgement(read_to + 1, run.last, Verb.RETURN))
+            said.append(Acknowledgement(read_to + 1, run.last, AcknowledgeType.RETURN))
         return said
 
 

@@ -41,7 +41,7 @@ from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Union
 
-from kafkalite.api.share_group import ShareGroup
+from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.subscription import CHOICES, check_topics, error_settings
 from kafkalite.api.topic import Topic
 from kafkalite.api.workers.worker import (
@@ -70,15 +70,15 @@ from kafkalite.api.workers.worker import (
     named,
     wait_before,
 )
-from kafkalite.backend import Backend
+from kafkalite.backend import Backend, ShareConfig, ShareMember
 from kafkalite.config import SETTINGS
 from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, WorkerError
-from kafkalite.local.share_groups.member import ShareMember
 from kafkalite.log import log
 from kafkalite.system import clock, disk
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
+    from kafkalite.api.share_group import ShareGroup
 
 _log: Final = log().getChild("workers")
 MOST_WORKERS: Final = 256
@@ -99,7 +99,7 @@ SLOW_JOB_MS: Final = 300_000
 """A job that is still running is logged this often."""
 
 Handler = Callable[[Any], object]
-AnyGroup = Union["ConsumerGroup[Any, Any]", ShareGroup[Any, Any]]
+AnyGroup = Union["ConsumerGroup[Any, Any]", "ShareGroup[Any, Any]"]
 
 
 class WorkerStatus(NamedTuple):
@@ -166,7 +166,7 @@ def run(
     _check_handler(handler)
     _warn_of_idle_workers(group, workers)
     job = Job(
-        group._backend.opener(), group.group_id, group._subscription, settings,
+        group._backend.opener(), type(group), group.group_id, group._subscription, settings,
         (group._on_assigned, group._on_revoked, group._on_lost), handler, retries, until, begin, job_timeout,
     )  # fmt: skip
     _pickled(job)
@@ -174,7 +174,7 @@ def run(
 
 
 def run_share_group(
-    group: ShareGroup[Any, Any],
+    group: "ShareGroup[Any, Any]",
     handler: Handler,
     *,
     workers: int = 1,
@@ -188,14 +188,24 @@ def run_share_group(
     _check_numbers(workers, 0, job_timeout, until)
     group._check_open()
     _refuse_entered(group, is_entered=group._is_entered)
-    group._engine.use()
+    group._backend.use()
     _check_handler(handler)
-    connect = group._backend.opener()
-    settings = group._settings | {"acquire_timeout_ms": max(group._settings["acquire_timeout_ms"], MIN_LOCK_MS)}
+    config = group._config._replace(acquire_timeout_ms=max(group._config.acquire_timeout_ms, MIN_LOCK_MS))
     job = Job(
-        connect, group.group_id, group._sources, settings, (None, None, None), handler, 0, until, begin, job_timeout
+        group._backend.opener(),
+        type(group),
+        group.group_id,
+        config,
+        {},
+        (None, None, None),
+        handler,
+        0,
+        until,
+        begin,
+        job_timeout,
     )
     _pickled(job)
+    group._acquisitions.member.renew((), DEFAULT_TIMEOUT)  # fails if the backend cannot renew locks
     return _Pool(group, group._backend, job, workers, watch, watch_seconds).run()
 
 
@@ -343,8 +353,8 @@ class _Pool:
         self._watch_at = 0.0
         self._renew_at = 0.0
         self._renewer: ShareMember | None = None
-        if isinstance(group, ShareGroup):
-            self._renewer = ShareMember(group._engine, job.group_id, group._sources, **job.settings)
+        if isinstance(job.subscription, ShareConfig):
+            self._renewer = backend.share_member(job.subscription)
         self._context = multiprocessing.get_context("spawn")
         self._posts = [_Post(number, self._context.RawArray("q", WORDS)) for number in range(1, workers + 1)]
         self._kills: dict[int, Kills] = {}
@@ -448,12 +458,15 @@ class _Pool:
 
     def _renew(self) -> None:
         """Keep the locks or the membership of each running worker alive."""
-        setting = "session_timeout_ms" if self._renewer is None else "acquire_timeout_ms"
-        seconds = self._job.settings[setting] / 1000 / RENEWALS
+        config = self._job.subscription
+        timeout_ms = (
+            config.acquire_timeout_ms if isinstance(config, ShareConfig) else self._job.settings["session_timeout_ms"]
+        )
+        seconds = timeout_ms / 1000 / RENEWALS
         member_ids = {one.member_id for one in self._posts if one.member_id and not disk.is_stopped(one.process.pid)}
         try:
             if self._renewer is not None:
-                self._renewer.renew_for(member_ids, min(seconds, TICK_SECONDS * RENEWALS))
+                self._renewer.renew(member_ids, min(seconds, TICK_SECONDS * RENEWALS))
             else:
                 self._admin.renew_members(member_ids)
         except KafkaliteError as error:  # the next round tries again
@@ -576,7 +589,7 @@ class _Pool:
     def _count_kill(self, held: tuple[int, int]) -> str:
         """Count a worker's end for the record in hand; return words for the log."""
         log_id, offset = held
-        if isinstance(self._group, ShareGroup):
+        if self._renewer is not None:
             return f" with {named((*self._names[log_id], offset))} in hand"
         before = self._kills.get(log_id, Kills()).by(offset)
         kills = before.workers + 1
@@ -618,6 +631,8 @@ class _Pool:
 
     def _remove_dead(self, posts: list[_Post]) -> None:
         """Remove dead workers from the group now. If that fails, the group removes them later."""
+        if self._renewer is not None:  # a share group notices that itself
+            return
         with suppress(KafkaliteError):
             self._admin.remove_dead_members(self._job.group_id, [one.member_id for one in posts if one.member_id])
 

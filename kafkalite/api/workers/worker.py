@@ -34,19 +34,18 @@ from contextlib import closing, suppress
 from itertools import count
 from multiprocessing.connection import Connection
 from queue import Empty, SimpleQueue
-from typing import Any, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from kafkalite.api.consumer_group import ConsumerGroup
 from kafkalite.api.handle import Handle
-from kafkalite.api.share_group import ShareGroup
-from kafkalite.backend import Backend, Subscription
+from kafkalite.backend import AcknowledgeType, Backend, ShareConfig, Subscription
 from kafkalite.errors import DeserializationError, FencedMemberError, InvalidRecordStateError, RecordTooLargeError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.local.share_groups.member import ShareSource
-from kafkalite.local.share_groups.records import ShareRecord
-from kafkalite.local.share_groups.state_machine import Verb
-from kafkalite.model import Record
+from kafkalite.model import Record, ShareRecord
 from kafkalite.system import clock
+
+if TYPE_CHECKING:
+    from kafkalite.api.consumer_group import ConsumerGroup
+    from kafkalite.api.share_group import ShareGroup
 
 HOLDS, LOG, OFFSET, HANDLED, RETRIED, LETTERS, BEGAN, ATTEMPT = range(8)
 WORDS: Final = 8
@@ -70,8 +69,9 @@ class Job(NamedTuple):
     """
 
     connect: Callable[[], Backend]
+    make_group: Callable[..., Any]
     group_id: str
-    subscription: Subscription | list[ShareSource]
+    subscription: Subscription | ShareConfig
     settings: dict[str, Any]
     callbacks: tuple[Any, Any, Any]
     handler: Callable[[Record[Any, Any]], object]
@@ -225,8 +225,6 @@ class Worker:
             if self.stop.is_set:
                 group.stop()
             self.send(Ready())
-            if isinstance(group, ShareGroup):
-                self.send(Joined(group._member.member_id))
             self._handle_all(group.records(until=self.job.until))
         if isinstance(self._work, ShareWork):
             self._work.count_letters()
@@ -292,7 +290,7 @@ class ConsumerWork:
         self._job = job = worker.job
         settings = job.settings | {"on_error": "raise", "max_poll_interval_ms": NO_POLL_LIMIT_MS}  # the pool decides
         assert isinstance(job.subscription, Subscription)
-        self.group: ConsumerGroup[Any, Any] = ConsumerGroup(
+        self.group: ConsumerGroup[Any, Any] = job.make_group(
             worker, job.group_id, job.subscription, settings, job.callbacks, is_worker=True
         )
         self._member_id = ""
@@ -394,17 +392,14 @@ class ShareWork:
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
-        job = worker.job
-        assert isinstance(job.subscription, list)
-        self.group: ShareGroup[Any, Any] = ShareGroup(
-            worker._handle.backend.engine("share_group()"), job.group_id, job.subscription, **job.settings
-        )
-        self.group._member.is_worker = True
-        self._most: int = job.settings["max_delivery_count"]
-        self._has_dead_letter = job.settings["dead_letter"] is not None
-        self._topics = {source.topic.name: source.topic for source in self.group._sources}
-        self._known: set[int] = set()
-        """Log ids that the supervisor knows."""
+        config = worker.job.subscription
+        assert isinstance(config, ShareConfig)
+        self.group: ShareGroup[Any, Any] = worker.job.make_group(worker, config, is_worker=True)
+        self._most = config.max_delivery_count
+        self._has_dead_letter = config.dead_letter is not None
+        self._member_id = ""
+        self._log_ids: dict[tuple[str, int], int] = {}
+        """The ids under which the supervisor knows partitions."""
         self._letters_before: int = worker.words[LETTERS]
 
     def handle(self, record: ShareRecord[Any, Any]) -> bool:
@@ -436,9 +431,12 @@ class ShareWork:
     def _begin(self, record: ShareRecord[Any, Any]) -> None:
         """Note the record in hand."""
         self.count_letters()
-        log_id = self._topics[record.topic].log_id(record.partition)
-        if log_id not in self._known:
-            self._known.add(log_id)
+        if (member_id := self.group._acquisitions.member.member_id) != self._member_id:
+            self._member_id = member_id
+            self._worker.send(Joined(member_id))
+        log_id = self._log_ids.get(record[:2])
+        if log_id is None:
+            log_id = self._log_ids[record[:2]] = hash64(repr(record[:2]).encode()) >> 1  # the same in every worker
             self._worker.send(Reads(record.topic, record.partition, log_id))
         self._worker.words[LOG] = log_id
         self._worker.words[OFFSET] = record.offset
@@ -447,7 +445,7 @@ class ShareWork:
         """Have the group give the record up; always returns True, to continue."""
         worker = self._worker
         try:
-            self.group._use().acknowledge(record, Verb.REJECT, message=why)
+            self.group._use().acknowledge(record, AcknowledgeType.REJECT, message=why.encode(errors="replace").decode())
         except InvalidRecordStateError as error:
             worker.log(logging.WARNING, str(error))
             return True

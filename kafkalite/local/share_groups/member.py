@@ -1,515 +1,245 @@
-"""A member of a share group: which records it has acquired and handed out, and how it acknowledges them.
+"""The `ShareMember` of an engine. A server runs the same class for each member that connects through kafka://.
 
-    acquired, `_ready`  --take-->  in hand, `hand`  --accept, release, reject-->  noted, `_noted`  --visit-->  written
-
-`share_group` has the public class. The next acquisition commits the noted acknowledgements; without one, the background
-thread does so within 100 ms. A member acquires as many records as it processes in about `BATCH_SECONDS`, so slow work
-is shared evenly and fast work costs little. Acquired records that were never handed out return to the group, and that
-delivery is not counted.
-
-`_visiting` lets one thread at a time step the store: a user's thread or the background thread. `_lock` guards the lists
-above, briefly. `_visiting` is taken before `_lock`.
+An exchange is one commit that writes acknowledgements and acquires records. More commits follow only for acquired
+offsets that cannot be delivered, and for dead letters.
 """
 
-import threading
-import weakref
-from collections import deque
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, Final
 
-from kafkalite.errors import ClosedError, CorruptRecordError, InvalidRecordStateError
-from kafkalite.formats.serde import BatchSerde, resolve, resolve_key
-from kafkalite.local.share_groups.records import Item, SharePartitionReader
-from kafkalite.local.share_groups.state import Letters, SharePartitionKey, ShareState, Survey, Visit
-from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acknowledgement, Span, Verb
+from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareConfig, ShareEnds
+from kafkalite.errors import CorruptRecordError
+from kafkalite.formats.serde import resolve, resolve_key
+from kafkalite.local.share_groups.membership import Client
+from kafkalite.local.share_groups.records import SharePartitionReader
+from kafkalite.local.share_groups.state import SharePartitionKey, ShareState, Visit
+from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Span
 from kafkalite.log import log
-from kafkalite.model import Record
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.model import TopicPartition
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import SHARE_LOG
 from kafkalite.storage.snapshot import WritableSnapshot
-from kafkalite.system import background, clock, lifecycle
+from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
-from kafkalite.system.member_file import new_name
+from kafkalite.system.member_file import MemberFile, new_name
 from kafkalite.system.wakeup import Wait
 
-MAX_ACQUIRED: Final = 4096
-MAX_ACQUIRED_BYTES: Final = 4 << 20
-BATCH_SECONDS: Final = 0.1
-PREFETCH_SECONDS: Final = 0.5
-"""How long a pool's worker keeps records that it has not started. After that, other workers may take them."""
-WRITE_SECONDS: Final = 0.1
-RETRY_SECONDS: Final = 1.0
-LETTERS_AT_ONCE: Final = 500
+MAX_LETTERS_PER_COMMIT: Final = 500
 UNDECIDED_MS: Final = 200
-"""How long a member takes no records behind one that belongs to an open transaction."""
+"""How long a member acquires nothing at or after a record of an open transaction before it tries again."""
 
 
-Ends = Mapping[SharePartitionKey, int] | None
+class LocalShareMember:
+    """A `ShareMember` whose locks are valid as long as its member file exists."""
 
-
-class ShareSource(NamedTuple):
-    """A topic of a share group: its state, and the serdes of its handle."""
-
-    topic: TopicState
-    key: BatchSerde[Any]
-    value: BatchSerde[Any]
-
-
-class Hand:
-    """The records that one iterator, or the last `poll`, handed out and nobody has acknowledged yet."""
-
-    __slots__ = ("held", "is_poll")
-
-    def __init__(self, *, is_poll: bool = False) -> None:
-        self.held: dict[tuple[str, int, int], Item] = {}
-        self.is_poll = is_poll
-
-
-class ShareMember:
-    """One member, from entering to leaving. `stop` and the acknowledging methods may be called from any thread."""
-
-    def __init__(
-        self,
-        engine: Engine,
-        group_id: str,
-        sources: Sequence[ShareSource],
-        *,
-        max_delivery_count: int,
-        acquire_timeout_ms: int,
-        dead_letter: TopicState | None,
-    ) -> None:
-        self.engine = engine
-        self.group_id = group_id
-        self.forks = lifecycle.forks
-        self.archived_count = 0
-        self.is_stopped = self.is_closed = False
-        self.is_worker = False
-        """Whether this is a pool's worker, whose locks the supervisor renews."""
-        self.hand = Hand()
-        self.pace = Pace()
-        self.wait: Wait = engine.wakeup.wait
-        self._sources = list(sources)
-        self._known = [0] * len(self._sources)
-        self._dead_letter = (
-            None if dead_letter is None
-            else TopicEncoder(dead_letter, resolve_key(None), resolve(None), engine.current)
-        )  # fmt: skip
+    def __init__(self, engine: Engine, config: ShareConfig, client_id: str = "") -> None:
+        self._engine = engine
+        self._config = config
+        self._file_name = new_name()
+        self._file: MemberFile | None = None
+        self.member_id = f"share-{self._file_name}"
         self._state = ShareState(
-            engine, group_id,
-            max_delivery_count=max_delivery_count, acquire_timeout_ms=acquire_timeout_ms,
-            has_dead_letter=dead_letter is not None,
+            engine, config.group_id,
+            max_delivery_count=config.max_delivery_count, acquire_timeout_ms=config.acquire_timeout_ms,
+            has_dead_letter=config.dead_letter is not None, client=Client(client_id),
         )  # fmt: skip
+        self._partition_counts = [0] * len(config.sources)
+        self._keys: dict[TopicPartition, SharePartitionKey] = {}
         self._readers: dict[SharePartitionKey, SharePartitionReader] = {}
         self._undecided: dict[SharePartitionKey, tuple[int, int]] = {}
-        """Where a record of an open transaction is the first that cannot be read yet, and when to look again (ms since
-        boot).
-        """
+        """The first offset of an open transaction, and when to try it again (ms since boot)."""
         self._touched: set[SharePartitionKey] = set()
+        """The partitions in which the member may hold locks."""
         self._turn = 0
-        self._visiting = threading.RLock()
-        self._lock = threading.RLock()
-        lifecycle.register_lock(self._visiting)
-        lifecycle.register_lock(self._lock)
-        self._ready: deque[Item] = deque()
-        self._noted: dict[SharePartitionKey, list[Acknowledgement]] = {}
-        self._messages: dict[SharePartitionKey, dict[int, str]] = {}
-        """Why records are rejected, by offset, for their dead letters."""
-        self._refused: list[str] = []
-        self._is_due = False
 
-    @property
-    def is_here(self) -> bool:
-        """Whether this is the process that entered the group, with the store still open."""
-        return self.forks == lifecycle.forks and self.engine.is_open
+    def join(self) -> None:
+        self._engine.use()  # a forked child reopens the store, with member files of its own
+        topics = [source.topic.name for source in self._config.sources]
+        file = self._engine.member_files.create(self._file_name)
+        try:
+            self._engine.decide(lambda snapshot: self._state.enter(snapshot, self.member_id, topics))
+        except BaseException:
+            self._engine.member_files.end(file)
+            raise
+        self._file = file
 
-    @property
-    def member_id(self) -> str:
-        """The name under which this member holds locks, once it has entered."""
-        return self._state.owner
+    def abandon(self) -> None:
+        """Leave the group for a client that has disconnected, unless it has left. Its deliveries count."""
+        if self._file is not None:
+            self.exchange(Exchange({}, is_last=True))
 
-    def renew_for(self, member_ids: Container[str], timeout: float) -> None:
-        """Renew the locks of other members of this group. This member need not have entered."""
-        keys = self.keys()
+    def check_delay(self) -> None:
+        """A store supports delays."""
 
-        def decide(transaction: WritableSnapshot) -> Sequence[Append]:
-            self._state.renew(transaction, keys, member_ids)
+    def renew(self, member_ids: Collection[str], timeout: float) -> None:
+        keys = self._all_keys()
+
+        def decide(snapshot: WritableSnapshot) -> Sequence[Append]:
+            self._state.renew(snapshot, keys, member_ids)
             return ()
 
-        self.engine.decide(decide, timeout, waits=False)
+        self._engine.decide(decide, timeout, waits=False)
 
-    def enter(self) -> None:
-        """Join the group, and make it a share group. Raises `ConfigError` when it is a consumer group with members."""
-        self.engine.use()  # in a forked child this opens the store again, with member files of its own
-        topics = [source.topic.name for source in self._sources]
-        self._file = self.engine.member_files.create(new_name())
-        try:
-            self.engine.decide(lambda transaction: self._state.enter(transaction, f"share-{self._file.name}", topics))
-        except BaseException:
-            self.engine.member_files.end(self._file)
-            raise
+    # Partitions
 
-    def leave(self) -> None:
-        """Write the acknowledgements, release the records in hand, and return those never handed out."""
-        self.is_closed = True
-        self.poke()  # wakes a thread that waits
-        with self._lock:
-            for item in self.hand.held.values():
-                self._note(item, Verb.RELEASE)
-            self.hand.held.clear()
-            self._give_back()
-        try:
-            self._visit(leaves=list(self._touched), is_last=True)
-        finally:  # if that failed, the records in hand are free as if this process had ended
-            self.engine.member_files.end(self._file)
+    def end_offsets(self) -> dict[TopicPartition, int]:
+        return {_partition(key): end for key, end in self._state.ends(self._all_keys()).items()}
 
-    def stop(self) -> None:
-        """End the running loop. Takes no lock, so a signal handler may call it."""
-        self.is_stopped = True
-        self.poke()
+    def lag(self) -> dict[TopicPartition, int]:
+        return {_partition(key): one.unfinished for key, one in self._state.progress(self._all_keys()).items()}
 
-    def poke(self) -> None:
-        """Wake everybody who waits for records of these topics, this member included."""
-        self.engine.wakeup.poke([key.log_id for key in list(self._readers)])
+    def describe(self) -> list[dict[str, Any]]:
+        return self._state.describe(self._all_keys())
 
-    # In hand
+    def _all_keys(self) -> list[SharePartitionKey]:
+        """Return all partitions of the topics, including new ones."""
+        for index, source in enumerate(self._config.sources):
+            topic = self._engine.current(source.topic)
+            count = topic.partition_count
+            for number in range(self._partition_counts[index], count):
+                new = SharePartitionKey(self._config.group_id, topic, number)
+                key = self._keys.setdefault(_partition(new), new)  # another thread may be here too
+                self._readers.setdefault(key, SharePartitionReader(self._engine, key, source))
+            self._partition_counts[index] = count
+        return list(self._readers)
 
-    def new_hand(self, hand: Hand) -> None:
-        """Begin an iterator or a poll: the records that the former one left in hand are handed out again, first.
+    def _has_new_partitions(self) -> bool:
+        counts = zip(self._config.sources, self._partition_counts, strict=True)
+        return any(source.topic.partition_count > count for source, count in counts)
 
-        A record that could not be decoded is rejected instead, or else the new loop would raise it again.
-        """
-        with self._lock:
-            for item in reversed(self.hand.held.values()):
-                if item.error is None:
-                    self._ready.appendleft(item._replace(was_handed_out=True))
-                else:
-                    self._note(item, Verb.REJECT)
-            self.hand.held.clear()
-            self.hand = hand
-        if self._noted:
-            self._write_later()
-
-    def confirm(self, *, is_poll: bool) -> None:
-        """Accept what was handed out, as more is asked for; reject records that could not be decoded."""
-        hand = self.hand
-        if hand.held and hand.is_poll is is_poll:
-            with self._lock:
-                for item in hand.held.values():
-                    self._note(item, Verb.ACCEPT if item.error is None else Verb.REJECT)
-                hand.held.clear()
-            self._write_later()
-
-    def take(self) -> Item | None:
-        """Take the next record that is ready in hand. Skips those whose locks have ended: other members may have
-        them.
-        """
+    def _readable(self, ends: ShareEnds) -> dict[SharePartitionKey, int] | None:
+        """Return these ends, lowered to the open transactions that the member has met recently."""
         now_ms = clock.boot_ms()
-        with self._lock:
-            while self._ready:
-                item = self._ready.popleft()
-                if item.until_ms > now_ms:
-                    record = item.record
-                    self.hand.held[record.topic, record.partition, record.offset] = item
-                    return item
-                if self.is_worker:  # its lock was probably renewed
-                    self._note(item, Verb.RETURN)
-        return None
+        first = {key: offset for key, (offset, until_ms) in list(self._undecided.items()) if until_ms > now_ms}
+        if ends is None and not first:
+            return None
+        return {
+            key: min(MAX_OFFSET if ends is None else ends.get(partition, 0), first.get(key, MAX_OFFSET))
+            for partition, key in list(self._keys.items())
+        }
 
-    def put_back(self, item: Item) -> None:
-        """Take a record out of the hand again; it is the next one that is ready."""
-        record = item.record
-        with self._lock:
-            del self.hand.held[record.topic, record.partition, record.offset]
-            self._ready.appendleft(item)
+    # Waiting
 
-    def withdraw(self) -> None:
-        """Return all records to the group, those in hand too: they were taken for a task that never got them."""
-        with self._lock:
-            self._ready.extendleft(reversed(self.hand.held.values()))
-            self.hand.held.clear()
-            self._give_back()
-        self._visit()
-
-    def give_back(self) -> None:
-        """Return the records that are ready to the group, and write the acknowledgements."""
-        with self._lock:
-            self._give_back()
-        self._visit()
-
-    def _give_back(self) -> None:
-        """Under `_lock`."""
-        for item in self._ready:
-            self._note(item, Verb.RELEASE if item.was_handed_out else Verb.RETURN)
-        self._ready.clear()
-
-    # Acknowledging
-
-    def acknowledge(self, record: Record[Any, Any], verb: Verb, delay: float = 0.0, message: str | None = None) -> None:
-        """Acknowledge a record; raises `InvalidRecordStateError` unless it is in hand, and still locked.
-
-        `message` goes into its dead letter.
-        """
-        with self._lock:
-            item = self.hand.held.pop((record.topic, record.partition, record.offset), None)
-            if item is None or (item.until_ms <= clock.boot_ms() and not self.is_worker):
-                why = "is not in hand" if item is None else "was in hand for so long that its lock has ended"
-                raise InvalidRecordStateError(
-                    f"offset {record.offset} of topic {record.topic!r}, partition {record.partition}, {why}: it is "
-                    "finished already, or delivered again; allow more time with acquire_timeout_ms="
-                )
-            self._note(item, verb, -int(-delay * 1000 // 1))
-            if message is not None and self._dead_letter is not None:
-                self._messages.setdefault(item.key.share_partition, {})[record.offset] = message
-        self._write_later()
-
-    def commit(self) -> None:
-        """Write the acknowledgements now; raises `InvalidRecordStateError` for those that came too late since the last
-        call.
-        """
-        self._visit()
-        with self._lock:
-            refused, self._refused = self._refused, []
-        if refused:
-            raise InvalidRecordStateError(
-                f"the share group {self.group_id!r} refused late acknowledgements ({'; '.join(refused)}): the "
-                "records are delivered again; allow more time with acquire_timeout_ms="
-            )
-
-    def _note(self, item: Item, verb: Verb, delay_ms: int = 0) -> None:
-        """Note an acknowledgement, to be written with the next visit. Under `_lock`."""
-        offset = item.record.offset
-        _add(self._noted.setdefault(item.key.share_partition, []), Acknowledgement(offset, offset, verb, delay_ms))
-
-    def _write_later(self) -> None:
-        """Have the background thread write the acknowledgements, unless a visit does so first."""
-        if not self._is_due:
-            self._is_due = True
-            background.after(WRITE_SECONDS, self._task(self._write_now))
-
-    @staticmethod
-    def _task(method: Callable[..., None], *arguments: object) -> Callable[[], None]:
-        """A background task that does not keep this member alive."""
-        reference = weakref.WeakMethod(method)
-
-        def task() -> None:
-            alive = reference()
-            if alive is not None:
-                alive(*arguments)
-
-        return task
-
-    def _end_prefetch(self, until_ms: int) -> None:
-        """Return the records of an acquisition that are still waiting, so that a slow job does not hold them up."""
-        with self._lock:
-            if not self._ready or self._ready[0].until_ms > until_ms:
-                return
-            self._give_back()
-        self._write_later()
-
-    def _write_now(self) -> None:
-        self._is_due = False
-        if self.is_closed or not self.is_here or not self._noted:
-            return
-        try:
-            self._visit()
-        except ClosedError:
-            return
-        except Exception as error:  # noqa: BLE001  (they stay noted; `commit` and `close` raise the error)
-            log().warning("share group %r cannot acknowledge yet: %s", self.group_id, str(error))
-            self._is_due = True
-            background.after(RETRY_SECONDS, self._task(self._write_now))
-
-    # Acquiring
-
-    def keys(self) -> list[SharePartitionKey]:
-        """All partitions of the topics, including new ones. Each call begins with another partition."""
-        for number, source in enumerate(self._sources):
-            topic = self.engine.current(source.topic)
-            for partition in range(self._known[number], topic.partition_count):
-                key = SharePartitionKey(self.group_id, topic, partition)
-                self._readers[key] = SharePartitionReader(self.engine, key, source.key, source.value)
-            self._known[number] = topic.partition_count
-        keys = list(self._readers)
-        self._turn = (self._turn + 1) % len(keys)
-        return keys[self._turn :] + keys[: self._turn]
-
-    def _has_grown(self) -> bool:
-        """Whether the topics have, as of the last look, partitions that are not yet among `keys`."""
-        return any(
-            source.topic.partition_count > known for source, known in zip(self._sources, self._known, strict=True)
-        )
-
-    def ends(self) -> Ends:
-        """The visible end of every partition."""
-        return self._state.ends(self.keys())
-
-    def unfinished(self) -> dict[SharePartitionKey, int]:
-        """How many records of each partition are not finished."""
-        return {key: one.unfinished for key, one in self._state.progress(self.keys()).items()}
-
-    def describe(self) -> list[dict[str, object]]:
-        """The state of the partitions, as plain data."""
-        return self._state.describe(self.keys())
-
-    def fetch(self, want: int, ends: Ends, deadline: Deadline) -> bool:
-        """Acquire and read records, or wait until there may be some. False if there is nothing more to wait for."""
-        keys, readable = self.keys(), self._readable(ends)
-        survey = self._state.survey(keys, readable)
-        if survey.candidates or self._noted:
-            visit = self._visit(survey.candidates, want, readable)
-            if visit.taken:
-                return True
-            survey = self._state.survey(keys, readable)
+    def wait(self, ends: ShareEnds, deadline: Deadline, is_stopping: Callable[[], bool], sleep: Wait | None) -> bool:
+        """Sleep until a record is appended or released, a lock or delay expires, or a lock's owner may have exited."""
+        keys = self._all_keys()
+        survey = self._state.survey(keys, self._readable(ends))
         if survey.candidates:
             return True
         if (ends is not None and not survey.unfinished) or deadline.passed():
             return False
-        self._wait(survey, ends, deadline)
-        return True
-
-    def _readable(self, ends: Ends) -> Ends:
-        """These ends, but none behind a record of an open transaction, as of the last look."""
-        now_ms = clock.boot_ms()
-        first = {key: offset for key, (offset, until_ms) in self._undecided.items() if until_ms > now_ms}
-        if not first:
-            return ends
-        known = dict.fromkeys(self._readers, MAX_OFFSET) if ends is None else ends
-        return {key: min(end, first.get(key, MAX_OFFSET)) for key, end in known.items()}
-
-    def next_count(self) -> int:
-        """How many records to acquire next, by the member's pace and the size of records."""
-        size = max((reader.average_size for reader in self._readers.values()), default=0)
-        return max(1, min(self.pace.next(), MAX_ACQUIRED_BYTES // max(1, size)))
-
-    def _wait(self, survey: Survey, ends: Ends, deadline: Deadline) -> None:
-        """Sleep until a record is published or released, a lock or its owner's process ends, or the deadline passes."""
-        keys = list(self._readers)
         log_ids = [key.log_id for key in keys]
         if ends is not None:
-            log_ids.append(SHARE_LOG)  # only a wait for the end depends on what others finish
+            log_ids.append(SHARE_LOG)  # only a wait for the end depends on what other members finish
         seconds = deadline.timeout()
         if survey.look_again is not None:
-            soon = max(0, survey.look_again - clock.boot_ms() + 1) / 1000
-            seconds = soon if seconds is None else min(seconds, soon)
+            seconds = min(deadline.left(), max(0, survey.look_again - clock.boot_ms() + 1) / 1000)
 
-        def ready() -> bool:
-            if self.is_stopped or self.is_closed:
+        def is_ready() -> bool:
+            if is_stopping():
                 return True
             now = self._state.survey(keys, self._readable(ends))
-            return bool(now.candidates) or (ends is not None and not now.unfinished) or self._has_grown()
+            return bool(now.candidates) or (ends is not None and not now.unfinished) or self._has_new_partitions()
 
-        self.wait(log_ids, ready, Deadline(seconds))
+        (sleep or self._engine.wakeup.wait)(log_ids, is_ready, Deadline(seconds))
+        return True
 
-    # Visiting the store
+    def wake(self) -> None:
+        self._engine.wakeup.poke([key.log_id for key in list(self._readers)])
 
-    def _visit(
-        self,
-        candidates: Sequence[SharePartitionKey] = (),
-        max_records: int = 0,
-        ends: Ends = None,
-        *,
-        leaves: Sequence[SharePartitionKey] = (),
-        is_last: bool = False,
-    ) -> Visit:
-        """Write acknowledgements, acquire and read records, and send archived ones to the dead letter topic."""
-        with self._visiting:
-            if self.is_closed and not is_last:
-                raise ClosedError(f"the share group {self.group_id!r} was closed meanwhile: enter it again")
-            with self._lock:
-                noted, self._noted = self._noted, {}
-                messages, self._messages = self._messages, {}
-            visit = Visit(noted, candidates, max_records, ends, leaves, is_last)
-            self._touched.update(candidates)
-            if is_last or visit.partitions():
-                self._commit(visit)
+    # Exchanging
+
+    def exchange(self, exchange: Exchange, max_bytes: int | None = None) -> None:
+        """A server passes `max_bytes`, which limits the acquired records and the batches that the member caches."""
+        visit = Visit(max_records=exchange.max_records, is_last=exchange.is_last)
+        try:
+            self._plan(exchange, visit)
+            if visit.is_last or visit.partitions():
+                self._commit(visit, exchange)
+            exchange.is_settled = True
             if visit.taken:
-                self._read(visit)
+                self._read(visit, exchange, max_bytes)
             if visit.archiving:
-                self._bury(visit.archiving, messages)
-        return visit
+                self._send_dead_letters(visit.archiving, exchange)
+        finally:
+            if exchange.is_last and self._file is not None:  # this frees the records even if the commit failed
+                file, self._file = self._file, None
+                self._engine.member_files.end(file)
 
-    def _commit(self, visit: Visit) -> None:
+    def _plan(self, exchange: Exchange, visit: Visit) -> None:
+        """Choose the partitions of a visit. Each acquisition starts at another one."""
+        known = self._keys
+        visit.acknowledgements = {known[one]: some for one, some in exchange.acknowledgements.items() if one in known}
+        if exchange.max_records:
+            keys = self._all_keys()
+            self._turn = (self._turn + 1) % len(keys)
+            visit.ends = self._readable(exchange.ends)
+            visit.candidates = self._state.survey(keys[self._turn :] + keys[: self._turn], visit.ends).candidates
+            self._touched.update(visit.candidates)
+        if exchange.is_last:
+            visit.leaves = list(self._touched)
+
+    def _commit(self, visit: Visit, exchange: Exchange, *, waits: bool = True) -> None:
+        """Commit a visit, add its results to the exchange, and wake other members for released records."""
         operation = Operation(decide=self._state.decide(visit))
         try:
-            self.engine.commit(operation)
+            self._engine.commit(operation, waits=waits)
         finally:
             if operation.is_done and operation.error is None:
-                self._settle(visit)
-            else:
-                self._note_again(dict(visit.acknowledgements))
+                exchange.is_settled = True
+                exchange.refused += [
+                    (_partition(key), Acknowledgement(one.first, one.last, one.type)) for key, one in visit.refused
+                ]
+                exchange.archived_count += report_archived(self._config.group_id, visit)
+                if visit.freed:
+                    self._engine.wakeup.poke([key.log_id for key in visit.freed])
 
-    def _note_again(self, noted: dict[SharePartitionKey, Sequence[Acknowledgement]]) -> None:
-        """Note acknowledgements again whose commit failed."""
-        with self._lock:
-            for key, earlier in noted.items():
-                self._noted[key] = [*earlier, *self._noted.get(key, ())]
-
-    def _settle(self, visit: Visit) -> None:
-        """Report what a committed visit refused and archived, and wake members for released records."""
-        for key, refused in visit.refused:
-            if refused.verb not in (Verb.RETURN, Verb.SKIP):
-                what = f"{refused.verb} offsets {refused.first} to {refused.last} of {_name(key)}"
-                log().warning("share group %r: too late to %s", self.group_id, what)
-                with self._lock:
-                    self._refused.append(what)
-        self.archived_count += report_archived(self.group_id, visit)
-        if visit.freed:
-            self.engine.wakeup.poke([key.log_id for key in visit.freed])
-
-    def _read(self, visit: Visit) -> None:
-        """Read the acquired records. Raises the first damage, and releases the records behind it."""
+    def _read(self, visit: Visit, exchange: Exchange, max_bytes: int | None) -> None:
+        """Read the acquired records, and acknowledge the offsets that are not delivered. Raises the first damage."""
         failure: CorruptRecordError | None = None
-        items: list[Item] = []
-        noted: list[tuple[SharePartitionKey, Acknowledgement]] = []
+        undelivered: dict[SharePartitionKey, list[Acknowledgement]] = {}
         for key, one in visit.taken:
-            run = self._readers[key].read(one.first, one.last, one.delivery_count, one.until_ms)
-            items += run.items
-            noted += [(key, Acknowledgement(first, last, Verb.SKIP)) for first, last in run.gaps]
-            if run.unread_from is not None:
-                failure = failure or run.error
-                verb = Verb.RELEASE if run.error is not None else Verb.RETURN
-                noted.append((key, Acknowledgement(run.unread_from, one.last, verb)))
-                if run.error is None:
-                    self._undecided[key] = run.unread_from, clock.boot_ms() + UNDECIDED_MS
-        self.pace.begin(len(items))
-        with self._lock:
-            self._ready.extend(items)
-            for key, acknowledgement in noted:
-                _add(self._noted.setdefault(key, []), acknowledgement)
-        if self.is_worker and len(items) > 1:
-            background.after(PREFETCH_SECONDS, self._task(self._end_prefetch, items[-1].until_ms))
+            if max_bytes is not None and max_bytes <= 0 and exchange.acquired:
+                undelivered.setdefault(key, []).append(Acknowledgement(one.first, one.last, AcknowledgeType.RETURN))
+                continue
+            result = self._readers[key].read(one, max_bytes)
+            exchange.acquired += result.batches
+            max_bytes = None if max_bytes is None else max_bytes - result.size
+            found = [Acknowledgement(first, last, AcknowledgeType.SKIP) for first, last in result.gaps]
+            if result.unread_from is not None:
+                failure = failure or result.error
+                kind = AcknowledgeType.RETURN if result.error is None else AcknowledgeType.RELEASE
+                found.append(Acknowledgement(result.unread_from, one.last, kind))
+                if result.is_undecided:
+                    self._undecided[key] = result.unread_from, clock.boot_ms() + UNDECIDED_MS
+            if found:
+                undelivered.setdefault(key, []).extend(found)
+        if max_bytes is not None:
+            for key in self._touched.difference(visit.candidates):
+                self._readers[key].clear()
+        if undelivered:
+            self._commit(Visit(undelivered), exchange, waits=False)
         if failure is not None:
             raise failure
 
-    # Dead letters
-
-    def _bury(
-        self,
-        archiving: Mapping[SharePartitionKey, Iterable[Span]],
-        messages: Mapping[SharePartitionKey, Mapping[int, str]],
-    ) -> None:
-        """Send archived records to the dead letter topic; each record and its new state are one commit."""
-        target = self._dead_letter
-        assert target is not None, "only a group with a dead letter topic has records to send there"
-        self.engine.current(target.state)
+    def _send_dead_letters(self, archiving: Mapping[SharePartitionKey, Iterable[Span]], exchange: Exchange) -> None:
+        """Copy archived records to the dead letter topic. A copy and its record's new state are one commit."""
+        group_id, topic = self._config.group_id, self._config.dead_letter
+        assert topic is not None, "only a group with a dead letter topic has records to send there"
+        target = TopicEncoder(self._engine.current(topic), resolve_key(None), resolve(None), self._engine.current)
         for key, spans in archiving.items():
-            source = next(source for source in self._sources if source.topic is key.topic)
-            reader = SharePartitionReader(self.engine, key, source.key, source.value)
+            reader = SharePartitionReader(self._engine, key, self._readers[key].source)
+            acknowledged = exchange.acknowledgements.get(_partition(key), ())
+            messages = {one.first: one.message for one in acknowledged if one.message is not None}
             for span in spans:
-                last = min(span.last, span.first + LETTERS_AT_ONCE - 1)
-                why = messages.get(key, {})
-                letters = reader.letters(span.first, last, span.delivery_count, target, self.group_id, why)
-                self._commit(Visit(letters={key: letters}))
-                self._report_unsent(key, letters)
-
-    def _report_unsent(self, key: SharePartitionKey, letters: Letters) -> None:
-        for first, last, appends in letters:
-            if not appends:
-                what = f"offsets {first} to {last} of {_name(key)}"
-                log().error("share group %r: %s have no dead letter: unreadable, or too large", self.group_id, what)
+                last = min(span.last, span.first + MAX_LETTERS_PER_COMMIT - 1)
+                letters = reader.letters(span.first, last, span.delivery_count, target, group_id, messages)
+                self._commit(Visit(letters={key: letters}), exchange)
+                for unsent in (one for one in letters if not one[2]):
+                    what = f"offsets {unsent[0]} to {unsent[1]} of {_name(key)}"
+                    log().error("share group %r: %s have no dead letter: unreadable, or too large", group_id, what)
 
 
 def report_archived(group_id: str, visit: Visit) -> int:
@@ -523,39 +253,8 @@ def report_archived(group_id: str, visit: Visit) -> int:
     return total
 
 
-class Pace:
-    """How many records to acquire at a time: as many as the member processes in `BATCH_SECONDS`, found by doubling."""
-
-    __slots__ = ("_began", "_count", "_want")
-
-    def __init__(self) -> None:
-        self._want = 1
-        self._count = 0
-        self._began = 0.0
-
-    def begin(self, count: int) -> None:
-        """Start the time for records that were just acquired."""
-        self._count = count
-        self._began = clock.monotonic()
-
-    def next(self) -> int:
-        """How many to acquire next, now that those are processed."""
-        if self._count:
-            seconds = clock.monotonic() - self._began
-            if seconds > 2 * BATCH_SECONDS:
-                self._want = max(1, int(self._count * BATCH_SECONDS / seconds))
-            elif seconds < BATCH_SECONDS / 2 and self._count >= self._want:
-                self._want = min(MAX_ACQUIRED, self._want * 2)
-            self._count = 0
-        return self._want
-
-
-def _add(noted: list[Acknowledgement], one: Acknowledgement) -> None:
-    """Add an acknowledgement; join it to the one before if it continues it."""
-    if noted and noted[-1].last + 1 == one.first and noted[-1][2:] == one[2:]:
-        noted[-1] = noted[-1]._replace(last=one.last)
-    else:
-        noted.append(one)
+def _partition(key: SharePartitionKey) -> TopicPartition:
+    return TopicPartition(key.topic.name, key.partition)
 
 
 def _name(key: SharePartitionKey) -> str:

@@ -6,104 +6,94 @@ retention removed. It is reported as a gap, because the member must acknowledge 
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import repeat
-from typing import Any, NamedTuple, TypeVar
+from itertools import pairwise
+from typing import Any, Final, NamedTuple
 
+from kafkalite.backend import AcquiredBatch, Fetched, Source
 from kafkalite.errors import (
     CorruptRecordError,
-    DeserializationError,
     OffsetOutOfRangeError,
     RecordTooLargeError,
 )
+from kafkalite.formats.records.envelope import Envelope
 from kafkalite.formats.records.native import Columns
-from kafkalite.formats.serde import BatchSerde
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import FetchedBatch, LogReader
 from kafkalite.local.share_groups.state import Letters, SharePartitionKey
-from kafkalite.model import Record
+from kafkalite.local.share_groups.state_machine import Acquired
 from kafkalite.storage.commit import Append
 from kafkalite.storage.dead_letter import dead_letter
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.engine import Engine
 
-K_co = TypeVar("K_co", covariant=True)
-V_co = TypeVar("V_co", covariant=True)
-
-_new = tuple.__new__
+HEADER_BYTES: Final = 4
+"""The serialized size of a header besides its name and value."""
 
 
-class ShareRecord(Record[K_co, V_co]):
-    """A `Record` from a share group. `delivery_count` says how often it was delivered, this time included (KIP-932)."""
+class ReadResult(NamedTuple):
+    """The records at acquired offsets, the offsets without a record, and the first offset that was not read."""
 
-    delivery_count: int
-
-    def __repr__(self) -> str:
-        return f"{super().__repr__()[:-1]}, delivery_count={self.delivery_count})"
-
-
-class Item(NamedTuple):
-    """What the member hands out: a record, or the error that is raised in place of one that cannot be decoded."""
-
-    key: "SharePartitionReader"
-    record: ShareRecord[Any, Any]
-    error: DeserializationError | None
-    until_ms: int
-    was_handed_out: bool = False
-
-
-class Run(NamedTuple):
-    """The result of reading an acquired run: its records, the offsets without a record, and the first offset that was
-    not read.
-
-    With `error`, the batch at that offset is damaged; without it, the batch cannot be read yet.
-    """
-
-    items: list[Item]
+    batches: list[AcquiredBatch]
     gaps: list[tuple[int, int]]
+    size: int = 0
+    """The bytes of the records, if they were limited."""
     unread_from: int | None = None
     error: CorruptRecordError | None = None
+    """The damage at `unread_from`."""
+    is_undecided: bool = False
+    """Whether the record at `unread_from` belongs to an open transaction."""
 
 
 class SharePartitionReader:
     """Reads acquired records of one share partition, by their offsets."""
 
-    __slots__ = ("_batch", "_engine", "_key", "_reader", "_value", "average_size", "share_partition")
+    __slots__ = ("_batch", "_engine", "_reader", "share_partition", "source")
 
-    def __init__(
-        self, engine: Engine, share_partition: SharePartitionKey, key: BatchSerde[Any], value: BatchSerde[Any]
-    ) -> None:
+    def __init__(self, engine: Engine, share_partition: SharePartitionKey, source: Source) -> None:
         self._engine = engine
         self.share_partition = share_partition
-        self._key = key
-        self._value = value
+        self.source = source
         self._reader: LogReader | None = None
         self._batch: FetchedBatch | None = None
-        self.average_size = 0
-        """Bytes of a record in the batch that was read last."""
 
-    def read(self, first: int, last: int, delivery_count: int, until_ms: int) -> Run:
-        """The records with first <= offset <= last; raises `UnknownTopicError`, `ClosedError`."""
-        items: list[Item] = []
+    def read(self, acquired: Acquired, max_bytes: int | None) -> ReadResult:
+        """Read acquired records. Stop after the record that reaches `max_bytes`."""
+        batches: list[AcquiredBatch] = []
         gaps: list[tuple[int, int]] = []
-        expected = first
+        expected, last, size = acquired.first, acquired.last, 0
         try:
-            for columns in self._columns(first, last):
-                for item in self._items(columns, delivery_count, until_ms):
-                    if item.record.offset > expected:
-                        gaps.append((expected, item.record.offset - 1))
-                    expected = item.record.offset + 1
-                    items.append(item)
+            for header, columns in self._columns(expected, last):
+                fetched = Fetched(
+                    self.source, self.share_partition.partition, columns, header.leader_epoch, header.is_log_append_time
+                )
+                if max_bytes is not None:
+                    count, size = _fitting(columns, size, max_bytes)
+                    fetched = fetched.part(0, count)
+                offsets = fetched.columns.offsets
+                if offsets[-1] - expected >= len(offsets):
+                    gaps += [
+                        (one + 1, other - 1) for one, other in pairwise([expected - 1, *offsets]) if other > one + 1
+                    ]
+                expected = offsets[-1] + 1
+                record_bytes = header.batch_length // max(1, header.count)
+                batches.append(AcquiredBatch(fetched, acquired.delivery_count, acquired.until_ms, record_bytes))
+                if max_bytes is not None and size >= max_bytes and expected <= last:
+                    return ReadResult(batches, gaps, size, expected)
         except CorruptRecordError as error:
-            return Run(items, gaps, expected, error)
+            return ReadResult(batches, gaps, size, expected, error)
         if expected <= last:
             if self._batch is None:
-                return Run(items, gaps, expected)
+                return ReadResult(batches, gaps, size, expected, is_undecided=True)
             gaps.append((expected, last))
         if self._batch is not None and self._batch.envelope.last_offset <= last:
-            self._batch = None  # all of it was acquired; keeping it would cost memory, with thousands of keys
-        return Run(items, gaps)
+            self.clear()  # all of it was acquired, and there may be thousands of readers
+        return ReadResult(batches, gaps, size)
 
-    def _columns(self, first: int, last: int) -> Iterator[Columns]:
+    def clear(self) -> None:
+        """Free the cached batch."""
+        self._batch = None
+
+    def _columns(self, first: int, last: int) -> Iterator[tuple[Envelope, Columns]]:
         offset = first
         while offset <= last:
             batch = self._batch_at(offset)
@@ -113,62 +103,27 @@ class SharePartitionReader:
             if not batch.envelope.is_control:
                 columns = log_reader.between(batch.columns, first, last + 1)
                 if columns.values:
-                    yield columns
+                    yield batch.envelope, columns
 
     def _batch_at(self, offset: int) -> FetchedBatch | None:
-        """The first batch that ends at or after an offset; None at the end of the log."""
+        """Return the first batch that ends at or after an offset, or None at the end of the log."""
         batch = self._batch
         if batch is not None and batch.envelope.base_offset <= offset <= batch.envelope.last_offset:
             return batch
-        if self._reader is None or self._reader.offset != offset:
-            self._reader = LogReader(self._engine, self.share_partition.topic, self.share_partition.partition, offset)
         topic, partition = self.share_partition.topic, self.share_partition.partition
+        if self._reader is None or self._reader.offset != offset:
+            self._reader = LogReader(self._engine, topic, partition, offset)
         while True:
             try:
-                batch = self._reader.next_batch()
-                break
+                self._batch = self._reader.next_batch()
             except OffsetOutOfRangeError:  # removed after it was acquired: continue at the log start offset
                 start, _ = log_reader.bounds(self._engine, topic, [partition])[partition]
                 self._reader = LogReader(self._engine, topic, partition, start)
             except CorruptRecordError:
                 self._reader = None
                 raise
-        self._batch = batch
-        if batch is not None:
-            self.average_size = batch.envelope.batch_length // max(1, batch.envelope.count)
-        return batch
-
-    def _items(self, columns: Columns, delivery_count: int, until_ms: int) -> Iterator[Item]:
-        try:
-            keys = columns.keys if self._key.is_identity else self._key.deserialize_many(columns.keys)
-            values = columns.values if self._value.is_identity else self._value.deserialize_many(columns.values)
-        except DeserializationError:
-            for record in self._records(columns, columns.keys, columns.values, delivery_count):
-                yield self._one(record, until_ms)
-        else:
-            for record in self._records(columns, keys, values, delivery_count):
-                yield Item(self, record, None, until_ms)
-
-    def _one(self, raw: ShareRecord[Any, Any], until_ms: int) -> Item:
-        """Decode a single record, of a batch that cannot be decoded as a whole."""
-        try:
-            row = (*raw[:4], self._key.deserialize(raw.key), self._value.deserialize(raw.value), raw.headers)
-        except DeserializationError as error:
-            where = f"topic {raw.topic!r}, partition {raw.partition}, offset {raw.offset}"
-            named = DeserializationError(f"{where}: {error}; asking for more rejects it", raw)
-            named.__cause__ = error
-            return Item(self, raw, named, until_ms)
-        return Item(self, _share_record(row, raw.delivery_count), None, until_ms)
-
-    def _records(
-        self, columns: Columns, keys: Sequence[Any], values: Sequence[Any], delivery_count: int
-    ) -> Iterator[ShareRecord[Any, Any]]:
-        rows = zip(
-            repeat(self.share_partition.topic.name), repeat(self.share_partition.partition),
-            columns.offsets, columns.timestamps_ms, keys, values, columns.headers,
-        )  # fmt: skip
-        for row in rows:
-            yield _share_record(row, delivery_count)
+            else:
+                return self._batch
 
     # Dead letters
 
@@ -189,7 +144,7 @@ class SharePartitionReader:
         found: list[tuple[int, int, Sequence[Append]]] = []
         offset = first
         try:
-            for columns in self._columns(first, last):
+            for _, columns in self._columns(first, last):
                 for number, at in enumerate(columns.offsets):
                     found.append((offset, at, self._letter(columns, number, count, target, group_id, messages.get(at))))
                     offset = at + 1
@@ -215,7 +170,14 @@ class SharePartitionReader:
             return ()
 
 
-def _share_record(row: tuple[Any, ...], delivery_count: int) -> ShareRecord[Any, Any]:
-    record: ShareRecord[Any, Any] = _new(ShareRecord, row)
-    record.delivery_count = delivery_count
-    return record
+def _fitting(columns: Columns, size: int, max_bytes: int) -> tuple[int, int]:
+    """Return how many records it takes for `size` to reach `max_bytes`, at least one, and the size with them."""
+    count = 0
+    for key, value, headers in zip(columns.keys, columns.values, columns.headers, strict=True):
+        count += 1
+        size += len(key or b"") + len(value or b"")
+        if headers:
+            size += sum(HEADER_BYTES + len(name) + len(data or b"") for name, data in headers)
+        if size >= max_bytes:
+            break
+    return count, size

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import Final, NamedTuple
 
+from kafkalite.backend import MAX_DELIVERY_COUNT, Acknowledgement
 from kafkalite.errors import ConfigError, CorruptRecordError, StoreVersionError, UnknownTopicError
 from kafkalite.formats.schemas import internal_records as records
 from kafkalite.formats.schemas.group_records import (
@@ -34,10 +35,8 @@ from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import membership
 from kafkalite.local.share_groups.membership import EMBEDDED, Client
 from kafkalite.local.share_groups.state_machine import (
-    MAX_DELIVERY_COUNT,
     NOBODY,
     Acknowledge,
-    Acknowledgement,
     Acquire,
     Acquired,
     Archived,
@@ -325,7 +324,7 @@ class ShareState:
         """
         appends: list[Append] = []
         archiving = partition.archiving()
-        is_client, files = self._client is not EMBEDDED, self._engine.member_files
+        is_client, files = bool(self._client.host), self._engine.member_files
         if archiving and is_client and membership.has_embedded(snapshot, files, self.group_id):
             return appends
         if not self._has_dead_letter:

@@ -30,9 +30,10 @@ from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Any, Final, NamedTuple
 
+from kafkalite.backend import Acknowledgement, AcknowledgeType
+
 MAX_SPANS: Final = 2000
 """At this many, no new record is acquired until old ones are done: Kafka's `group.share.partition.max.record.locks`."""
-MAX_DELIVERY_COUNT: Final = 2**15 - 1
 NOBODY: Final = ""
 MAX_OFFSET: Final = 2**63 - 1
 
@@ -47,19 +48,10 @@ class State(IntEnum):
     ARCHIVED = 4
 
 
-class Verb(StrEnum):
-    """What can happen to a record."""
+class Trigger(StrEnum):
+    """What changes a record's state, besides an acknowledgement."""
 
     ACQUIRE = "acquire"
-    ACCEPT = "accept"
-    RELEASE = "release"
-    RETURN = "return"
-    """Returned by an owner that never handed it out: that delivery does not count."""
-    REJECT = "reject"
-    RENEW = "renew"
-    """The owner needs more time: its lock begins anew."""
-    SKIP = "skip"
-    """The owner found no record at the offset: a control record, or one that compaction removed."""
     TIME_OUT = "time out"
     ABANDON = "abandon"
     """The owner left, or its process ended."""
@@ -69,23 +61,22 @@ class Verb(StrEnum):
     """The record is in the dead letter topic, or the group has none."""
 
 
-TRANSITIONS: Final[Mapping[tuple[State, Verb], State]] = {
-    (State.AVAILABLE, Verb.ACQUIRE): State.ACQUIRED,
-    (State.AVAILABLE, Verb.EXHAUST): State.ARCHIVING,
-    (State.ACQUIRED, Verb.ACCEPT): State.ACKNOWLEDGED,
-    (State.ACQUIRED, Verb.RELEASE): State.AVAILABLE,
-    (State.ACQUIRED, Verb.RETURN): State.AVAILABLE,
-    (State.ACQUIRED, Verb.REJECT): State.ARCHIVING,
-    (State.ACQUIRED, Verb.RENEW): State.ACQUIRED,
-    (State.ACQUIRED, Verb.SKIP): State.ARCHIVED,
-    (State.ACQUIRED, Verb.TIME_OUT): State.AVAILABLE,
-    (State.ACQUIRED, Verb.ABANDON): State.AVAILABLE,
-    (State.ARCHIVING, Verb.BURY): State.ARCHIVED,
+TRANSITIONS: Final[Mapping[tuple[State, AcknowledgeType | Trigger], State]] = {
+    (State.AVAILABLE, Trigger.ACQUIRE): State.ACQUIRED,
+    (State.AVAILABLE, Trigger.EXHAUST): State.ARCHIVING,
+    (State.ACQUIRED, AcknowledgeType.ACCEPT): State.ACKNOWLEDGED,
+    (State.ACQUIRED, AcknowledgeType.RELEASE): State.AVAILABLE,
+    (State.ACQUIRED, AcknowledgeType.RETURN): State.AVAILABLE,
+    (State.ACQUIRED, AcknowledgeType.REJECT): State.ARCHIVING,
+    (State.ACQUIRED, AcknowledgeType.RENEW): State.ACQUIRED,
+    (State.ACQUIRED, AcknowledgeType.SKIP): State.ARCHIVED,
+    (State.ACQUIRED, Trigger.TIME_OUT): State.AVAILABLE,
+    (State.ACQUIRED, Trigger.ABANDON): State.AVAILABLE,
+    (State.ARCHIVING, Trigger.BURY): State.ARCHIVED,
 }
 """The only changes of state. An owner's request that is not in this table is refused."""
 
 DONE: Final = frozenset({State.ACKNOWLEDGED, State.ARCHIVED})
-OF_OWNER: Final = frozenset({Verb.ACCEPT, Verb.RELEASE, Verb.RETURN, Verb.REJECT, Verb.RENEW, Verb.SKIP})
 
 
 class Span(NamedTuple):
@@ -129,15 +120,6 @@ class Lock(NamedTuple):
 
 
 # Events
-
-
-class Acknowledgement(NamedTuple):
-    """An owner's acknowledgement of records `first` to `last`. Released ones are available again after `delay_ms`."""
-
-    first: int
-    last: int
-    verb: Verb
-    delay_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,16 +190,16 @@ class Refused:
 
     first: int
     last: int
-    verb: Verb
+    type: AcknowledgeType
 
 
 @dataclass(frozen=True, slots=True)
 class Freed:
-    """These records are available again; `verb` says why."""
+    """These records are available again; `cause` says why."""
 
     first: int
     last: int
-    verb: Verb
+    cause: AcknowledgeType | Trigger
 
 
 @dataclass(frozen=True, slots=True)
@@ -400,8 +382,8 @@ class SharePartition:
         for at, span in enumerate(self.spans):
             if span.until_ms and span.until_ms <= now_ms:
                 if span.state is State.ACQUIRED:
-                    self.spans[at] = _after(span, Verb.TIME_OUT)
-                    outputs.append(Freed(span.first, span.last, Verb.TIME_OUT))
+                    self.spans[at] = _after(span, Trigger.TIME_OUT)
+                    outputs.append(Freed(span.first, span.last, Trigger.TIME_OUT))
                 else:
                     self.spans[at] = span._replace(until_ms=0)
         self._exhaust()
@@ -411,7 +393,7 @@ class SharePartition:
         most = self.max_delivery_count
         for at, span in enumerate(self.spans):
             if span.state is State.AVAILABLE and span.delivery_count >= most:
-                self.spans[at] = _after(span, Verb.EXHAUST)
+                self.spans[at] = _after(span, Trigger.EXHAUST)
 
     def _acquire(self, event: Acquire, now_ms: int) -> list[Output]:
         left = event.max_records if self.max_delivery_count > 1 else min(1, event.max_records)
@@ -426,7 +408,7 @@ class SharePartition:
             if span.state is State.AVAILABLE and not span.until_ms and span.first < event.end_offset:
                 last = span.first if is_alone else min(span.last, event.end_offset - 1, span.first + left - 1)
                 [(at, taken)] = self._overlapping(span.first, last)
-                taken = _after(taken, Verb.ACQUIRE, event.owner, until_ms)
+                taken = _after(taken, Trigger.ACQUIRE, event.owner, until_ms)
                 self._put(at, taken)
                 outputs.append(Acquired(taken.first, taken.last, taken.delivery_count, until_ms))
                 left = 0 if is_alone else left - (last - span.first + 1)
@@ -435,32 +417,34 @@ class SharePartition:
     def _acknowledge(self, event: Acknowledge, now_ms: int) -> list[Output]:
         outputs: list[Output] = []
         for one in event.acknowledgements:
-            assert one.verb in OF_OWNER, f"{one.verb} is not an owner's acknowledgement"
             expected = one.first
-            owner, until_ms = NOBODY, now_ms + one.delay_ms if one.delay_ms and one.verb is Verb.RELEASE else 0
-            if one.verb is Verb.RENEW:
+            owner, until_ms = (
+                NOBODY,
+                now_ms + one.delay_ms if one.delay_ms and one.type is AcknowledgeType.RELEASE else 0,
+            )
+            if one.type is AcknowledgeType.RENEW:
                 owner, until_ms = event.owner, now_ms + self.acquire_timeout_ms
             for at, span in self._overlapping(one.first, one.last):
                 if span.first > expected:
-                    outputs.append(Refused(expected, span.first - 1, one.verb))
+                    outputs.append(Refused(expected, span.first - 1, one.type))
                 expected = span.last + 1
-                if span.owner != event.owner or (span.state, one.verb) not in TRANSITIONS:
-                    outputs.append(Refused(span.first, span.last, one.verb))
+                if span.owner != event.owner or (span.state, one.type) not in TRANSITIONS:
+                    outputs.append(Refused(span.first, span.last, one.type))
                     continue
-                changed = _after(span, one.verb, owner, until_ms)
+                changed = _after(span, one.type, owner, until_ms)
                 self._put(at, changed)
                 if changed.state is State.AVAILABLE:
-                    outputs.append(Freed(span.first, span.last, one.verb))
+                    outputs.append(Freed(span.first, span.last, one.type))
             if expected <= one.last:
-                outputs.append(Refused(expected, one.last, one.verb))
+                outputs.append(Refused(expected, one.last, one.type))
         return outputs
 
     def _gone(self, event: Gone) -> list[Output]:
         outputs: list[Output] = []
         for at, span in enumerate(self.spans):
             if span.state is State.ACQUIRED and span.owner in event.owners:
-                self.spans[at] = _after(span, Verb.ABANDON)
-                outputs.append(Freed(span.first, span.last, Verb.ABANDON))
+                self.spans[at] = _after(span, Trigger.ABANDON)
+                outputs.append(Freed(span.first, span.last, Trigger.ABANDON))
         return outputs
 
     def _bury(self, event: Bury) -> list[Output]:
@@ -468,7 +452,7 @@ class SharePartition:
         for first, last in event.spans:
             for at, span in self._overlapping(first, last):
                 if span.state is State.ARCHIVING:
-                    self._put(at, _after(span, Verb.BURY))
+                    self._put(at, _after(span, Trigger.BURY))
                     outputs.append(Archived(span.first, span.last, span.delivery_count))
         return outputs
 
@@ -530,8 +514,8 @@ def _is_fresh(span: Span) -> bool:
     return span.state is State.AVAILABLE and not span.delivery_count and not span.until_ms
 
 
-def _after(span: Span, verb: Verb, owner: str = NOBODY, until_ms: int = 0) -> Span:
+def _after(span: Span, cause: AcknowledgeType | Trigger, owner: str = NOBODY, until_ms: int = 0) -> Span:
     """A span after an event, by the table of transitions."""
-    state = TRANSITIONS[span.state, verb]
-    count = span.delivery_count + (verb is Verb.ACQUIRE) - (verb is Verb.RETURN)
+    state = TRANSITIONS[span.state, cause]
+    count = span.delivery_count + (cause is Trigger.ACQUIRE) - (cause is AcknowledgeType.RETURN)
     return Span(span.first, span.last, state, 0 if state in DONE else count, owner, until_ms)

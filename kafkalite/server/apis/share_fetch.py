@@ -10,6 +10,7 @@ from itertools import pairwise
 from typing import Final
 
 from kafkalite.aio.threads import COMMITS
+from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.share_acknowledge import AcknowledgeTopic
 from kafkalite.formats.schemas.apis.share_fetch import (
@@ -23,7 +24,6 @@ from kafkalite.formats.schemas.apis.share_fetch import (
     ShareFetchResponse,
 )
 from kafkalite.local.share_groups.membership import Client
-from kafkalite.local.share_groups.state_machine import Acknowledgement, Verb
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
@@ -47,7 +47,13 @@ FEW: Final = 10
 """Most partitions that are looked at in the event loop after a wake-up. With more, only new records end the wait at
 once; released ones are found a little later.
 """
-VERBS: Final = (Verb.SKIP, Verb.ACCEPT, Verb.RELEASE, Verb.REJECT, Verb.RENEW)
+ACKNOWLEDGE_TYPES: Final = (
+    AcknowledgeType.SKIP,
+    AcknowledgeType.ACCEPT,
+    AcknowledgeType.RELEASE,
+    AcknowledgeType.REJECT,
+    AcknowledgeType.RENEW,
+)
 """By Kafka's types of acknowledgements."""
 
 
@@ -89,15 +95,15 @@ def _said(batches: Sequence[AcknowledgementBatch]) -> list[Acknowledgement]:
     for batch in batches:
         first, last, types = batch.first_offset, batch.last_offset, batch.acknowledge_types
         is_valid = 0 <= first <= last and len(types) in (1, last - first + 1)
-        if not is_valid or not all(0 <= one < len(VERBS) for one in types):
+        if not is_valid or not all(0 <= one < len(ACKNOWLEDGE_TYPES) for one in types):
             raise RefusalError(INVALID_REQUEST, f"{batch} is not valid: give a type for each offset, or one for all")
         if len(types) == 1:
-            found.append(Acknowledgement(first, last, VERBS[types[0]]))
+            found.append(Acknowledgement(first, last, ACKNOWLEDGE_TYPES[types[0]]))
             continue
         start = 0
         for end in range(1, len(types) + 1):
             if end == len(types) or types[end] != types[start]:
-                found.append(Acknowledgement(first + start, first + end - 1, VERBS[types[start]]))
+                found.append(Acknowledgement(first + start, first + end - 1, ACKNOWLEDGE_TYPES[types[start]]))
                 start = end
     if any(one.last >= other.first for one, other in pairwise(sorted(found))):
         raise RefusalError(INVALID_REQUEST, "a record is acknowledged twice: say one thing of each")

@@ -237,7 +237,7 @@ def _slow(group: aio.ShareGroup[bytes, int]) -> Iterator[tuple[threading.Event, 
     """A member whose thread acquires something, and then takes its time."""
     has_acquired, go_on = threading.Event(), threading.Event()
     assert group._sync is not None
-    member = group._sync._member
+    member = group._sync._acquisitions
     fetch = member.fetch
 
     def slow(*arguments: Any) -> bool:

@@ -16,11 +16,11 @@ from kafkalite import (
     Store,
     Topic,
 )
+from kafkalite.api.acquisitions import Pace
 from kafkalite.api.store import engine_of
 from kafkalite.errors import InvalidGroupIdError, InvalidRecordStateError, UnknownTopicError
 from kafkalite.formats.records import control, native
-from kafkalite.local.share_groups.member import Pace
-from kafkalite.local.share_groups.records import ShareRecord
+from kafkalite.model import ShareRecord
 from kafkalite.system import background
 from tests.conftest import OpenStore
 from tests.default.local.read.test_log_reader_isolation import Wire
@@ -254,7 +254,9 @@ def test_accepted_early_is_not_accepted_again(store: Store, jobs: Topic[bytes, i
     with store.share_group("g", [jobs]) as group:
         for record in group.records("end"):
             group.accept(record)
-            with pytest.raises(InvalidRecordStateError, match=rf"offset {record.offset} of topic 'jobs'.* not in hand"):
+            with pytest.raises(
+                InvalidRecordStateError, match=rf"offset {record.offset} of topic 'jobs'.* not in flight"
+            ):
                 group.accept(record)
         assert lag(group) == 0
 

@@ -105,7 +105,7 @@ def close_at_each(program: Program, path: Path, is_wanted: Callable[[Line], bool
         (iterate, "MemberFiles.create"),
         (iterate, "Lock.holding"),
         (copy, "ConsumerGroup._take"),
-        (share, "ShareMember.take"),
+        (share, "Acquisitions.take"),
         (produce, "Producer._move_to_queue"),
     ],
 )

@@ -20,12 +20,12 @@ from typing import Any, Final
 import kafkalite
 from kafkalite import OffsetConflictError, OffsetOutOfRangeError
 from kafkalite.api.store import engine_of
+from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.share_groups.membership import Client
-from kafkalite.local.share_groups.state_machine import Acknowledgement, Verb
 from kafkalite.mirror import Mirror
 from kafkalite.model import REPEATS
 from kafkalite.server.partition_log import Appended, Fetched, PartitionLogs, Produced, Wanted
@@ -384,13 +384,13 @@ class Round:
             taken = member.take(find, [(one, 0) for one in topics], *sizes).taken
             fetches, idle = fetches - 1, 0 if taken else idle + 1
             for place, one in taken.items():
-                verb = Verb.ACCEPT if self.pace.random() < 0.8 else Verb.RELEASE
+                verb = AcknowledgeType.ACCEPT if self.pace.random() < 0.8 else AcknowledgeType.RELEASE
                 for columns in (batches.decode(memoryview(raw))[1] for raw in one.batches):
                     for offset, value in zip(columns.offsets, columns.values, strict=True):
                         if value and any(run.first <= offset <= run.last for run in one.acquired):
                             assert self.state.outcomes[json.loads(value)["n"]]
                             assert value not in self.state.accepted
-                            self.state.accepted.update([value] if verb is Verb.ACCEPT else [])
+                            self.state.accepted.update([value] if verb is AcknowledgeType.ACCEPT else [])
                 said = [Acknowledgement(run.first, run.last, verb) for run in one.acquired]
                 assert member.acknowledge(find, {place: said}) == {place: 0}
         member.end()

@@ -6,13 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.local.share_groups.state_machine import (
     DONE,
     MAX_SPANS,
-    OF_OWNER,
     TRANSITIONS,
     Acknowledge,
-    Acknowledgement,
     Acquire,
     Acquired,
     Archived,
@@ -29,7 +28,7 @@ from kafkalite.local.share_groups.state_machine import (
     Snapshot,
     State,
     Tick,
-    Verb,
+    Trigger,
 )
 from tests.kit import golden
 from tests.kit.golden import Command
@@ -45,7 +44,7 @@ def step(partition: SharePartition, event: Event, now_ms: int = 0) -> list[Outpu
 
 
 def accept(first: int, last: int, owner: str = "a") -> Acknowledge:
-    return Acknowledge(owner, [Acknowledgement(first, last, Verb.ACCEPT)])
+    return Acknowledge(owner, [Acknowledgement(first, last, AcknowledgeType.ACCEPT)])
 
 
 # Golden scripts
@@ -72,7 +71,9 @@ class Script:
             case "accept" | "release" | "return" | "reject" | "skip":
                 spans = [tuple(map(int, word.split("-"))) for word in words[1:]]
                 delay = int(options.get("delay", 0))
-                event = Acknowledge(words[0], [Acknowledgement(a, b, Verb(command.name), delay) for a, b in spans])
+                event = Acknowledge(
+                    words[0], [Acknowledgement(a, b, AcknowledgeType(command.name), delay) for a, b in spans]
+                )
             case "gone":
                 event = Gone(frozenset(words))
             case "bury":
@@ -104,7 +105,7 @@ class Script:
             case Archived():
                 return f"{name} after {output.delivery_count}"
             case Refused() | Freed():
-                return f"{name}: {output.verb}"
+                return f"{name}: {output.cause}"
 
     def shown(self) -> list[str]:
         lines = [f"from {self.partition.start_offset}"]
@@ -140,8 +141,8 @@ def in_state(state: State) -> SharePartition:
 
 
 @pytest.mark.parametrize("state", State)
-@pytest.mark.parametrize("verb", sorted(OF_OWNER))
-def test_what_an_owner_says_follows_the_table_and_is_refused_otherwise(state: State, verb: Verb) -> None:
+@pytest.mark.parametrize("verb", sorted(AcknowledgeType))
+def test_what_an_owner_says_follows_the_table_and_is_refused_otherwise(state: State, verb: AcknowledgeType) -> None:
     partition = in_state(state)
     outputs = step(partition, Acknowledge("a", [Acknowledgement(1, 1, verb)]), 5)
     expected = TRANSITIONS.get((state, verb), state)
@@ -154,7 +155,7 @@ def test_what_an_owner_says_follows_the_table_and_is_refused_otherwise(state: St
 def test_nobody_says_anything_about_what_another_holds(state: State) -> None:
     partition = in_state(state)
     before = partition.spans
-    for verb in OF_OWNER:
+    for verb in AcknowledgeType:
         refused = step(partition, Acknowledge("b", [Acknowledgement(0, 5, verb)]), 5)
         assert all(isinstance(one, Refused) for one in refused)
         covered = [number for one in refused for number in range(one.first, one.last + 1)]
@@ -166,16 +167,16 @@ def test_every_row_of_the_table_is_reached() -> None:
     seen = set()
     for (state, verb), target in TRANSITIONS.items():
         partition = in_state(state)
-        events: dict[Verb, tuple[Event, int]] = {
-            Verb.ACQUIRE: (Acquire("a", 1, 3), 5),
-            Verb.TIME_OUT: (Tick(), 10),
-            Verb.ABANDON: (Gone(frozenset("a")), 5),
-            Verb.BURY: (Bury([(1, 1)]), 5),
+        events: dict[Trigger, tuple[Event, int]] = {
+            Trigger.ACQUIRE: (Acquire("a", 1, 3), 5),
+            Trigger.TIME_OUT: (Tick(), 10),
+            Trigger.ABANDON: (Gone(frozenset("a")), 5),
+            Trigger.BURY: (Bury([(1, 1)]), 5),
         }
-        if verb is Verb.EXHAUST:
+        if verb is Trigger.EXHAUST:
             partition.max_delivery_count = 1
         event, now_ms = events.get(verb, (Acknowledge("a", [Acknowledgement(1, 1, verb)]), 5))
-        if verb is Verb.EXHAUST:
+        if verb is Trigger.EXHAUST:
             event = Tick()
         partition.step(event, now_ms)
         assert next(span.state for span in partition.spans if span.first <= 1 <= span.last) is target, (state, verb)
@@ -198,12 +199,12 @@ def test_ten_thousand_records_are_one_span_and_their_acceptance_moves_the_start(
 def test_window_does_not_grow_beyond_its_spans_until_old_records_are_done() -> None:
     partition = SharePartition()
     step(partition, Acquire("a", 3 * MAX_SPANS, 10 * MAX_SPANS))
-    odd = [Acknowledgement(n, n, Verb.ACCEPT) for n in range(1, 3 * MAX_SPANS, 2)]
+    odd = [Acknowledgement(n, n, AcknowledgeType.ACCEPT) for n in range(1, 3 * MAX_SPANS, 2)]
     step(partition, Acknowledge("a", odd))
     assert len(partition.spans) >= MAX_SPANS
     assert step(partition, Acquire("b", 1, 10 * MAX_SPANS)) == []
     assert not partition.is_available(10 * MAX_SPANS, 0)
-    even = [Acknowledgement(n, n, Verb.ACCEPT) for n in range(0, 3 * MAX_SPANS, 2)]
+    even = [Acknowledgement(n, n, AcknowledgeType.ACCEPT) for n in range(0, 3 * MAX_SPANS, 2)]
     step(partition, Acknowledge("a", even))
     assert partition.start_offset == 3 * MAX_SPANS
     assert step(partition, Acquire("b", 1, 10 * MAX_SPANS)) != []
@@ -324,9 +325,9 @@ class World:
         assert offset not in self.finished
         self.finished[offset] = how
 
-    def say(self, owner: str, offsets: list[int], verb: Verb) -> None:
+    def say(self, owner: str, offsets: list[int], verb: AcknowledgeType) -> None:
         """Say it of offsets, those that the owner has no more included: just these are refused."""
-        delay = self.random.choice([0, 0, 300]) if verb is Verb.RELEASE else 0
+        delay = self.random.choice([0, 0, 300]) if verb is AcknowledgeType.RELEASE else 0
         said = [Acknowledgement(offset, offset, verb, delay) for offset in offsets]
         valid = {offset for offset in offsets if self.hands[owner].get(offset, 0) > self.now_ms}
         outputs = self.step(Acknowledge(owner, said))
@@ -334,11 +335,11 @@ class World:
         assert sorted(refused) == sorted(set(offsets) - valid), "what is late is refused, and nothing else"
         for offset in valid:
             del self.hands[owner][offset]
-            if verb is Verb.ACCEPT:
+            if verb is AcknowledgeType.ACCEPT:
                 self.finish(offset, "accepted")
-            elif verb is Verb.SKIP:
+            elif verb is AcknowledgeType.SKIP:
                 self.finish(offset, "skipped")
-            elif verb is Verb.RETURN:
+            elif verb is AcknowledgeType.RETURN:
                 self.deliveries[offset] -= 1
 
     def act(self) -> None:
@@ -349,12 +350,18 @@ class World:
             case 0 | 1 | 2 | 3:
                 self.step(Acquire(owner, self.random.choice([1, 3, 50]), self.end, self.random.random() < 0.2))
             case 4 | 5:
-                self.say(owner, some, Verb.ACCEPT)
+                self.say(owner, some, AcknowledgeType.ACCEPT)
             case 6:
-                self.say(owner, some, self.random.choice([Verb.RELEASE, Verb.RETURN, Verb.REJECT, Verb.SKIP]))
+                self.say(
+                    owner,
+                    some,
+                    self.random.choice(
+                        [AcknowledgeType.RELEASE, AcknowledgeType.RETURN, AcknowledgeType.REJECT, AcknowledgeType.SKIP]
+                    ),
+                )
             case 7:  # late, or about what is another's
                 self.now_ms += self.random.choice([0, self.timeout_ms])
-                self.say(owner, sorted({*some, self.random.randrange(self.end)}), Verb.ACCEPT)
+                self.say(owner, sorted({*some, self.random.randrange(self.end)}), AcknowledgeType.ACCEPT)
             case 8:
                 self.step(Gone(frozenset({owner})))
                 hand.clear()
@@ -384,7 +391,7 @@ class World:
             self.step(Tick())
             self.bury()
             self.step(Acquire("a", 50, self.end))
-            self.say("a", sorted(self.hands["a"]), Verb.ACCEPT)
+            self.say("a", sorted(self.hands["a"]), AcknowledgeType.ACCEPT)
             if self.snapshot.start_offset >= self.end:
                 return
         raise AssertionError(f"not done: {self.snapshot}, {self.locks}")

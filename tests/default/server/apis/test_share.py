@@ -1,0 +1,92 @@
+"""The Share API: lost connections, local and remote members in one group, permissions and limits."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite import Acl, Store
+from kafkalite.errors import FencedMemberError, InvalidRecordStateError, InvalidRequestError, StorePermissionError
+from kafkalite.formats.schemas.apis.share import SHARE, OffsetRange, ShareAction, ShareRequest
+from kafkalite.server.apis import share
+from kafkalite.system.clock import Deadline
+from tests.conftest import OpenStore
+
+pytestmark = pytest.mark.real_time
+PATIENCE = 60
+
+
+@pytest.fixture
+def local(open_store: OpenStore) -> Store:
+    store = open_store(":memory:")
+    store.topic("jobs").append_many([b"a", b"b", b"c"])
+    store.topic("dead")
+    return store
+
+
+@pytest.fixture
+def remote(local: Store) -> Iterator[Store]:
+    with kafkalite.serve(local, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as store:
+        yield store
+
+
+def member_of(group: kafkalite.ShareGroup[Any, Any]) -> Any:
+    return group._acquisitions.member
+
+
+def test_a_lost_connection_frees_its_records_and_the_member_joins_again(local: Store, remote: Store) -> None:
+    with remote.share_group("g", "jobs", acquire_timeout_ms=3_600_000) as group:
+        [record], first_id = group.poll(1), member_of(group).member_id
+        with local.share_group("g", "jobs") as other:
+            assert [one.value for one in other.records(timeout=0)] == [b"b", b"c"]
+            member_of(group)._link.interrupt()
+            assert [(one.value, one.delivery_count) for one in other.poll(timeout=PATIENCE)] == [(b"a", 2)]
+        group.accept(record)
+        with pytest.raises(InvalidRecordStateError, match="accept offsets 0 to 0 .* connection was lost"):
+            group.commit()
+        assert [(one.value, one.delivery_count) for one in group.records()] == [(b"a", 3)]
+        assert member_of(group).member_id != first_id
+
+
+def test_permissions_are_checked_in_every_request(local: Store, remote: Store) -> None:
+    needed = [
+        Acl("User:*", "READ", "GROUP", "g"),
+        Acl("User:*", "READ", "TOPIC", "jobs"),
+        Acl("User:*", "WRITE", "TOPIC", "dead"),
+    ]
+    local.add_acls(Acl("User:*", "DESCRIBE", "TOPIC", "*"), *needed)
+    with remote.share_group("g", "jobs", dead_letter="dead") as group:
+        for acl in needed:
+            local.delete_acls(acl)
+            for call in (group.poll, group.lag, remote.share_group("g", "jobs", dead_letter="dead").__enter__):
+                with pytest.raises(StorePermissionError):
+                    call()
+            local.add_acls(acl)
+        assert [one.delivery_count for one in group.poll()] == [1, 1, 1]
+
+
+def test_a_response_is_limited_in_bytes(remote: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(share, "MAX_BYTES", 2)
+    with remote.share_group("g", "jobs") as group:
+        polls = [[(one.value, one.delivery_count) for one in group.poll()] for _ in range(2)]
+    assert polls == [[(b"a", 1), (b"b", 1)], [(b"c", 1)]]
+
+
+def test_invalid_requests_change_nothing(remote: Store) -> None:
+    with remote.share_group("g", "jobs") as group:
+        group.poll()
+        member = member_of(group)
+
+        def exchange(last: int, kind: int) -> ShareRequest:
+            ranges = [OffsetRange(topic="jobs", partition=0, first=0, last=last, type=kind)]
+            return ShareRequest(
+                action=ShareAction.EXCHANGE, group_id="g", member_id=member.member_id, acknowledgements=ranges
+            )
+
+        with pytest.raises(FencedMemberError):  # another connection
+            member._connection.call(SHARE, exchange(2, 1))
+        for request in (exchange(-1, 1), exchange(2**62, 1), exchange(2, 6), member._request(ShareAction.JOIN)):
+            response = member._link.call(SHARE, request, Deadline(PATIENCE))
+            assert response.failure.error_class == InvalidRequestError.__name__
+        assert sum(group.lag().values()) == 3
