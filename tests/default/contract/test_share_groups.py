@@ -45,7 +45,7 @@ def test_a_new_group_starts_at_the_first_record_and_accepted_records_are_finishe
     with store.share_group(name, "jobs") as group:
         [record] = group.poll(timeout=PATIENCE)
     assert type(record) is ShareRecord
-    assert record[:2] + record[3:] == ("jobs", 0, 2_000_000_000, b"k", b"6", (("h", b"v"), ("h", None)))
+    assert record[:2] + record[3:] == ("jobs", 0, 2_000_000_000, b"k", (6).to_bytes(8), (("h", b"v"), ("h", None)))
 
 
 def test_a_released_record_is_delivered_again_and_a_rejected_one_is_not(
@@ -73,7 +73,7 @@ def test_records_that_a_loop_never_saw_are_not_counted(store: Store, jobs: Topic
 
 
 def test_a_record_that_cannot_be_deserialized_is_raised_and_rejected(store: Store, name: str) -> None:
-    store.topic("jobs").append_many([b"{", b"2"])
+    store.topic("jobs").append_many([b"{", (2).to_bytes(8)])
     with store.share_group(name, store.topic("jobs", value=int)) as group:
         with pytest.raises(DeserializationError, match="offset 0"):
             group.poll(timeout=PATIENCE)

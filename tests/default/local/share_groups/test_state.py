@@ -56,7 +56,7 @@ def test_word_that_is_late_when_it_is_said_is_refused_by_commit(
         with pytest.raises(InvalidRecordStateError, match=r"accept offsets 0 to 2 of topic 'jobs', partition 0"):
             group.commit()
         group.commit()
-    assert "too late to accept offsets 0 to 2" in caplog.text
+    assert "could not accept offsets 0 to 2" in caplog.text
     assert drained(store, jobs)[:3] == [(0, 2), (1, 2), (2, 2)]
 
 

@@ -43,7 +43,7 @@ def test_a_lost_connection_frees_its_records_and_the_member_joins_again(local: S
             member_of(group)._link.interrupt()
             assert [(one.value, one.delivery_count) for one in other.poll(timeout=PATIENCE)] == [(b"a", 2)]
         group.accept(record)
-        with pytest.raises(InvalidRecordStateError, match="accept offsets 0 to 0 .* connection was lost"):
+        with pytest.raises(InvalidRecordStateError, match=r"accept offsets 0 to 0 .* connection was lost"):
             group.commit()
         assert [(one.value, one.delivery_count) for one in group.records()] == [(b"a", 3)]
         assert member_of(group).member_id != first_id
