@@ -7,7 +7,7 @@ advertises kafkalite's extension APIs, a `Connection` of our own carries commits
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from kafkalite.backend import (
     Admin,
@@ -27,6 +27,7 @@ from kafkalite.config import defaults
 from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError, UnsupportedError
 from kafkalite.formats.schemas.apis.commit import COMMIT
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT
+from kafkalite.formats.schemas.apis.share_fetch import SHARE_FETCH
 from kafkalite.log import log
 from kafkalite.remote import extensions
 from kafkalite.remote.admin import KafkaAdmin
@@ -45,6 +46,9 @@ from kafkalite.storage import key_index
 from kafkalite.storage.engine import Engine
 from kafkalite.system.wakeup import Wait
 
+SHARE_FETCH_VERSION: Final = 2
+"""Added in Apache Kafka 4.2, where share groups are no longer a preview."""
+
 
 def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[str, Any]) -> Backend:
     """Connect to the cluster at `kafka://HOST:PORT`, with the settings of the connection."""
@@ -58,6 +62,7 @@ def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[s
         versions = {}
     cluster.is_kafkalite = COMMIT.key in versions
     cluster.offers_consumer_protocol = 1 in versions.get(CONSUMER_GROUP_HEARTBEAT.key, ())  # 0 was early access
+    cluster.offers_share_groups = SHARE_FETCH_VERSION in versions.get(SHARE_FETCH.key, ())
     backend = RemoteBackend(
         cluster, connection if cluster.is_kafkalite else None, partial(open_remote, url, settings, {})
     )

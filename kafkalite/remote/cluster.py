@@ -100,6 +100,7 @@ class Cluster:
         self.is_kafkalite = False
         self.offers_consumer_protocol = False
         """Whether groups can use `group.protocol=consumer` (KIP-848)."""
+        self.offers_share_groups = False
         self._settings = {
             name.replace("_", "."): value
             for name, value in settings.items()

@@ -15,7 +15,7 @@ from confluent_kafka import KafkaException
 from confluent_kafka import admin as kafka
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, ShareConfig, ShareEnds
-from kafkalite.errors import StorePermissionError, UnsupportedError
+from kafkalite.errors import InvalidRequestError, StorePermissionError, UnsupportedError
 from kafkalite.model import TopicPartition
 from kafkalite.remote.cluster import CALL_SECONDS, Cluster
 from kafkalite.remote.failure import failure, unsupported
@@ -50,6 +50,10 @@ class KafkaShareMember:
     member_id = ""
 
     def __init__(self, cluster: Cluster, config: ShareConfig) -> None:
+        if not cluster.offers_share_groups:  # 4.1 rejects about half of the member ids that the client generates
+            raise UnsupportedError(
+                f"share groups on {cluster.name} require Apache Kafka 4.2 or later: upgrade it, {_INSTEAD}"
+            )
         if config.dead_letter is not None:
             raise unsupported("dead letter topic for share groups", f"omit dead_letter=, {_INSTEAD}")
         self._cluster = cluster
@@ -72,17 +76,23 @@ class KafkaShareMember:
         entries: Mapping[str, Any] = self._cluster.ask(self._name, "describe_configs", [resource])[resource]
         return entries
 
+    def _group_configs(self) -> Mapping[str, Any]:
+        try:
+            return self._configs(kafka.ResourceType.GROUP, self._config.group_id)
+        except InvalidRequestError:  # not Apache Kafka: this broker has no settings per group
+            return {}
+
     def _check_limits(self) -> None:
-        config, entries = self._config, self._configs(kafka.ResourceType.GROUP, self._config.group_id)
-        if LOCK_DURATION not in entries:
-            raise UnsupportedError(
-                f"{self._cluster.name} has no share groups: use Apache Kafka 4.1 or later, {_INSTEAD}"
-            )
-        limit = entries.get(DELIVERY_LIMIT)
-        if limit is None:  # older brokers have one limit for all groups
-            broker = self._cluster.outcome(self._cluster.admin.describe_cluster(), self._name).nodes[0]
-            limit = self._configs(kafka.ResourceType.BROKER, str(broker.id))[f"group.{DELIVERY_LIMIT}"]
-        for name, entry in (("max_delivery_count", limit), ("acquire_timeout_ms", entries[LOCK_DURATION])):
+        config, entries = self._config, self._group_configs()
+        for name, setting in (("max_delivery_count", DELIVERY_LIMIT), ("acquire_timeout_ms", LOCK_DURATION)):
+            entry = entries.get(setting)
+            if entry is None:  # the broker has one value for all groups
+                broker = self._cluster.outcome(self._cluster.admin.describe_cluster(), self._name).nodes[0]
+                entry = self._configs(kafka.ResourceType.BROKER, str(broker.id)).get(f"group.{setting}")
+            if entry is None:
+                raise UnsupportedError(
+                    f"{self._cluster.name} does not report its group.{setting}, so {name} is unknown"
+                )
             if getattr(config, name) != int(entry.value):
                 raise UnsupportedError(
                     f"{name}={getattr(config, name)} differs from the {entry.value} that {self._cluster.name} applies "
@@ -90,7 +100,7 @@ class KafkaShareMember:
                 )
 
     def _configure_group(self) -> None:
-        entries = self._configs(kafka.ResourceType.GROUP, self._config.group_id)
+        entries = self._group_configs()
         changes = [
             kafka.ConfigEntry(name, value, incremental_operation=kafka.AlterConfigOpType.SET)
             for name, value in GROUP_CONFIGS.items()
@@ -107,7 +117,7 @@ class KafkaShareMember:
             ) from error
 
         def is_visible() -> bool:
-            found = self._configs(kafka.ResourceType.GROUP, self._config.group_id)
+            found = self._group_configs()
             return all(found[one.name].value == one.value for one in changes)
 
         self._cluster.await_change(is_visible, self._name)

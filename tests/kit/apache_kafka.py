@@ -19,12 +19,8 @@ from typing import NamedTuple
 
 KAFKA = "4.1.0"
 LOG4J = "2.24.3"
-ARTEFACTS = (
-    ("org.apache.kafka", "kafka_2.13", KAFKA),
-    ("org.apache.kafka", "kafka-tools", KAFKA),
-    ("org.apache.logging.log4j", "log4j-slf4j-impl", LOG4J),
-    ("org.apache.logging.log4j", "log4j-core", LOG4J),
-)
+SHARE_GROUPS_KAFKA = "4.2.0"
+"""The first version with which confluent-kafka's share consumer works."""
 VARIABLE = "KAFKALITE_KAFKA_JARS"
 START_SECONDS = 60.0
 STOP_SECONDS = 30.0
@@ -56,10 +52,16 @@ group.initial.rebalance.delay.ms=0
 """
 
 
-def jars(cache: Path) -> Path:
+def jars(cache: Path, version: str = KAFKA) -> Path:
     """The directory with the broker's jars, fetched unless they are there."""
-    dependencies = "".join(DEPENDENCY.format(*artefact) for artefact in ARTEFACTS)
-    return fetched(cache / f"kafka-and-tools-{KAFKA}", PROJECT.format(dependencies=dependencies))
+    artifacts = (
+        ("org.apache.kafka", "kafka_2.13", version),
+        ("org.apache.kafka", "kafka-tools", version),
+        ("org.apache.logging.log4j", "log4j-slf4j-impl", LOG4J),
+        ("org.apache.logging.log4j", "log4j-core", LOG4J),
+    )
+    dependencies = "".join(DEPENDENCY.format(*artifact) for artifact in artifacts)
+    return fetched(cache / f"kafka-and-tools-{version}", PROJECT.format(dependencies=dependencies))
 
 
 def fetched(folder: Path, project: str) -> Path:
@@ -97,17 +99,17 @@ class Broker(NamedTuple):
 
 
 @contextmanager
-def apache_kafka(directory: Path, partitions: int, *settings: str) -> Iterator[Broker]:
+def apache_kafka(directory: Path, partitions: int, *settings: str, version: str = KAFKA) -> Iterator[Broker]:
     """A broker; topics that are created by their first record have so many partitions."""
     port = free_port()
-    (command,) = formatted(directory, [port], f"num.partitions={partitions}", *settings)
+    (command,) = formatted(directory, [port], f"num.partitions={partitions}", *settings, version=version)
     with running(command, port, directory / "broker.log") as broker:
         yield broker
 
 
-def formatted(directory: Path, ports: Sequence[int], *settings: str) -> list[list[str]]:
+def formatted(directory: Path, ports: Sequence[int], *settings: str, version: str = KAFKA) -> list[list[str]]:
     """The commands that run the brokers of a new cluster, one at each port, with more lines of `server.properties`."""
-    classes = f"{jars(Path(os.environ.get(VARIABLE) or directory / 'jars'))}/*"
+    classes = f"{jars(Path(os.environ.get(VARIABLE) or directory / 'jars'), version)}/*"
     cluster_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
     controllers = [free_port() for _ in ports]
     voters = ",".join(f"{node}@127.0.0.1:{controller}" for node, controller in enumerate(controllers, 1))

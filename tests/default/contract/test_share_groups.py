@@ -2,7 +2,7 @@
 
 import asyncio
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -11,10 +11,18 @@ import kafkalite
 from kafkalite import ConfigError, DeserializationError, ShareRecord, Store, Topic, TopicPartition, aio
 from kafkalite.errors import InvalidGroupIdError, InvalidRecordStateError, UnknownTopicError, UnsupportedError
 from tests.conftest import OpenStore
-from tests.default.contract.kit import TARGETS, over
+from tests.default.contract.kit import CLUSTERS, only, over
+from tests.kit.apache_kafka import SHARE_GROUPS_KAFKA, apache_kafka
 
 PATIENCE = 60
-not_on_kafka = over(kafka="refused: see test_kafka_refuses_what_its_share_consumer_cannot_do")
+not_on_kafka = over(clusters="refused: see test_kafka_refuses_what_its_share_consumer_cannot_do")
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of an Apache Kafka that is recent enough."""
+    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1, version=SHARE_GROUPS_KAFKA) as found:
+        yield found.bootstrap
 
 
 @pytest.fixture
@@ -171,7 +179,7 @@ def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, ope
         group.accept(record)
 
 
-@over(**{target: "supports all of it" for target in TARGETS if target != "kafka"})
+@only(*CLUSTERS)
 def test_kafka_refuses_what_its_share_consumer_cannot_do(store: Store, jobs: Topic[bytes, int], name: str) -> None:
     settings: dict[str, Any]
     for settings in ({"dead_letter": store.topic("dead")}, {"max_delivery_count": 3}, {"acquire_timeout_ms": 20_000}):

@@ -10,7 +10,7 @@ from tests.system.api.workers import worker_handlers as handlers
 from tests.system.api.workers.test_pool import headers
 from tests.system.api.workers.worker_handlers import values
 
-pytestmark = over(kafka="its share consumer cannot renew locks, so run() is refused", memory="same as a directory")
+pytestmark = over(clusters="the share consumer cannot renew locks, so run() is refused", memory="same as a directory")
 
 
 @pytest.fixture(autouse=True)
