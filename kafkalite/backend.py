@@ -8,7 +8,6 @@ A topic is a `TopicState` on both sides. On a Kafka cluster, the log id of a par
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
@@ -376,28 +375,34 @@ ShareEnds = Mapping[TopicPartition, int] | None
 """The offsets before which a member acquires records. With None, it follows the partitions."""
 
 
-@dataclass(slots=True)
 class Exchange:
     """Acknowledgements to write and a number of records to acquire, and then the outcome.
 
     The member fills in the outcome as it proceeds, so the outcome is valid after an error or an interrupt too.
     """
 
-    acknowledgements: Mapping[TopicPartition, Sequence[Acknowledgement]]
-    max_records: int = 0
-    """More than 0 only if the caller holds no unacknowledged record."""
-    ends: ShareEnds = None
-    is_last: bool = False
-    """Whether to leave the group afterward, even after an error. That releases all of the member's records."""
+    def __init__(
+        self,
+        acknowledgements: Mapping[TopicPartition, Sequence[Acknowledgement]],
+        max_records: int = 0,
+        ends: ShareEnds = None,
+        is_last: bool = False,
+    ) -> None:
+        self.acknowledgements = acknowledgements
+        self.max_records = max_records
+        """More than 0 only if the caller holds no unacknowledged record."""
+        self.ends = ends
+        self.is_last = is_last
+        """Whether to leave the group afterward, even after an error. That releases all of the member's records."""
 
-    is_settled: bool = False
-    """Whether each acknowledgement is written or in `refused`. If not, the caller passes them again."""
-    refused: list[tuple[TopicPartition, Acknowledgement]] = field(default_factory=list)
-    """Acknowledgements that were late, or that may have been lost with a connection."""
-    has_lost_locks: bool = False
-    """Whether the records of all earlier exchanges are no longer the member's."""
-    acquired: list[AcquiredBatch] = field(default_factory=list)
-    archived_count: int = 0
+        self.is_settled = False
+        """Whether each acknowledgement is written or in `refused`. If not, the caller passes them again."""
+        self.refused: list[tuple[TopicPartition, Acknowledgement]] = []
+        """Acknowledgements that were late, or that may have been lost with a connection."""
+        self.has_lost_locks = False
+        """Whether the records of all earlier exchanges are no longer the member's."""
+        self.acquired: list[AcquiredBatch] = []
+        self.archived_count = 0
 
 
 class ShareMember(Protocol):

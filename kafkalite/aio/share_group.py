@@ -1,9 +1,8 @@
-"""ShareGroup: a task as a member of a share group, which takes single records from a work queue (KIP-932).
+"""ShareGroup for asyncio: a member of a job queue (KIP-932).
 
-The synchronous member does the work. The loop hands out acquired records and notes their acknowledgements. Acquiring
-records, writing acknowledgements and leaving are steps, which a thread runs (`steps`). Asking for the next record
-accepts the one before. Leaving, an exception or a cancelled task releases the records in hand. A cancelled `anext` or
-`poll` takes no record: what a thread acquired for it returns to the group at once, and does not count as delivered.
+The blocking member does the work. The event loop delivers acquired records and queues their acknowledgements. Acquiring
+records, writing acknowledgements and leaving are steps that run in a thread (`steps`). If `anext` or `poll` is
+canceled, the records acquired for it return to the group immediately, and do not count as delivered.
 """
 
 import asyncio
@@ -24,14 +23,21 @@ T = TypeVar("T")
 
 
 class ShareGroup(Generic[K, V]):
-    """A member of a share group, from `Store.share_group`, for an `async with` block. One task iterates over it.
+    """A member of a share group: a job queue over topics (KIP-932).
 
-    `accept`, `release` and `reject` only note the acknowledgement, so they are not awaited. Any task or thread may call
-    them, and `stop`.
+    Create one with `Store.share_group`, and use it in a single `async with` block. Requesting the next record
+    accepts the previous one. Exiting the block, with or without an exception, releases the in-flight records. Each
+    record is delivered at least once, in no particular order.
+
+    One task at a time may request records. A canceled request takes no record. `accept`, `release` and `reject` only
+    queue an acknowledgement, so they are not awaited. Any task or thread may call them, and `stop`.
+
+    Attributes:
+        group_id: The name of the group (`group.id`).
     """
 
     def __init__(self, context: Context, group_id: str, make: Callable[[], sync.ShareGroup[K, V]]) -> None:
-        """`make` creates the synchronous group. It looks up topics, so it runs in a thread."""
+        """`make` creates the blocking group. It looks up topics, so it runs in a thread."""
         self._context = context
         self._make = make
         self._sync: sync.ShareGroup[K, V] | None = None
@@ -49,10 +55,10 @@ class ShareGroup(Generic[K, V]):
 
     @property
     def archived_count(self) -> int:
-        """Records that this member archived: rejected, or delivered too often."""
+        """The number of records that this member archived because they were rejected or reached the delivery limit."""
         return 0 if self._sync is None else self._sync.archived_count
 
-    # Being a member
+    # Membership
 
     async def __aenter__(self) -> Self:
         self._context.use()
@@ -64,7 +70,7 @@ class ShareGroup(Generic[K, V]):
         return self
 
     def _enter(self) -> None:
-        """Become a member. Runs in a thread."""
+        """Join the group. Runs in a thread."""
         if self._sync is None:
             self._sync = self._make()
             self._sync._acquisitions.sleep = nothing_yet
@@ -82,17 +88,21 @@ class ShareGroup(Generic[K, V]):
             await self.close()
 
     async def close(self) -> None:
-        """Leave: write the acknowledgements, release all other records. Idempotent. Raises as any commit.
+        """Write the acknowledgements, release all other records, and leave the group. Later calls do nothing.
 
-        Cancelling the task does not stop it.
+        Canceling the task does not interrupt it.
+
+        Raises:
+            KafkaliteError: The acknowledgements could not be written. The member has left anyway, and the records will
+                be delivered again.
         """
         if not self._steps.are_over:  # closing the store leaves the group
             await self._steps.do(self._leave)
 
     def stop(self) -> None:
-        """End the running iteration, or else the next one, as if there were no more records.
+        """Stop the running iteration or `poll`, or else the next one, as if there were no more records.
 
-        Asking for the next record still accepts the one in hand. Any task, thread or signal handler may call this.
+        Requesting the next record still accepts the in-flight one. Any task, thread or signal handler may call this.
         """
         if self._sync is not None:
             self._sync.stop()
@@ -101,28 +111,64 @@ class ShareGroup(Generic[K, V]):
         self._context.use()
         if self._sync is None:
             raise ClosedError(
-                f"the share group {self.group_id!r} is used outside of its block: enter it with `async with`"
+                f"the share group {self.group_id!r} is used outside its block: enter it with `async with`"
             )
         return self._sync
 
-    # Taking records
+    # Requesting records
 
     def __aiter__(self) -> AsyncIterator[ShareRecord[K, V]]:
-        """Records as they become available, waiting for more; `stop()` ends it. See `records`."""
+        """Iterate over the records, waiting for new ones until `stop` is called. Same as `records(until=None)`."""
         return self.records(until=None)
 
     def records(
         self, until: Literal["end"] | None = "end", *, max_records: int | None = None, timeout: float | None = None
     ) -> AsyncIterator[ShareRecord[K, V]]:
-        """Records as they become available, for `async for`; as the synchronous `ShareGroup.records`."""
+        """Iterate over the records as they become available. Requesting the next one accepts the previous one.
+
+        Records that a previous iterator left in flight come first.
+
+        Args:
+            until: With "end", stop when all records that exist now are finished, by any member. That includes waiting
+                for records that other members hold or have delayed. With `None`, wait for new records.
+            max_records: Stop after this many records. `None` means no limit.
+            timeout: Stop after this many seconds without a record. `None` waits forever.
+
+        Returns:
+            An asynchronous iterator, which remains usable after it raises an error.
+
+        Raises:
+            ConfigError: An argument is not valid.
+            UnsupportedError: `until` is "end", and the store is an Apache Kafka cluster.
+            DeserializationError: Raised by the iterator in place of a record. Requesting the next one rejects it.
+            KafkaliteError: The iterator raises the other errors of `poll` too.
+        """
         group = self._use()
         sync.check_reading(until, max_records, timeout)
         return _Records(self, lambda: group._reading(until, max_records), timeout)
 
     async def poll(self, max_records: int = 500, timeout: float | None = 1.0) -> list[ShareRecord[K, V]]:
-        """Return up to `max_records`; wait up to `timeout` seconds for the first. The next `poll` accepts them.
+        """Accept the records of the previous `poll`, and return more.
 
-        Like the synchronous `ShareGroup.poll`.
+        All returned records are locked from now on, so process them within `acquire_timeout_ms`. A record that was
+        delivered before is returned alone.
+
+        Args:
+            max_records: The maximum number of records to return (`max.poll.records`).
+            timeout: Seconds to wait for the first record. `None` waits forever.
+
+        Returns:
+            The records. The list is empty after the timeout, or after `stop`.
+
+        Raises:
+            ConfigError: An argument is not valid.
+            DeserializationError: The next record cannot be deserialized. The next `poll` rejects it.
+            CorruptRecordError: A record batch is damaged. Its records are released.
+            UnknownTopicError: One of the group's topics, or its dead letter topic, was deleted.
+            ConcurrentUseError: Another task is requesting records from this member.
+            ClosedError: The member is closed, or is used outside its `async with` block.
+            ForkedError: The member belongs to the parent process.
+            KafkaTimeoutError: The server did not respond for 60 seconds.
         """
         group = self._use()
         check_timeout(timeout)
@@ -134,48 +180,85 @@ class ShareGroup(Generic[K, V]):
     # Acknowledging
 
     def accept(self, record: Record[K, V]) -> None:
-        """Accept a record: it is processed. Raises `InvalidRecordStateError` unless this member holds it and its lock
-        is valid.
+        """Mark a record as processed.
 
-        The acceptance is written within 100 ms, or by `commit`. If the member is killed before, the record is delivered
-        again.
+        The acknowledgement is written within 100 ms, or by `commit`. If the process is killed before that, the record
+        is delivered again.
+
+        Args:
+            record: An in-flight record of this member.
+
+        Raises:
+            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
         self._use().accept(record)
 
     def release(self, record: Record[K, V], delay: float = 0.0) -> None:
-        """Release a record: it is delivered again, after `delay` seconds. At the delivery limit it is archived. Raises
-        as `accept`.
+        """Have a record delivered again, to any member. At `max_delivery_count`, it is archived instead.
 
-        A power cut ends the delay.
+        Args:
+            record: An in-flight record of this member.
+            delay: Seconds before the record is available again, at most one year. A reboot, or a leader change in a
+                replicated store, ends the delay early.
+
+        Raises:
+            ConfigError: An argument is not valid.
+            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
+            UnsupportedError: `delay` is not 0, and the store is an Apache Kafka cluster.
         """
         self._use().release(record, delay)
 
     def reject(self, record: Record[K, V]) -> None:
-        """Reject a record: it cannot be processed. It goes to the dead letter topic if there is one. Raises as
-        `accept`.
+        """Archive a record that cannot be processed, and copy it to the dead letter topic if there is one.
+
+        Args:
+            record: An in-flight record of this member.
+
+        Raises:
+            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
         self._use().reject(record)
 
     async def commit(self) -> None:
-        """Write all acknowledgements now; they are as durable on return as the store promises.
+        """Write all acknowledgements now. When this returns, they are as durable as any other commit to the store.
 
-        Raises `InvalidRecordStateError` for those that came too late since the last call; the others are written.
+        Raises:
+            InvalidRecordStateError: Since the last call, acknowledgements arrived after their locks had expired, or
+                may have been lost with a connection. Expect those records again. The others are written.
+            StoreBusyError: The write lock was not available in time. The acknowledgements remain queued.
+            StoreFullError: The disk is full. The acknowledgements remain queued.
         """
         await self._steps.do(self._use().commit)
 
-    # Looking
+    # Inspecting
 
     async def lag(self) -> dict[TopicPartition, int]:
-        """How many records of each partition are not finished: not delivered yet, in hand, or to be delivered again."""
+        """Count the unfinished records: those not delivered yet, in flight, or waiting to be delivered again.
+
+        Returns:
+            The count for each partition of the group's topics.
+
+        Raises:
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         return await self._steps.do(self._use().lag)
 
     async def describe(self) -> list[dict[str, object]]:
-        """Each partition's state, as plain data: start offset, end offset, and the runs of records between."""
+        """Return the state of the group's partitions, for debugging.
+
+        Returns:
+            For each partition, a dict with "topic", "partition", "start offset", "end offset" and "spans". A span is
+            a range of records between these offsets: "first", "last", "state", "deliveries", and, if it is locked or
+            delayed, "owner" and "until" (milliseconds since the store's host booted).
+
+        Raises:
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         return await self._steps.do(self._use().describe)
 
 
 class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
-    """The records of a share group, one at a time; an error is raised in the place of a record."""
+    """The records of a share group, one at a time. It remains usable after an error."""
 
     def __init__(self, group: ShareGroup[K, V], begin: Callable[[], sync.Reading], timeout: float | None) -> None:
         self._group = group
@@ -197,14 +280,14 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         return found
 
     def _next_ready(self) -> ShareRecord[K, V] | None:
-        """The next record that is already acquired, unless a thread is using the member. Runs in the loop."""
+        """Return the next record if it is already acquired and no thread is using the member. Runs in the loop."""
         if self._reading is None or self._reading.is_over or not self._group._steps.is_idle:
             return None
         with self._group._steps.one_task():
             return self._group._use()._next_ready(self._reading)
 
     def _next(self, left: float | None) -> ShareRecord[K, V] | None:
-        """The next record; None at the end. Runs in a thread."""
+        """Return the next record, or None at the end. Runs in a thread."""
         if self._reading is None:
             self._reading = self._begin()
         if self._reading.is_over:

@@ -1,8 +1,8 @@
-"""ShareGroup: a work queue over topics (KIP-932). This is the public class; `member` does the work.
+"""ShareGroup: a job queue over topics (KIP-932). `acquisitions` tracks the member's records.
 
-Members take records from the same partitions. A record is *acquired*: locked for one member, for `acquire_timeout_ms`.
-The member accepts it, releases it for another delivery, or rejects it. A record is also free again when its lock
-expires or the member's process ends. Records have no order: a partition is not processed from front to back.
+Members acquire records from the same partitions. An acquired record is locked for one member for `acquire_timeout_ms`.
+The member accepts it, releases it for another delivery, or rejects it. The record also becomes available again when its
+lock expires or the member's process exits. Records are not processed in order, even within a partition.
 """
 
 import threading
@@ -37,11 +37,16 @@ MAX_DELAY: Final = MAX_DELAY_MS // 1000
 
 @lifecycle.guarded(exempt=("archived_count", "run"))
 class ShareGroup(Generic[K, V]):
-    """A member of a share group, from `Store.share_group`; a context manager, which is entered once.
+    """A member of a share group: a job queue over topics (KIP-932).
 
-    Asking for the next record accepts the one before. The end of the block, with or without an error, releases the
-    records in hand. Take records in one thread at a time; any thread may call `accept`, `release`, `reject`, `commit`
-    and `stop`.
+    Create one with `Store.share_group`, and use it in a single `with` block. Requesting the next record
+    accepts the previous one. Exiting the block, with or without an exception, releases the in-flight records. Each
+    record is delivered at least once, in no particular order.
+
+    One thread at a time may request records. Any thread may call `accept`, `release`, `reject`, `commit` and `stop`.
+
+    Attributes:
+        group_id: The name of the group (`group.id`).
     """
 
     def __init__(self, store: Owner, config: ShareConfig, *, is_worker: bool = False) -> None:
@@ -61,10 +66,10 @@ class ShareGroup(Generic[K, V]):
 
     @property
     def archived_count(self) -> int:
-        """Records that this member archived: rejected, or delivered too often."""
+        """The number of records that this member archived because they were rejected or reached the delivery limit."""
         return self._acquisitions.archived_count
 
-    # Being a member
+    # Membership
 
     def __enter__(self) -> Self:
         self._check_open()
@@ -82,23 +87,28 @@ class ShareGroup(Generic[K, V]):
             lifecycle.leaked(self, self.close)
 
     def close(self) -> None:
-        """Leave: write the acknowledgements, release all other records. Idempotent. Raises as any commit."""
+        """Write the acknowledgements, release all other records, and leave the group. Later calls do nothing.
+
+        Raises:
+            KafkaliteError: The acknowledgements could not be written. The member has left anyway, and the records will
+                be delivered again.
+        """
         if not self._closed:
             self._closed = True
             if self._is_entered and self._acquisitions.is_usable:
                 self._acquisitions.leave()
 
     def stop(self) -> None:
-        """End the running iteration, or else the next one, as if there were no more records.
+        """Stop the running iteration or `poll`, or else the next one, as if there were no more records.
 
-        Asking for the next record still accepts the one in hand. Any thread or signal handler may call this.
+        Requesting the next record still accepts the in-flight one. Any thread or signal handler may call this.
         """
         if self._acquisitions.is_usable:
             self._acquisitions.stop()
 
     @property
     def _stops(self) -> bool:
-        """Whether `stop` was called, which also ends the workers of `run`."""
+        """Whether `stop` was called, which also stops the workers of `run`."""
         return self._acquisitions.is_stopped
 
     @_stops.setter
@@ -108,7 +118,7 @@ class ShareGroup(Generic[K, V]):
     def _check_open(self) -> None:
         if self._acquisitions.forks != lifecycle.forks:
             raise ForkedError(
-                f"the share group {self.group_id!r} belongs to the parent process: make another in the child"
+                f"the share group {self.group_id!r} belongs to the parent process: create another one in the child"
             )
         if self._closed or not self._backend.is_open:
             raise ClosedError(f"the share group {self.group_id!r} is closed: get another with store.share_group()")
@@ -116,25 +126,36 @@ class ShareGroup(Generic[K, V]):
     def _use(self) -> Acquisitions:
         self._check_open()
         if not self._is_entered:
-            raise ClosedError(f"the share group {self.group_id!r} is used outside of its block: enter it with `with`")
+            raise ClosedError(f"the share group {self.group_id!r} is used outside its block: enter it with `with`")
         return self._acquisitions
 
-    # Taking records
+    # Requesting records
 
     def __iter__(self) -> Iterator[ShareRecord[K, V]]:
-        """Records as they become available, waiting for more; `stop()` ends it. See `records`."""
+        """Iterate over the records, waiting for new ones until `stop` is called. Same as `records(until=None)`."""
         return self.records(until=None)
 
     def records(
         self, until: Literal["end"] | None = "end", *, max_records: int | None = None, timeout: float | None = None
     ) -> Iterator[ShareRecord[K, V]]:
-        """Records as they become available; asking for the next one accepts the one before.
+        """Iterate over the records as they become available. Requesting the next one accepts the previous one.
 
-        `until="end"` ends when all records that exist at the call are finished, by any member: it waits for those that
-        others have in hand, since they may be delivered again. `timeout`: seconds without a record after which it ends.
-        What a former iterator left in hand comes first. While iterating raises `DeserializationError` in place of a
-        record (asking for the next one rejects it), `UnknownTopicError`, `CorruptRecordError`, `ClosedError`,
-        `ForkedError`, `ConcurrentUseError`, and what a commit raises.
+        Records that a previous iterator left in flight come first.
+
+        Args:
+            until: With "end", stop when all records that exist now are finished, by any member. That includes waiting
+                for records that other members hold or have delayed. With `None`, wait for new records.
+            max_records: Stop after this many records. `None` means no limit.
+            timeout: Stop after this many seconds without a record. `None` waits forever.
+
+        Returns:
+            An iterator, which remains usable after it raises an error.
+
+        Raises:
+            ConfigError: An argument is not valid.
+            UnsupportedError: `until` is "end", and the store is an Apache Kafka cluster.
+            DeserializationError: Raised by the iterator in place of a record. Requesting the next one rejects it.
+            KafkaliteError: The iterator raises the other errors of `poll` too.
         """
         check_reading(until, max_records, timeout)
         return _Records(self, self._reading(until, max_records), timeout)
@@ -145,16 +166,33 @@ class ShareGroup(Generic[K, V]):
 
     @lifecycle.resumable
     def poll(self, max_records: int = 500, timeout: float | None = 1.0) -> list[ShareRecord[K, V]]:
-        """Return up to `max_records`; wait up to `timeout` seconds for the first. The next `poll` accepts them.
+        """Accept the records of the previous `poll`, and return more.
 
-        They are locked from now on: process them within `acquire_timeout_ms`. A record that was delivered before comes
-        alone. Raises as iterating does.
+        All returned records are locked from now on, so process them within `acquire_timeout_ms`. A record that was
+        delivered before is returned alone.
+
+        Args:
+            max_records: The maximum number of records to return (`max.poll.records`).
+            timeout: Seconds to wait for the first record. `None` waits forever.
+
+        Returns:
+            The records. The list is empty after the timeout, or after `stop`.
+
+        Raises:
+            ConfigError: An argument is not valid.
+            DeserializationError: The next record cannot be deserialized. The next `poll` rejects it.
+            CorruptRecordError: A record batch is damaged. Its records are released.
+            UnknownTopicError: One of the group's topics, or its dead letter topic, was deleted.
+            ConcurrentUseError: Another thread is requesting records from this member.
+            ClosedError: The member is closed, or is used outside its `with` block.
+            ForkedError: The member belongs to the parent process.
+            KafkaTimeoutError: The server did not respond for 60 seconds.
         """
         _check_number("max_records", max_records, MAX_POLL_RECORDS)
         check_timeout(timeout)
         deadline = Deadline(timeout)
         acquisitions = self._use()
-        with self._alone():
+        with self._exclusive():
             acquisitions.confirm(is_poll=True)
             acquisitions.switch_to(Unacknowledged(is_poll=True))
             found: list[ShareRecord[K, V]] = []
@@ -176,9 +214,9 @@ class ShareGroup(Generic[K, V]):
 
     @lifecycle.resumable
     def _next(self, reading: "Reading", timeout: float | None) -> ShareRecord[K, V]:
-        """The next record; raises StopIteration at the end."""
+        """Return the next record, or raise StopIteration."""
         self._use()
-        with self._alone():
+        with self._exclusive():
             deadline = Deadline(timeout)
             while (record := self._next_ready(reading)) is None:
                 if not self._fetch(reading, deadline):
@@ -189,7 +227,7 @@ class ShareGroup(Generic[K, V]):
             return record
 
     def _next_ready(self, reading: "Reading") -> ShareRecord[K, V] | None:
-        """The next record, if it is acquired already. Takes no lock of the store."""
+        """Return the next record if it is already acquired. This takes no lock of the store."""
         acquisitions = self._use()
         if acquisitions.in_flight is not reading.in_flight:
             acquisitions.switch_to(reading.in_flight)
@@ -204,55 +242,76 @@ class ShareGroup(Generic[K, V]):
         return record
 
     def _fetch(self, reading: "Reading", deadline: Deadline) -> bool:
-        """Acquire more, or wait for more; False at the end."""
+        """Acquire more records, or wait for them. Return False at the end."""
         acquisitions = self._acquisitions
         if acquisitions.is_stopped or not reading.left:
             return False
-        want = acquisitions.next_count() if reading.left < 0 else min(acquisitions.next_count(), reading.left)
-        return acquisitions.fetch(want, reading.ends, deadline)
+        count = acquisitions.next_count() if reading.left < 0 else min(acquisitions.next_count(), reading.left)
+        return acquisitions.fetch(count, reading.ends, deadline)
 
-    def _alone(self) -> threading.Lock:
-        """The lock to hold while taking records; raises `ConcurrentUseError` when another thread holds it.
+    def _exclusive(self) -> threading.Lock:
+        """Return the lock to hold while requesting records. Raises `ConcurrentUseError` if another thread holds it.
 
-        `with` takes it in C code, so Ctrl-C cannot leave it held.
+        `with` acquires it in C code, so Ctrl-C cannot leave it held.
         """
         if self._busy.locked():
             raise ConcurrentUseError(
-                f"another thread is taking records as this member of share group {self.group_id!r}: give each its own"
+                f"another thread is using this member of share group {self.group_id!r}: create one for each thread"
             )
         return self._busy
 
     # Acknowledging
 
     def accept(self, record: Record[K, V]) -> None:
-        """Accept a record: it is processed. Raises `InvalidRecordStateError` unless this member holds it and its lock
-        is valid.
+        """Mark a record as processed.
 
-        The acceptance is written within 100 ms, or by `commit`. If the member is killed before, the record is delivered
-        again.
+        The acknowledgement is written within 100 ms, or by `commit`. If the process is killed before that, the record
+        is delivered again.
+
+        Args:
+            record: An in-flight record of this member.
+
+        Raises:
+            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
         self._use().acknowledge(_checked(record), AcknowledgeType.ACCEPT)
 
     def release(self, record: Record[K, V], delay: float = 0.0) -> None:
-        """Release a record: it is delivered again, after `delay` seconds. At the delivery limit it is archived. Raises
-        as `accept`.
+        """Have a record delivered again, to any member. At `max_delivery_count`, it is archived instead.
 
-        A power cut ends the delay.
+        Args:
+            record: An in-flight record of this member.
+            delay: Seconds before the record is available again, at most one year. A reboot, or a leader change in a
+                replicated store, ends the delay early.
+
+        Raises:
+            ConfigError: An argument is not valid.
+            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
+            UnsupportedError: `delay` is not 0, and the store is an Apache Kafka cluster.
         """
         if isinstance(delay, bool) or not isinstance(delay, int | float) or not 0 <= delay <= MAX_DELAY:
-            raise ConfigError(f"delay={delay!r} is not valid: give seconds, 0 to {MAX_DELAY}")
+            raise ConfigError(f"delay={delay!r} is not valid: pass seconds, 0 to {MAX_DELAY}")
         self._use().acknowledge(_checked(record), AcknowledgeType.RELEASE, delay)
 
     def reject(self, record: Record[K, V]) -> None:
-        """Reject a record: it cannot be processed. It goes to the dead letter topic if there is one. Raises as
-        `accept`.
+        """Archive a record that cannot be processed, and copy it to the dead letter topic if there is one.
+
+        Args:
+            record: An in-flight record of this member.
+
+        Raises:
+            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
         self._use().acknowledge(_checked(record), AcknowledgeType.REJECT)
 
     def commit(self) -> None:
-        """Write all acknowledgements now; they are as durable on return as the store promises.
+        """Write all acknowledgements now. When this returns, they are as durable as any other commit to the store.
 
-        Raises `InvalidRecordStateError` for those that came too late since the last call; the others are written.
+        Raises:
+            InvalidRecordStateError: Since the last call, acknowledgements arrived after their locks had expired, or
+                may have been lost with a connection. Expect those records again. The others are written.
+            StoreBusyError: The write lock was not available in time. The acknowledgements remain queued.
+            StoreFullError: The disk is full. The acknowledgements remain queued.
         """
         self._use().commit()
 
@@ -266,40 +325,63 @@ class ShareGroup(Generic[K, V]):
         job_timeout: float | None = None,
         until: Literal["end"] | None = None,
     ) -> None:
-        """Handle the group's records in `workers` spawned processes, until SIGTERM, Ctrl-C or `stop()`. The group must
-        not be entered.
+        """Process the group's records in worker processes, until SIGTERM, Ctrl-C or `stop`.
 
-        `handler` is importable (defined at the top of a module) and takes a record; returning accepts it. If it raises,
-        the record is released and delivered again, to any worker: after 0.1 s, then after twice as long each time, up
-        to 10 s. A record whose worker was killed is delivered again as well. After `max_delivery_count` deliveries, or
-        when it cannot be decoded, a record is archived: logged, and sent to the group's dead letter topic if there is
-        one. Crashed workers are replaced. A signal lets workers finish the records in hand; a second one ends them at
-        once. `until="end"` ends when all records that existed at the call are finished.
+        Call it outside a `with` block: each worker is a member of its own. The first signal lets workers finish their
+        in-flight records, and a second one kills them. Workers that crash are replaced. The pool renews a record's
+        lock for as long as its handler runs.
 
-        The pool renews a record's lock for as long as its handler runs. With `job_timeout` (seconds), a worker whose
-        handler takes longer is killed: that is logged, and counts as a failed delivery.
+        A record whose handler raises is delivered again, to any worker, after 0.1 s. The delay doubles each time, up
+        to 10 s. A record whose worker is killed is delivered again too. After `max_delivery_count` deliveries, or if
+        it cannot be deserialized, a record is logged and archived, and copied to the dead letter topic if there is one.
 
-        Raises `ConfigError`, `ConcurrentUseError`, `WorkerError` when no worker can start.
+        Args:
+            handler: A function that takes a record, and accepts it by returning. Workers import it, so define it at
+                the top level of a module.
+            workers: The number of processes, 1 to 256.
+            job_timeout: Seconds that one call of the handler may take. After that, the worker is killed, which counts
+                as a failed delivery. `None` means no limit.
+            until: With "end", return when all existing records are finished. With `None`, wait for new records.
+
+        Raises:
+            ConfigError: An argument is not valid, or workers cannot import the handler.
+            ConcurrentUseError: The group is used in a `with` block.
+            WorkerError: Workers cannot start.
+            UnsupportedError: The store is an Apache Kafka cluster.
         """
         from kafkalite.api.workers import pool  # noqa: PLC0415  (multiprocessing is slow to import)
 
         pool.run_share_group(self, handler, workers=workers, job_timeout=job_timeout, until=until)
 
-    # Looking
+    # Inspecting
 
     def lag(self) -> dict[TopicPartition, int]:
-        """How many records of each partition are not finished: not delivered yet, in hand, or to be delivered again."""
+        """Count the unfinished records: those not delivered yet, in flight, or waiting to be delivered again.
+
+        Returns:
+            The count for each partition of the group's topics.
+
+        Raises:
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         return dict(sorted(self._use().member.lag().items()))
 
     def describe(self) -> list[dict[str, object]]:
-        """Each partition's state, as plain data: start offset, end offset, and the runs of records between."""
+        """Return the state of the group's partitions, for debugging.
+
+        Returns:
+            For each partition, a dict with "topic", "partition", "start offset", "end offset" and "spans". A span is
+            a range of records between these offsets: "first", "last", "state", "deliveries", and, if it is locked or
+            delayed, "owner" and "until" (milliseconds since the store's host booted).
+
+        Raises:
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         return self._use().member.describe()
 
 
 class Reading:
-    """The progress of one iterator: its records in hand, how many it may still return (below 0: any number), and its
-    ends.
-    """
+    """One iterator's progress. `left` is how many more records it may return, or negative for no limit."""
 
     __slots__ = ("ends", "in_flight", "is_over", "left")
 
@@ -311,7 +393,7 @@ class Reading:
 
 
 class _Records(Iterator[ShareRecord[K, V]], Generic[K, V]):
-    """The records of a share group, one at a time. It can be used again after an error."""
+    """The records of a share group, one at a time. It remains usable after an error."""
 
     def __init__(self, group: ShareGroup[K, V], reading: Reading, timeout: float | None) -> None:
         self._group = group
@@ -332,17 +414,17 @@ def check_settings(group_id: str, max_delivery_count: int, acquire_timeout_ms: i
 
 
 def check_reading(until: object, max_records: int | None, timeout: float | None) -> None:
-    """Raise `ConfigError` for arguments that `records` does not take."""
+    """Raise `ConfigError` for invalid arguments of `records`."""
     if until not in ("end", None):
-        raise ConfigError(f"until={until!r} is not valid: give 'end', or None to wait for more")
+        raise ConfigError(f"until={until!r} is not valid: pass 'end', or None to wait for more")
     if max_records is not None:
         _check_number("max_records", max_records, 2**63 - 1)
     check_timeout(timeout)
 
 
-def _check_number(name: str, value: Any, most: int) -> None:
-    if type(value) is not int or not 1 <= value <= most:
-        raise ConfigError(f"{name}={value!r} is not valid: give an int, 1 to {most}")
+def _check_number(name: str, value: Any, maximum: int) -> None:
+    if type(value) is not int or not 1 <= value <= maximum:
+        raise ConfigError(f"{name}={value!r} is not valid: pass an int, 1 to {maximum}")
 
 
 def _checked(record: Record[K, V]) -> Record[K, V]:

@@ -479,11 +479,30 @@ class Store:
         acquire_timeout_ms: int = 30_000,
         dead_letter: str | Topic[Any, Any] | None = None,
     ) -> "ShareGroup[Any, Any]":
-        """A work queue over topics (KIP-932); use it as a context manager, which makes this a member.
+        """Return a member of a share group: a job queue over topics (KIP-932).
 
-        A record is locked for its member for `acquire_timeout_ms`. It is archived when it is rejected, or not accepted
-        after `max_delivery_count` deliveries; it then goes to the topic `dead_letter`, if there is one. A group begins
-        with the first record. Topics given by name have bytes as values. Raises `ConfigError`, `UnknownTopicError`.
+        A new group starts at the first record. On Apache Kafka, the two limits must equal those that the cluster
+        applies to the group.
+
+        Args:
+            group_id: The name of the group (`group.id`).
+            topics: One or more topics of this store, or their names. A topic passed by name has `bytes` as values.
+            max_delivery_count: The number of deliveries after which a record is archived, 1 to 32767
+                (`group.share.delivery.count.limit`).
+            acquire_timeout_ms: Milliseconds for which a record is locked for its member, 1 to 3600000
+                (`share.record.lock.duration.ms`).
+            dead_letter: An existing topic that receives a copy of each archived record (KIP-1191). With `None`,
+                archived records are only logged.
+
+        Returns:
+            A member that joins the group when its `with` block is entered.
+
+        Raises:
+            ConfigError: An argument is not valid. Entering raises it if `group_id` belongs to a consumer group.
+            UnknownTopicError: A topic does not exist.
+            StorePermissionError: The store is read-only, or an ACL denies access.
+            UnsupportedError: The store is an Apache Kafka cluster, and is older than 4.2, applies other limits, or
+                was passed a `dead_letter`.
         """
         from kafkalite.api.share_group import ShareGroup, check_settings, listed, share_config
 

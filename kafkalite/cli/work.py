@@ -60,7 +60,7 @@ TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSO
     help="The group is a share group, a job queue: workers take records from the same partitions, in no order.",
 )  # fmt: skip
 @click.option(
-    "-w", "--workers", "--processes", "-p", "workers", type=click.IntRange(1, pool.MOST_WORKERS), default=1,
+    "-w", "--workers", "--processes", "-p", "workers", type=click.IntRange(1, pool.MAX_WORKERS), default=1,
     show_default=True, metavar="N", help="Worker processes.",
 )  # fmt: skip
 @click.option(
@@ -246,7 +246,7 @@ class _View:
         for column in ("worker", "process", "state", "handled", "in hand"):
             table.add_column(column, justify="right" if column == "handled" else "left")
         for one in status.workers:
-            held = "" if one.in_hand is None else "{}-{} @{}".format(*one.in_hand)
+            held = "" if one.in_flight is None else "{}-{} @{}".format(*one.in_flight)
             table.add_row(str(one.number), str(one.pid or "-"), one.state, output.count(one.handled), held)
         return Group(table, Text(self._line(status), style="bold"))
 

@@ -200,7 +200,7 @@ class KafkaShareMember:
             if self._consumer is None or self._buffered:
                 return True
             try:
-                messages = list(self._consumer.poll(min(WAIT_SECONDS, deadline.left())))
+                messages: list[Any] = list(self._consumer.poll(min(WAIT_SECONDS, deadline.left())))
             except KafkaException as error:
                 raise failure(error, self._name) from error
             self._until_ms = clock.boot_ms() + self._config.acquire_timeout_ms

@@ -18,7 +18,7 @@ from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.local.share_groups.member import report_archived
 from kafkalite.local.share_groups.membership import Client
-from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, Visit
+from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
 from kafkalite.model import TopicPartition
 from kafkalite.server.error_code import RefusalError, code_of
@@ -64,7 +64,7 @@ class Found(NamedTuple):
     idle: Sequence[SharePartitionKey]
     """Partitions that had no records."""
     ends: Mapping[SharePartitionKey, int]
-    look_again: int | None
+    recheck_ms: int | None
     """When a lock or a delay may end, in ms since boot."""
 
 
@@ -124,7 +124,7 @@ class ServedMember:
 
     def leave(self) -> None:
         """Leave the group, and keep the records: the client may still acknowledge them."""
-        self._commit(Visit(is_last=True))
+        self._commit(ShareStep(is_last=True))
 
     def end(self) -> None:
         """End the member. Should the store fail, its records are free because its file has gone."""
@@ -132,7 +132,7 @@ class ServedMember:
         if file is None:
             return
         try:
-            self._commit(Visit(leaves=list(self._holds), is_last=True))
+            self._commit(ShareStep(leaves=list(self._holds), is_last=True))
         finally:
             self._engine.member_files.end(file)
 
@@ -141,14 +141,14 @@ class ServedMember:
         holds, self._holds = list(self._holds), set()
         everything = [Acknowledgement(0, MAX_OFFSET - 1, AcknowledgeType.RETURN)]
         if holds:
-            self._commit(Visit(leaves=holds) if is_lost else Visit(dict.fromkeys(holds, everything)))
+            self._commit(ShareStep(leaves=holds) if is_lost else ShareStep(dict.fromkeys(holds, everything)))
 
     # Acknowledging
 
     def acknowledge(self, find: FindTopic, said: Mapping[Place, Sequence[Acknowledgement]]) -> dict[Place, int]:
         """Write acknowledgements, and return an error code for each partition. A refused one does not affect others."""
         keys, codes = self._find(find, said)
-        visit = Visit({key: said[place] for place, key in keys.items()})
+        visit = ShareStep({key: said[place] for place, key in keys.items()})
         try:
             self._commit(visit)
         except KafkaliteError as error:
@@ -169,16 +169,16 @@ class ServedMember:
         survey = self._state.survey(keys, ends)
         taken: dict[Place, Taken] = {}
         if survey.candidates and max_records > 0:
-            visit = Visit(candidates=survey.candidates, max_records=max_records, ends=ends)
+            visit = ShareStep(candidates=survey.candidates, max_records=max_records, ends=ends)
             self._commit(visit)
             self._holds.update(key for key, _ in visit.taken)
             taken = self._read(visit, max_bytes)
             if not taken:  # another member was faster, or the records cannot be taken yet
                 survey = self._state.survey(keys, ends)
-        candidates, look_again = set(survey.candidates), survey.look_again
+        candidates, recheck_ms = set(survey.candidates), survey.recheck_ms
         if candidates:
-            look_again = min(look_again or MAX_OFFSET, clock.boot_ms() + PROBE_MS)
-        return Found(taken, errors, [key for key in keys if key not in candidates], ends, look_again)
+            recheck_ms = min(recheck_ms or MAX_OFFSET, clock.boot_ms() + PROBE_MS)
+        return Found(taken, errors, [key for key in keys if key not in candidates], ends, recheck_ms)
 
     def ends(self, keys: Collection[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """The end of each partition, or the first record of an open transaction."""
@@ -218,13 +218,13 @@ class ServedMember:
                 keys[place] = key
         return keys, codes
 
-    def _commit(self, visit: Visit) -> None:
+    def _commit(self, visit: ShareStep) -> None:
         self._engine.commit(Operation(decide=self._state.decide(visit)))
         report_archived(self.group_id, visit)
         if visit.freed:
             self._engine.wakeup.poke([key.log_id for key in visit.freed])
 
-    def _read(self, visit: Visit, max_bytes: int) -> dict[Place, Taken]:
+    def _read(self, visit: ShareStep, max_bytes: int) -> dict[Place, Taken]:
         """Read what was acquired. Finish offsets without a record, and return records that are too many bytes."""
         found: dict[Place, Taken] = {}
         noted: dict[SharePartitionKey, list[Acknowledgement]] = {}
@@ -240,7 +240,7 @@ class ServedMember:
             if said:
                 noted.setdefault(key, []).extend(said)
         if noted:
-            self._commit(Visit(noted))
+            self._commit(ShareStep(noted))
         return {place: taken for place, taken in found.items() if taken.acquired or taken.error_code}
 
     def _read_run(

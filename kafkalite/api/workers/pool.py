@@ -1,31 +1,30 @@
-"""The pool of worker processes that handle a group's records, and the supervisor that restarts them.
+"""The pool of worker processes that process a group's records, and the supervisor that restarts them.
 
-Each worker (`worker`) is a spawned process, never a forked one, and a member of the group. The supervisor is not a
-member. It starts the workers, writes their messages to the log, and ends them together. It restarts workers that
-crashed: after 0.1 s, then after twice as long each time, up to 10 s. After a worker that ran for long the delay begins
-anew.
+Each `worker` is a spawned process, never a forked one, and a member of the group. The supervisor is not a member. It
+starts the workers, logs their messages, and stops them together. It restarts a crashed worker after 0.1 s, and doubles
+that delay with each crash, up to 10 s. A worker that ran for a long time resets the delay.
 
-    first SIGTERM or Ctrl-C, `group.stop()`    workers finish the record in hand and leave; `run` returns
-    second SIGTERM or Ctrl-C                   workers are killed; the records in hand are handed out again
-    a record is given up, on_error="raise"     workers finish, and `run` raises `WorkerError` naming the record
-    a worker that cannot start, three times    the same
-    the supervisor is killed                   workers notice the end of their pipe, finish and leave
+    first SIGTERM or Ctrl-C, `group.stop()`    workers finish their in-flight records and leave; `run` returns
+    second SIGTERM or Ctrl-C                   workers are killed; their in-flight records are delivered again
+    no attempts left, and on_error="raise"     workers finish, and `run` raises a `WorkerError` that names the record
+    a worker fails to start three times        the same
+    the supervisor is killed                   workers see their pipes close, finish and leave
 
-**A record that kills its worker** cannot be counted by that worker. So each worker notes its record in hand in memory
-that it shares with the supervisor. When a worker dies, the supervisor counts a kill for that record. It keeps one count
-for each partition, because only the first unconfirmed record of a partition can be in hand. Counts last as long as the
-supervisor. A worker that was killed from outside counts as well, since the supervisor cannot tell the difference.
+**A record that kills its worker** cannot be counted by that worker. So each worker publishes its in-flight record in
+memory that it shares with the supervisor, which counts a kill for that record when the worker dies. There is one count
+per partition, because only a partition's first unconfirmed record can be in flight. Counts last as long as the
+supervisor. A worker that was killed externally counts too, since the supervisor cannot tell the difference.
 
-A worker asks for the count before the first record of a new partition. A dead worker's partition may move on before the
-supervisor has noticed the death. So if another worker's memory still holds the record, the supervisor first waits for
-that worker's end. The supervisor also removes dead workers from the group at once.
+A worker requests the count before the first record of a new partition. A dead worker's partition may be reassigned
+before the supervisor notices the death. So if another worker's memory still has the record, the supervisor first waits
+for that worker to exit. The supervisor also removes dead workers from the group immediately.
 
 **A slow job is not a failed job.** The supervisor renews its workers' locks in a share group, and their heartbeats in a
-consumer group. A thread of the worker could not: a handler may hold the interpreter's lock for minutes. Nothing is
-renewed for a stopped process. The supervisor also enforces `job_timeout`, by killing the worker.
+consumer group. A thread of the worker could not, because a handler may hold the GIL for minutes. Nothing is renewed for
+a suspended process. The supervisor also enforces `job_timeout`, by killing the worker.
 
-A share group counts deliveries itself, so the supervisor counts nothing for it. No record ends its pool: the group
-gives the record up and continues.
+A share group counts deliveries itself, so the supervisor keeps no counts for it. No record stops its pool: the group
+archives the record and continues.
 """
 
 import inspect
@@ -52,23 +51,23 @@ from kafkalite.api.workers.worker import (
     HOLDS,
     LETTERS,
     LOG,
-    MOST_KILLS,
+    MAX_KILLS,
     OFFSET,
     RETRIED,
     WORDS,
-    Ask,
     Ended,
     Failed,
     Job,
     Joined,
     Kills,
-    Place,
+    KillsRequest,
+    LogMessage,
     Reads,
     Ready,
-    Said,
+    RecordPosition,
+    backoff_seconds,
     main,
-    named,
-    wait_before,
+    position_text,
 )
 from kafkalite.backend import Backend, ShareConfig, ShareMember
 from kafkalite.config import SETTINGS
@@ -81,16 +80,16 @@ if TYPE_CHECKING:
     from kafkalite.api.share_group import ShareGroup
 
 _log: Final = log().getChild("workers")
-MOST_WORKERS: Final = 256
-FALSE_STARTS: Final = 3
-"""If a worker ends this often before it has joined, the pool ends."""
+MAX_WORKERS: Final = 256
+MAX_FAILED_STARTS: Final = 3
+"""The pool stops if a worker exits this many times before it joins the group."""
 TICK_SECONDS: Final = 0.1
-"""Within how many seconds a signal is noticed."""
+"""The maximum delay before a signal is noticed."""
 WATCH_SECONDS: Final = 0.5
-LASTING_SECONDS: Final = 10.0
+STABLE_SECONDS: Final = 10.0
 """A worker that ran this long is restarted after the shortest delay."""
 DEATH_SECONDS: Final = 1.0
-"""How long to wait for the end of a worker whose partition another worker has already."""
+"""How long to wait for the exit of a worker whose partition was already reassigned."""
 MIN_LOCK_MS: Final = 2000
 """A shorter lock could expire between two rounds of the supervisor."""
 RENEWALS: Final = 4
@@ -103,42 +102,42 @@ AnyGroup = Union["ConsumerGroup[Any, Any]", "ShareGroup[Any, Any]"]
 
 
 class WorkerStatus(NamedTuple):
-    """One worker: `state` is starting, at work, waiting (for its restart) or ended; counts include all restarts."""
+    """One worker. "waiting" means waiting for a restart. The counts include all of its previous processes."""
 
     number: int
-    state: Literal["starting", "at work", "waiting", "ended"]
+    state: Literal["starting", "running", "waiting", "ended"]
     pid: int | None
     handled: int
     retried: int
     letters: int
     restarts: int
-    in_hand: Place | None
+    in_flight: RecordPosition | None
 
 
 class Status(NamedTuple):
-    """The pool's present state."""
+    """The pool's current state."""
 
     workers: tuple[WorkerStatus, ...]
     is_stopping: bool
 
     @property
     def handled(self) -> int:
-        """Records that the handler has done."""
+        """The number of records that were processed."""
         return sum(one.handled for one in self.workers)
 
     @property
     def retried(self) -> int:
-        """Failures after which a record was tried again."""
+        """The number of failures that were followed by a retry."""
         return sum(one.retried for one in self.workers)
 
     @property
     def letters(self) -> int:
-        """Records that were sent to the dead letter topic."""
+        """The number of records that were sent to the dead letter topic."""
         return sum(one.letters for one in self.workers)
 
     @property
     def restarts(self) -> int:
-        """Workers that crashed and were restarted."""
+        """The number of times that a worker crashed and was restarted."""
         return sum(one.restarts for one in self.workers)
 
 
@@ -156,11 +155,11 @@ def run(
     watch: Callable[[Status], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
 ) -> Status:
-    """`ConsumerGroup.run`. Each worker calls `begin` first; this thread calls `watch` every `watch_seconds`."""
+    """Implement `ConsumerGroup.run`. Each worker calls `begin` first; this thread calls `watch` periodically."""
     _check_numbers(workers, retries, job_timeout, until)
     _refuse_entered(group, is_entered=group._member is not None)
     if not group.settings["enable_auto_commit"]:
-        raise ConfigError("enable_auto_commit=False does not go with run(): workers commit what their handler has done")
+        raise ConfigError("enable_auto_commit=False cannot be used with run(): workers commit their own progress")
     group._store._handle.use_to_write()
     settings = _error_settings(group, on_error, dead_letter)
     _check_handler(handler)
@@ -184,7 +183,7 @@ def run_share_group(
     watch: Callable[[Status], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
 ) -> Status:
-    """`ShareGroup.run`; see `run` for the other arguments."""
+    """Implement `ShareGroup.run`. See `run` for the other arguments."""
     _check_numbers(workers, 0, job_timeout, until)
     group._check_open()
     _refuse_entered(group, is_entered=group._is_entered)
@@ -215,7 +214,7 @@ def run_share_group(
 def _refuse_entered(group: AnyGroup, *, is_entered: bool) -> None:
     if is_entered:
         raise ConcurrentUseError(
-            f"group {group.group_id!r} is entered: run() starts members of its own, so call it outside of `with`"
+            f"group {group.group_id!r} is entered: run() starts members of its own, so call it outside `with`"
         )
 
 
@@ -235,18 +234,18 @@ def _warn_of_idle_workers(group: "ConsumerGroup[Any, Any]", workers: int) -> Non
 
 
 def _check_numbers(workers: Any, retries: Any, job_timeout: Any, until: Any) -> None:
-    if type(workers) is not int or not 1 <= workers <= MOST_WORKERS:
-        raise ConfigError(f"workers={workers!r} is not valid: give 1 to {MOST_WORKERS}")
+    if type(workers) is not int or not 1 <= workers <= MAX_WORKERS:
+        raise ConfigError(f"workers={workers!r} is not valid: pass 1 to {MAX_WORKERS}")
     if type(retries) is not int or retries < 0:
-        raise ConfigError(f"retries={retries!r} is not valid: give 0 or more")
+        raise ConfigError(f"retries={retries!r} is not valid: pass 0 or more")
     if job_timeout is not None and (type(job_timeout) not in (int, float) or not job_timeout > 0):
-        raise ConfigError(f"job_timeout={job_timeout!r} is not valid: give seconds, more than 0, or None for no limit")
+        raise ConfigError(f"job_timeout={job_timeout!r} is not valid: pass seconds, more than 0, or None for no limit")
     if until not in (None, "end"):
-        raise ConfigError(f"until={until!r} is not valid: give 'end', or None to run forever")
+        raise ConfigError(f"until={until!r} is not valid: pass 'end', or None to run forever")
 
 
 def _error_settings(group: "ConsumerGroup[Any, Any]", on_error: str | None, dead_letter: Any) -> dict[str, Any]:
-    """`on_error` and `dead_letter` as given, else from the group's settings."""
+    """Return the group's settings, with `on_error` and `dead_letter` replaced if they were passed."""
     settings = group.settings
     if on_error is not None or dead_letter is not None:
         if on_error is not None:
@@ -264,15 +263,15 @@ def _check_handler(handler: Any) -> None:
             "imports the module of its handler"
         )
     if not callable(handler):
-        raise ConfigError(f"handler={handler!r} is not valid: give a function that takes a record")
+        raise ConfigError(f"handler={handler!r} is not valid: pass a function that takes a record")
     name = getattr(handler, "__qualname__", type(handler).__qualname__)
     if inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(getattr(handler, "__call__", None)):  # noqa: B004
-        raise ConfigError(f"the handler {name!r} is asynchronous, and workers call it without a loop: give a plain one")
+        raise ConfigError(f"the handler {name!r} is asynchronous, but workers have no event loop: use a plain function")
     why = ""
     if "<lambda>" in name:
         why = "it is a lambda, which has no name to import it by"
     elif "<locals>" in name:
-        why = "it is defined inside of a function"
+        why = "it is defined inside a function"
     elif getattr(handler, "__module__", "") == "__main__" and not _has_main_file():
         why = "it was typed into an interpreter, whose module no other process can import"
     if why:
@@ -284,7 +283,7 @@ def _check_handler(handler: Any) -> None:
 
 
 _FIX: Final = (
-    "define it at the top of a module, or of a script whose own work stands below `if __name__ == '__main__':`"
+    "define it at the top level of a module, or of a script whose main code is under `if __name__ == '__main__':`"
 )
 
 
@@ -299,16 +298,16 @@ def _pickled(job: Job) -> bytes:
         return pickle.dumps(job)
     except Exception as error:
         raise ConfigError(
-            f"group {job.group_id!r} cannot be handed to worker processes: {error}; its types, settings and callbacks "
-            "have to be importable by name"
+            f"group {job.group_id!r} cannot be passed to worker processes: {error}; its types, settings and callbacks "
+            "must be importable by name"
         ) from error
 
 
 # The pool
 
 
-class _Post:
-    """One worker's place in the pool. Several processes may fill it, one after another."""
+class _Slot:
+    """One worker's slot in the pool. Several processes may fill it, one after another."""
 
     def __init__(self, number: int, words: Any) -> None:
         self.number = number
@@ -321,8 +320,8 @@ class _Post:
         self.is_ready = False
         self.has_ended = False
         self.crashes = 0
-        """Crashes in a row."""
-        self.false_starts = 0
+        """Consecutive crashes."""
+        self.failed_starts = 0
         self.restarts = 0
         self.member_id: str | None = None
         self.timed_out: tuple[int, int] | None = None
@@ -331,7 +330,7 @@ class _Post:
         """When a slow job was last logged."""
 
     def held(self) -> tuple[int, int] | None:
-        """Log id and offset of the record in the handler."""
+        """Return the log id and offset of the in-flight record."""
         return (self.words[LOG], self.words[OFFSET]) if self.words[HOLDS] else None
 
 
@@ -356,7 +355,7 @@ class _Pool:
         if isinstance(job.subscription, ShareConfig):
             self._renewer = backend.share_member(job.subscription)
         self._context = multiprocessing.get_context("spawn")
-        self._posts = [_Post(number, self._context.RawArray("q", WORDS)) for number in range(1, workers + 1)]
+        self._slots = [_Slot(number, self._context.RawArray("q", WORDS)) for number in range(1, workers + 1)]
         self._kills: dict[int, Kills] = {}
         """By log id."""
         self._names: dict[int, tuple[str, int]] = {}
@@ -365,12 +364,12 @@ class _Pool:
         self._failure: WorkerError | None = None
 
     def run(self) -> Status:
-        """Run until all workers have ended."""
+        """Run until all workers have exited."""
         self._group._stops = False
         resource_tracker.ensure_running()  # started in `_start`, it would unblock the signals
         try:
-            with self._signals_noted():
-                while not all(post.has_ended and post.process is None for post in self._posts):
+            with self._recording_signals():
+                while not all(slot.has_ended and slot.process is None for slot in self._slots):
                     self._round()
         finally:
             self._kill()
@@ -382,25 +381,25 @@ class _Pool:
         return self.status()
 
     def status(self) -> Status:
-        """The pool's present state."""
-        return Status(tuple(map(self._status_of, self._posts)), self._is_stopping)
+        """Return the pool's current state."""
+        return Status(tuple(map(self._status_of, self._slots)), self._is_stopping)
 
-    def _status_of(self, post: _Post) -> WorkerStatus:
-        state: Literal["starting", "at work", "waiting", "ended"] = "waiting"
-        if post.has_ended:
+    def _status_of(self, slot: _Slot) -> WorkerStatus:
+        state: Literal["starting", "running", "waiting", "ended"] = "waiting"
+        if slot.has_ended:
             state = "ended"
-        elif post.process is not None:
-            state = "at work" if post.is_ready else "starting"
-        words, held = post.words, post.held()
+        elif slot.process is not None:
+            state = "running" if slot.is_ready else "starting"
+        words, held = slot.words, slot.held()
         return WorkerStatus(
-            post.number, state, post.process.pid if post.process is not None else None,
-            words[HANDLED], words[RETRIED], words[LETTERS], post.restarts,
+            slot.number, state, slot.process.pid if slot.process is not None else None,
+            words[HANDLED], words[RETRIED], words[LETTERS], slot.restarts,
             None if held is None or held[0] not in self._names else (*self._names[held[0]], held[1]),
         )  # fmt: skip
 
     @contextmanager
-    def _signals_noted(self) -> Iterator[None]:
-        """A block in which SIGTERM and SIGINT are noted, if this thread may have handlers."""
+    def _recording_signals(self) -> Iterator[None]:
+        """Record SIGTERM and SIGINT during the block, if this thread can install handlers."""
         if threading.current_thread() is not threading.main_thread():
             yield
             return
@@ -412,49 +411,49 @@ class _Pool:
                 signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
     def _round(self) -> None:
-        """Start the workers that are due, and look after all."""
+        """Start the workers that are due, and check on all of them."""
         if (self._signals or self._group._stops) and not self._is_stopping:
             self._stop()
-            _log.info("stopping: the records in hand are finished; a second signal ends at once")
+            _log.info("stopping: finishing the in-flight records; a second signal exits immediately")
         if len(self._signals) > 1:
             self._kill()
             raise KeyboardInterrupt if self._signals[1] == signal.SIGINT else SystemExit(128 + self._signals[1])
         now = clock.monotonic()
-        for post in self._posts:
-            if post.process is None and not post.has_ended and post.due <= now:
-                self._start(post)
+        for slot in self._slots:
+            if slot.process is None and not slot.has_ended and slot.due <= now:
+                self._start(slot)
         watched: list[Any] = []
-        for post in self._posts:
-            if post.process is not None:
-                watched.append(post.process.sentinel)
-                if post.connection is not None and not post.connection.closed:
-                    watched.append(post.connection)
+        for slot in self._slots:
+            if slot.process is not None:
+                watched.append(slot.process.sentinel)
+                if slot.connection is not None and not slot.connection.closed:
+                    watched.append(slot.connection)
         if watched:
             wait(watched, TICK_SECONDS)
         else:
             clock.sleep(TICK_SECONDS)
-        for post in self._posts:
-            self._look_at(post)
-            self._check_time(post)
+        for slot in self._slots:
+            self._poll(slot)
+            self._check_time(slot)
         if now >= self._renew_at:
             self._renew()
         if self._watch is not None and now >= self._watch_at:
             self._watch_at = now + self._watch_seconds
             self._watch(self.status())
 
-    def _check_time(self, post: _Post) -> None:
+    def _check_time(self, slot: _Slot) -> None:
         """Kill a worker whose handler has exceeded the job timeout, and report one that is slow."""
-        held, now_ms, timeout = post.held(), clock.boot_ms(), self._job.timeout
-        began_ms = post.words[BEGAN]
-        if held is None or held[0] not in self._names or post.timed_out is not None:
+        held, now_ms, timeout = slot.held(), clock.boot_ms(), self._job.timeout
+        began_ms = slot.words[BEGAN]
+        if held is None or held[0] not in self._names or slot.timed_out is not None:
             return
         if timeout is not None and now_ms - began_ms > 1000 * timeout:
-            post.timed_out = held
-            post.process.kill()
-        elif now_ms - max(began_ms, post.reported_ms) > SLOW_JOB_MS:
-            post.reported_ms = now_ms
-            place = named((*self._names[held[0]], held[1]))
-            _log.warning("worker %d has been handling %s for %d s", post.number, place, (now_ms - began_ms) // 1000)
+            slot.timed_out = held
+            slot.process.kill()
+        elif now_ms - max(began_ms, slot.reported_ms) > SLOW_JOB_MS:
+            slot.reported_ms = now_ms
+            place = position_text((*self._names[held[0]], held[1]))
+            _log.warning("worker %d has been handling %s for %d s", slot.number, place, (now_ms - began_ms) // 1000)
 
     def _renew(self) -> None:
         """Keep the locks or the membership of each running worker alive."""
@@ -463,7 +462,7 @@ class _Pool:
             config.acquire_timeout_ms if isinstance(config, ShareConfig) else self._job.settings["session_timeout_ms"]
         )
         seconds = timeout_ms / 1000 / RENEWALS
-        member_ids = {one.member_id for one in self._posts if one.member_id and not disk.is_stopped(one.process.pid)}
+        member_ids = {one.member_id for one in self._slots if one.member_id and not disk.is_stopped(one.process.pid)}
         try:
             if self._renewer is not None:
                 self._renewer.renew(member_ids, min(seconds, TICK_SECONDS * RENEWALS))
@@ -474,136 +473,137 @@ class _Pool:
         else:
             self._renew_at = clock.monotonic() + seconds
 
-    def _start(self, post: _Post) -> None:
-        mine, its = self._context.Pipe()
+    def _start(self, slot: _Slot) -> None:
+        own_end, child_end = self._context.Pipe()
         names = ("client_id", "group_instance_id")  # a share group has none
         given = {name: self._job.settings.get(name) for name in names}
-        own = {name: f"{value}-{post.number}" for name, value in given.items() if value is not None}
+        own = {name: f"{value}-{slot.number}" for name, value in given.items() if value is not None}
         job = pickle.dumps(self._job._replace(settings=self._job.settings | own))
-        name = f"{WORKER_NAME}{post.number}"
-        post.words[HOLDS] = 0
-        post.process = self._context.Process(target=main, args=(its, post.words, job), name=name)
+        name = f"{WORKER_NAME}{slot.number}"
+        slot.words[HOLDS] = 0
+        slot.process = self._context.Process(target=main, args=(child_end, slot.words, job), name=name)
         blocked = signal.pthread_sigmask(
             signal.SIG_BLOCK, HANDLED_SIGNALS
         )  # the child inherits the blocked signals, and has no handlers yet
         try:
-            post.process.start()
+            slot.process.start()
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
-            its.close()
-        post.connection, post.is_ready, post.began = mine, False, clock.monotonic()
+            child_end.close()
+        slot.connection, slot.is_ready, slot.began = own_end, False, clock.monotonic()
 
-    def _look_at(self, post: _Post) -> None:
-        """Receive a worker's messages, and notice its end."""
-        if post.process is None:
+    def _poll(self, slot: _Slot) -> None:
+        """Receive a worker's messages, and detect its exit."""
+        if slot.process is None:
             return
-        has_ended = not post.process.is_alive()  # asked first, so that its last messages are received
-        assert post.connection is not None
+        has_ended = not slot.process.is_alive()  # checked first, so that its last messages are received
+        assert slot.connection is not None
         try:
-            while post.process is not None and post.connection.poll():
-                self._hear(post, post.connection.recv())
-        except (EOFError, OSError):  # it says no more, and its process may still have work to do before it ends
-            post.connection.close()
-        if has_ended and post.process is not None:
-            self._note_end(post)
+            while slot.process is not None and slot.connection.poll():
+                self._handle_message(slot, slot.connection.recv())
+        except (EOFError, OSError):  # the pipe is closed, but the process may still be shutting down
+            slot.connection.close()
+        if has_ended and slot.process is not None:
+            self._on_exit(slot)
 
-    def _hear(self, post: _Post, said: object) -> None:
-        match said:
+    def _handle_message(self, slot: _Slot, message: object) -> None:
+        match message:
             case Ready():
-                post.is_ready, post.false_starts = True, 0
-                _log.info("worker %d is at work (process %d)", post.number, post.process.pid)
+                slot.is_ready, slot.failed_starts = True, 0
+                _log.info("worker %d is running (process %d)", slot.number, slot.process.pid)
             case Joined(member_id=member_id):
-                post.member_id = member_id
-            case Ask(place=place, log_id=log_id):
-                self._answer(post, place, log_id)
+                slot.member_id = member_id
+            case KillsRequest(place=place, log_id=log_id):
+                self._send_kills(slot, place, log_id)
             case Reads(topic=topic, partition=partition, log_id=log_id):
                 self._names[log_id] = topic, partition
-            case Said(level=level, text=text):
-                _log.log(level, "worker %d: %s", post.number, text)
+            case LogMessage(level=level, text=text):
+                _log.log(level, "worker %d: %s", slot.number, text)
             case Failed(text=text, place=place, lines=lines):
                 self._fail(text, place, lines)
             case Ended():
-                post.has_ended = True
+                slot.has_ended = True
 
-    def _answer(self, post: _Post, place: Place, log_id: int) -> None:
-        """Answer which record of a partition has killed workers, including those that have just died."""
+    def _send_kills(self, slot: _Slot, place: RecordPosition, log_id: int) -> None:
+        """Tell a worker which record of a partition has killed workers, including those that have just died."""
         self._names[log_id] = place[:2]
-        for other in self._posts:
-            if other is not post and other.process is not None and other.held() == (log_id, place[2]):
+        for other in self._slots:
+            if other is not slot and other.process is not None and other.held() == (log_id, place[2]):
                 other.process.join(DEATH_SECONDS)
-                self._look_at(other)
-        assert post.connection is not None
+                self._poll(other)
+        assert slot.connection is not None
         try:
-            post.connection.send(self._kills.get(log_id, Kills()))
-        except OSError:  # the worker has ended meanwhile
+            slot.connection.send(self._kills.get(log_id, Kills()))
+        except OSError:  # the worker has exited in the meantime
             return
 
-    def _note_end(self, post: _Post) -> None:
-        """A process ended: plan its restart, unless it was told to end."""
-        status, lived = post.process.exitcode, clock.monotonic() - post.began
-        held = post.held()
-        post.words[HOLDS] = 0
-        post.process.join()
-        post.process.close()
-        assert post.connection is not None
-        post.connection.close()
-        timed_out, post.timed_out = post.timed_out, None
-        self._remove_dead([post])
-        post.process, post.connection, post.member_id = None, None, None
-        what = _ending(status)
+    def _on_exit(self, slot: _Slot) -> None:
+        """Handle a process's exit: schedule a restart, unless the exit was expected."""
+        status, lived = slot.process.exitcode, clock.monotonic() - slot.began
+        held = slot.held()
+        slot.words[HOLDS] = 0
+        slot.process.join()
+        slot.process.close()
+        assert slot.connection is not None
+        slot.connection.close()
+        timed_out, slot.timed_out = slot.timed_out, None
+        self._remove_dead([slot])
+        slot.process, slot.connection, slot.member_id = None, None, None
+        what = _exit_text(status)
         if held is not None and held == timed_out:
-            self._count_timeout(post, held)
+            self._count_timeout(slot, held)
             what = "was killed"
         elif held is not None:
             what += self._count_kill(held)
-        if post.has_ended or self._is_stopping:
-            post.has_ended = True
-            _log.info("worker %d %s", post.number, what)
+        if slot.has_ended or self._is_stopping:
+            slot.has_ended = True
+            _log.info("worker %d %s", slot.number, what)
             return
-        post.crashes = 1 if lived > LASTING_SECONDS or timed_out else post.crashes + 1
-        post.restarts += 1
-        if not post.is_ready:
-            post.false_starts += 1
-            if post.false_starts >= FALSE_STARTS:
+        slot.crashes = 1 if lived > STABLE_SECONDS or timed_out else slot.crashes + 1
+        slot.restarts += 1
+        if not slot.is_ready:
+            slot.failed_starts += 1
+            if slot.failed_starts >= MAX_FAILED_STARTS:
                 self._fail(
-                    f"worker {post.number} {what} {FALSE_STARTS} times before it had joined its group. Its output has "
-                    'the reason. A script must call run() under `if __name__ == "__main__":`: each worker imports it',
+                    f"worker {slot.number} {what} {MAX_FAILED_STARTS} times before it joined its group. See its "
+                    'output for the reason. A script must call run() under `if __name__ == "__main__":`, because each '
+                    "worker imports it",
                     None,
                 )
-        seconds = wait_before(post.crashes)
-        post.due = clock.monotonic() + seconds
+        seconds = backoff_seconds(slot.crashes)
+        slot.due = clock.monotonic() + seconds
         if not self._is_stopping:
-            _log.warning("worker %d %s; another one in %g s", post.number, what, seconds)
-        post.has_ended = self._is_stopping
+            _log.warning("worker %d %s; restarting it in %g s", slot.number, what, seconds)
+        slot.has_ended = self._is_stopping
 
-    def _count_timeout(self, post: _Post, held: tuple[int, int]) -> None:
-        """Count a timeout as a failed try. A share group does so itself."""
+    def _count_timeout(self, slot: _Slot, held: tuple[int, int]) -> None:
+        """Count a timeout as a failed attempt. A share group does that itself."""
         log_id, offset = held
-        text = f"{named((*self._names[log_id], offset))} timed out after job_timeout={self._job.timeout:g} s"
+        text = f"{position_text((*self._names[log_id], offset))} timed out after job_timeout={self._job.timeout:g} s"
         if self._renewer is None:
             before = self._kills.get(log_id, Kills()).by(offset)
-            self._kills[log_id] = Kills(offset, before.workers, post.words[ATTEMPT])
-            text += f", try {post.words[ATTEMPT]} of {self._job.retries + 1}"
-        _log.warning("worker %d: %s", post.number, text)
+            self._kills[log_id] = Kills(offset, before.workers, slot.words[ATTEMPT])
+            text += f", attempt {slot.words[ATTEMPT]} of {self._job.retries + 1}"
+        _log.warning("worker %d: %s", slot.number, text)
 
     def _count_kill(self, held: tuple[int, int]) -> str:
-        """Count a worker's end for the record in hand; return words for the log."""
+        """Count a worker's death against its in-flight record. Return text for the log."""
         log_id, offset = held
         if self._renewer is not None:
-            return f" with {named((*self._names[log_id], offset))} in hand"
+            return f" with {position_text((*self._names[log_id], offset))} in flight"
         before = self._kills.get(log_id, Kills()).by(offset)
         kills = before.workers + 1
         self._kills[log_id] = Kills(offset, kills, before.attempts)
         place = (*self._names[log_id], offset)
-        if kills >= MOST_KILLS and self._job.settings["on_error"] == "raise":
-            self._fail(f"{named(place)} killed its worker {kills} times; there is no dead letter topic", place)
-        return f" with {named(place)} in hand, {kills} of {MOST_KILLS}"
+        if kills >= MAX_KILLS and self._job.settings["on_error"] == "raise":
+            self._fail(f"{position_text(place)} killed its worker {kills} times; there is no dead letter topic", place)
+        return f" with {position_text(place)} in flight, {kills} of {MAX_KILLS}"
 
-    # Ending
+    # Stopping
 
-    def _fail(self, text: str, place: Place | None, lines: str = "") -> None:
+    def _fail(self, text: str, place: RecordPosition | None, lines: str = "") -> None:
         if self._failure is None:
-            fix = f"mend the handler, or give {CHOICES}; it is handed out again by the next run"
+            fix = f"fix the handler, or pass {CHOICES}; the next run delivers the record again"
             self._failure = WorkerError(f"{text}: {fix}" if place else text, place)
             if lines:
                 self._failure.add_note(lines.lstrip())
@@ -611,35 +611,35 @@ class _Pool:
         self._stop()
 
     def _stop(self) -> None:
-        """Tell all workers to end, and start no more."""
+        """KillsRequest all workers to exit, and start no more."""
         self._is_stopping = True
-        for post in self._posts:
-            if post.process is None:
-                post.has_ended = True
+        for slot in self._slots:
+            if slot.process is None:
+                slot.has_ended = True
             else:
-                post.process.terminate()
+                slot.process.terminate()
 
     def _kill(self) -> None:
         """Kill the remaining workers, and remove them from the group."""
-        running = [post.process for post in self._posts if post.process is not None and post.process.pid is not None]
+        running = [slot.process for slot in self._slots if slot.process is not None and slot.process.pid is not None]
         for process in running:
             process.kill()
         for process in running:
             process.join()
         if running:
-            self._remove_dead(self._posts)
+            self._remove_dead(self._slots)
 
-    def _remove_dead(self, posts: list[_Post]) -> None:
+    def _remove_dead(self, slots: list[_Slot]) -> None:
         """Remove dead workers from the group now. If that fails, the group removes them later."""
         if self._renewer is not None:  # a share group notices that itself
             return
         with suppress(KafkaliteError):
-            self._admin.remove_dead_members(self._job.group_id, [one.member_id for one in posts if one.member_id])
+            self._admin.remove_dead_members(self._job.group_id, [one.member_id for one in slots if one.member_id])
 
 
 WORKER_NAME: Final = "kafkalite-worker-"
 _SIGNALS: Final[Mapping[int, str]] = {-number: number.name for number in signal.Signals}
 
 
-def _ending(status: int) -> str:
-    return f"was ended by {_SIGNALS.get(status, status)}" if status < 0 else f"ended with status {status}"
+def _exit_text(status: int) -> str:
+    return f"was terminated by {_SIGNALS.get(status, status)}" if status < 0 else f"exited with status {status}"

@@ -12,7 +12,7 @@ from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.records import SharePartitionReader
-from kafkalite.local.share_groups.state import SharePartitionKey, ShareState, Visit
+from kafkalite.local.share_groups.state import SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Span
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
@@ -134,8 +134,8 @@ class LocalShareMember:
         if ends is not None:
             log_ids.append(SHARE_LOG)  # only a wait for the end depends on what other members finish
         seconds = deadline.timeout()
-        if survey.look_again is not None:
-            seconds = min(deadline.left(), max(0, survey.look_again - clock.boot_ms() + 1) / 1000)
+        if survey.recheck_ms is not None:
+            seconds = min(deadline.left(), max(0, survey.recheck_ms - clock.boot_ms() + 1) / 1000)
 
         def is_ready() -> bool:
             if is_stopping():
@@ -153,54 +153,54 @@ class LocalShareMember:
 
     def exchange(self, exchange: Exchange, max_bytes: int | None = None) -> None:
         """A server passes `max_bytes`, which limits the acquired records and the batches that the member caches."""
-        visit = Visit(max_records=exchange.max_records, is_last=exchange.is_last)
+        step = ShareStep(max_records=exchange.max_records, is_last=exchange.is_last)
         try:
-            self._plan(exchange, visit)
-            if visit.is_last or visit.partitions():
-                self._commit(visit, exchange)
+            self._plan(exchange, step)
+            if step.is_last or step.partitions():
+                self._commit(step, exchange)
             exchange.is_settled = True
-            if visit.taken:
-                self._read(visit, exchange, max_bytes)
-            if visit.archiving:
-                self._send_dead_letters(visit.archiving, exchange)
+            if step.taken:
+                self._read(step, exchange, max_bytes)
+            if step.archiving:
+                self._send_dead_letters(step.archiving, exchange)
         finally:
             if exchange.is_last and self._file is not None:  # this frees the records even if the commit failed
                 file, self._file = self._file, None
                 self._engine.member_files.end(file)
 
-    def _plan(self, exchange: Exchange, visit: Visit) -> None:
-        """Choose the partitions of a visit. Each acquisition starts at another one."""
+    def _plan(self, exchange: Exchange, step: ShareStep) -> None:
+        """Choose the partitions of a step. Each acquisition starts at another one."""
         known = self._keys
-        visit.acknowledgements = {known[one]: some for one, some in exchange.acknowledgements.items() if one in known}
+        step.acknowledgements = {known[one]: some for one, some in exchange.acknowledgements.items() if one in known}
         if exchange.max_records:
             keys = self._all_keys()
             self._turn = (self._turn + 1) % len(keys)
-            visit.ends = self._readable(exchange.ends)
-            visit.candidates = self._state.survey(keys[self._turn :] + keys[: self._turn], visit.ends).candidates
-            self._touched.update(visit.candidates)
+            step.ends = self._readable(exchange.ends)
+            step.candidates = self._state.survey(keys[self._turn :] + keys[: self._turn], step.ends).candidates
+            self._touched.update(step.candidates)
         if exchange.is_last:
-            visit.leaves = list(self._touched)
+            step.leaves = list(self._touched)
 
-    def _commit(self, visit: Visit, exchange: Exchange, *, waits: bool = True) -> None:
-        """Commit a visit, add its results to the exchange, and wake other members for released records."""
-        operation = Operation(decide=self._state.decide(visit))
+    def _commit(self, step: ShareStep, exchange: Exchange, *, waits: bool = True) -> None:
+        """Commit a step, add its results to the exchange, and wake other members for released records."""
+        operation = Operation(decide=self._state.decide(step))
         try:
             self._engine.commit(operation, waits=waits)
         finally:
             if operation.is_done and operation.error is None:
                 exchange.is_settled = True
                 exchange.refused += [
-                    (_partition(key), Acknowledgement(one.first, one.last, one.type)) for key, one in visit.refused
+                    (_partition(key), Acknowledgement(one.first, one.last, one.type)) for key, one in step.refused
                 ]
-                exchange.archived_count += report_archived(self._config.group_id, visit)
-                if visit.freed:
-                    self._engine.wakeup.poke([key.log_id for key in visit.freed])
+                exchange.archived_count += report_archived(self._config.group_id, step)
+                if step.freed:
+                    self._engine.wakeup.poke([key.log_id for key in step.freed])
 
-    def _read(self, visit: Visit, exchange: Exchange, max_bytes: int | None) -> None:
+    def _read(self, step: ShareStep, exchange: Exchange, max_bytes: int | None) -> None:
         """Read the acquired records, and acknowledge the offsets that are not delivered. Raises the first damage."""
         failure: CorruptRecordError | None = None
         undelivered: dict[SharePartitionKey, list[Acknowledgement]] = {}
-        for key, one in visit.taken:
+        for key, one in step.taken:
             if max_bytes is not None and max_bytes <= 0 and exchange.acquired:
                 undelivered.setdefault(key, []).append(Acknowledgement(one.first, one.last, AcknowledgeType.RETURN))
                 continue
@@ -217,10 +217,10 @@ class LocalShareMember:
             if found:
                 undelivered.setdefault(key, []).extend(found)
         if max_bytes is not None:
-            for key in self._touched.difference(visit.candidates):
+            for key in self._touched.difference(step.candidates):
                 self._readers[key].clear()
         if undelivered:
-            self._commit(Visit(undelivered), exchange, waits=False)
+            self._commit(ShareStep(undelivered), exchange, waits=False)
         if failure is not None:
             raise failure
 
@@ -236,20 +236,20 @@ class LocalShareMember:
             for span in spans:
                 last = min(span.last, span.first + MAX_LETTERS_PER_COMMIT - 1)
                 letters = reader.letters(span.first, last, span.delivery_count, target, group_id, messages)
-                self._commit(Visit(letters={key: letters}), exchange)
+                self._commit(ShareStep(letters={key: letters}), exchange)
                 for unsent in (one for one in letters if not one[2]):
                     what = f"offsets {unsent[0]} to {unsent[1]} of {_name(key)}"
                     log().error("share group %r: %s have no dead letter: unreadable, or too large", group_id, what)
 
 
-def report_archived(group_id: str, visit: Visit) -> int:
-    """Log the records that a committed visit archived, and return how many there are."""
+def report_archived(group_id: str, step: ShareStep) -> int:
+    """Log the records that a committed step archived, and return their number."""
     total = 0
-    for key, archived in visit.archived:
+    for key, archived in step.archived:
         count = archived.last - archived.first + 1
         total += count
         what = f"{count} records from offset {archived.first} of {_name(key)}"
-        log().warning("share group %r gave up %s, after %d deliveries", group_id, what, archived.delivery_count)
+        log().warning("share group %r archived %s, after %d deliveries", group_id, what, archived.delivery_count)
     return total
 
 

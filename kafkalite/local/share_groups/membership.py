@@ -1,12 +1,12 @@
-"""The members of share groups: volatile rows of the index, which count only while their processes live.
+"""The members of share groups: volatile rows of the index, which are valid only while their processes run.
 
     key      the key of Kafka's ShareGroupMemberMetadata
-    value    its value: the topics that the member takes records from
+    value    its value: the topics to which the member subscribes
 
-A member adds its row when it enters, and removes it when it leaves. A killed process leaves its rows behind: they do
-not count any more, and the next member that enters removes them.
+A member adds its row when it joins, and removes it when it leaves. The rows of a killed process are ignored, and the
+next member that joins removes them.
 
-A member's id is `share-` and the name of its file (`member_file`), whose lock says whether the member lives.
+A member's id ends with the name of its file (`member_file`), whose lock shows whether the member is alive.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,12 +20,12 @@ from kafkalite.system.member_file import MemberFiles
 
 
 def is_share_group(snapshot: Snapshot, group_id: str) -> bool:
-    """Whether a share group of this name exists."""
+    """Return whether a share group with this name exists."""
     return snapshot.state(OFFSETS_LOG, ShareGroupMetadata.key_of(group_id=group_id)) is not None
 
 
 class Client(NamedTuple):
-    """The Kafka client that is a member; a member without a name and a host works in its own process."""
+    """A member's client. Only Kafka's share consumers have a host; kafkalite's own members do not."""
 
     client_id: str = ""
     host: str = ""
@@ -59,12 +59,12 @@ def leave(snapshot: WritableSnapshot, group_id: str, member_id: str) -> None:
 
 
 def living(snapshot: Snapshot, files: MemberFiles, group_id: str) -> list[ShareGroupMemberMetadata]:
-    """The members of a group whose processes live."""
+    """Return the members of a group whose processes are running."""
     return [member for member in _members(snapshot, group_id) if files.is_alive(member.member_id)]
 
 
 def has_embedded(snapshot: Snapshot, files: MemberFiles, group_id: str) -> bool:
-    """Whether a group has a living member that is no Kafka client."""
+    """Return whether a group has a live member that is kafkalite's own, not a Kafka share consumer."""
     return any(not member.client_host for member in living(snapshot, files, group_id))
 
 

@@ -1,8 +1,8 @@
 """The records of a share group: reading them by acquired offsets, and copying them to a dead letter topic.
 
-Records are acquired in runs of offsets, and read by the batch. A reader keeps the last batch, so that records acquired
-one by one out of a batch are read once. An offset may hold no record: a control record, or one that compaction or
-retention removed. It is reported as a gap, because the member must acknowledge it as well.
+Records are acquired in ranges of offsets, and read by the batch. A reader caches its last batch, so that a batch is
+read once even if its records are acquired one at a time. An offset may have no record to deliver: it is a control
+record's, or compaction or retention removed it. That is reported as a gap, because the member must acknowledge it too.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -136,10 +136,10 @@ class SharePartitionReader:
         group_id: str,
         messages: Mapping[int, str],
     ) -> Letters:
-        """The appends that copy these records, delivered `count` times, as raw bytes into the dead letter topic.
+        """Return the appends that copy these records, delivered `count` times, to the dead letter topic.
 
-        `messages` gives reasons by offset, where they are known. A record that cannot be read, or is too large with its
-        headers, has no append.
+        `messages` has the known reasons, by offset. A record that cannot be read, or is too large with its headers, has
+        no append.
         """
         found: list[tuple[int, int, Sequence[Append]]] = []
         offset = first

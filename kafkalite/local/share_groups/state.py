@@ -1,16 +1,16 @@
 """Share partitions in a store: loading, stepping and saving them, under WRITE.
 
-What must survive is stored as a record of `__share_group_state`, Kafka's ShareSnapshot, which is always
-complete: the state table keeps a key's last value, so Kafka's ShareUpdate, which holds changes, is not needed. Locks
-may be lost. They are stored only in the index, in a table of their own that a rebuild leaves empty:
+Durable state is a record of `__share_group_state`, Kafka's ShareSnapshot, which is always complete. The state table
+keeps the last value of each key, so Kafka's incremental ShareUpdate is not needed. Locks may be lost. They are stored
+only in the index, in a separate table that a rebuild leaves empty:
 
     key      LOCKS, then the key of the partition's ShareSnapshot
-    value    boot id (16), then for each lock: first and last offset, end in ms since boot (8 each), delivery count (2),
-             length of the owner's name (1), and the name
+    value    boot id (16), then for each lock: first and last offset, expiry in ms since boot (8 each),
+             delivery count (2), length of the owner's name (1), and the name
 
-One LMDB transaction changes both, so that they always agree. Acquiring records writes a lock: it appends nothing to the
-journal and waits for no flush; an acknowledgement does. Locks are valid for one boot, because the clock starts anew
-with the next. An index that was closed cleanly keeps them, so locks with another boot id count as ended.
+One LMDB transaction changes both, so they always agree. Acquiring records only writes a lock: unlike an
+acknowledgement, it appends nothing to the journal and waits for no flush. Locks are valid for one boot, because the
+clock restarts with the next. A cleanly closed index keeps them, so locks with another boot id count as expired.
 
 An owner is a member's id (`membership`).
 """
@@ -39,9 +39,9 @@ from kafkalite.local.share_groups.state_machine import (
     Acknowledge,
     Acquire,
     Acquired,
+    Archive,
     Archived,
     Batch,
-    Bury,
     Freed,
     Gone,
     Lock,
@@ -63,9 +63,9 @@ from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock, disk
 
 MAX_CANDIDATES: Final = 8
-"""Partitions from which one visit takes records. This bounds the work under WRITE."""
+"""The number of partitions from which one step acquires records. This bounds the work under WRITE."""
 PROBE_MS: Final = 200
-"""How often a waiting member checks whether the processes that hold records still live."""
+"""How often a waiting member checks whether the processes that hold locks are still running."""
 _LOCK: Final = Struct(">QQQHB")
 _BOOT_ID_SIZE: Final = 16
 
@@ -101,16 +101,16 @@ class Taken(NamedTuple):
 
 
 @dataclass(slots=True)
-class Visit:
-    """What one visit under WRITE does in each share partition, and its results."""
+class ShareStep:
+    """The work of one step under WRITE in each share partition, and its results."""
 
     acknowledgements: Mapping[SharePartitionKey, Sequence[Acknowledgement]] = field(default_factory=dict)
     candidates: Sequence[SharePartitionKey] = ()
-    """Share partitions to acquire from: at most `max_records` in all, none at or beyond their `ends`."""
+    """Share partitions to acquire from: at most `max_records` in total, none at or after their `ends`."""
     max_records: int = 0
     ends: Mapping[SharePartitionKey, int] | None = None
     leaves: Sequence[SharePartitionKey] = ()
-    """Share partitions in which the owner releases everything that it still has."""
+    """Share partitions in which the owner releases all of its remaining records."""
     is_last: bool = False
     """The owner leaves the group."""
     letters: Mapping[SharePartitionKey, Letters] = field(default_factory=dict)
@@ -122,7 +122,7 @@ class Visit:
     """Archived records that must still be sent to the dead letter topic."""
 
     def partitions(self) -> list[SharePartitionKey]:
-        """All share partitions that the visit steps."""
+        """Return all share partitions that are stepped."""
         return list(dict.fromkeys([*self.acknowledgements, *self.candidates, *self.leaves, *self.letters]))
 
     def begin(self) -> None:
@@ -132,16 +132,18 @@ class Visit:
 
 
 class Survey(NamedTuple):
-    """Which of a group's share partitions have records, and when to look again (ms since boot) if nothing happens."""
+    """The share partitions that have work, and when to check again (ms since boot) if nothing else happens."""
 
     candidates: list[SharePartitionKey]
-    look_again: int | None
+    recheck_ms: int | None
     unfinished: int
 
 
 class Progress(NamedTuple):
-    """A group's progress in a partition: all records before the start offset are finished, `unfinished` ones up to
-    `end` are not, and `in_flight` of these are locked for members.
+    """A group's progress in a partition.
+
+    All records before the start offset are finished. `unfinished` records before `end` are not, and `in_flight` of
+    those are locked.
     """
 
     start_offset: int
@@ -152,7 +154,7 @@ class Progress(NamedTuple):
 
 class _Loaded(NamedTuple):
     partition: SharePartition
-    was: ShareSnapshot | None
+    stored: ShareSnapshot | None
     snapshot: PartitionSnapshot
     locks: list[Lock]
 
@@ -170,7 +172,7 @@ class ShareState:
         has_dead_letter: bool = False,
         client: Client = EMBEDDED,
     ) -> None:
-        """The settings are for a member. They are not needed to look at the group or to restart it."""
+        """Only a member needs the settings. Inspecting or resetting the group does not."""
         self._engine = engine
         self.group_id = group_id
         self.owner = NOBODY
@@ -179,12 +181,10 @@ class ShareState:
         self._has_dead_letter = has_dead_letter
         self._client = client
 
-    # Looking
+    # Inspecting
 
     def survey(self, keys: Sequence[SharePartitionKey], ends: Mapping[SharePartitionKey, int] | None = None) -> Survey:
-        """Find, without taking a lock, partitions that need a visit, and count the unfinished records; both before
-        `ends`.
-        """
+        """Find the partitions that have work before `ends`, and count the unfinished records. Takes no lock."""
         candidates: list[SharePartitionKey] = []
         deadlines: list[int] = []
         now_ms = clock.boot_ms()
@@ -202,7 +202,7 @@ class ShareState:
                 deadline = partition.next_deadline()
                 if deadline is not None:
                     deadlines.append(deadline)
-                if partition.owners() - {self.owner}:  # a process may end before its locks do
+                if partition.owners() - {self.owner}:  # a process may exit before its locks expire
                     deadlines.append(now_ms + PROBE_MS)
             return unfinished
 
@@ -210,11 +210,11 @@ class ShareState:
         return Survey(candidates, min(deadlines, default=None), unfinished)
 
     def ends(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, int]:
-        """The visible end of each share partition."""
+        """Return the high watermark of each share partition."""
         return self._engine.read(lambda snapshot: {key: _end(snapshot, key) for key in keys})
 
     def progress(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, Progress]:
-        """The group's progress in each share partition."""
+        """Return the group's progress in each share partition."""
         found: dict[SharePartitionKey, Progress] = {}
         now_ms = clock.boot_ms()
 
@@ -227,12 +227,12 @@ class ShareState:
         self._engine.read(scan)
         for key, one in found.items():
             if one.unfinished:  # perhaps only offsets without records, such as the marker of a transaction
-                most = log_reader.lag(self._engine, key.topic, key.partition, one.start_offset, one.end)
-                found[key] = one._replace(unfinished=min(one.unfinished, most))
+                limit = log_reader.lag(self._engine, key.topic, key.partition, one.start_offset, one.end)
+                found[key] = one._replace(unfinished=min(one.unfinished, limit))
         return found
 
     def describe(self, keys: Sequence[SharePartitionKey]) -> list[dict[str, object]]:
-        """The state of the partitions, as plain data."""
+        """Return the state of the partitions, as plain data."""
         return self._engine.read(
             lambda snapshot: [
                 {"topic": key.topic.name, "partition": key.partition} | self._load(snapshot, key).partition.describe()
@@ -242,20 +242,20 @@ class ShareState:
 
     # Stepping
 
-    def decide(self, visit: Visit) -> Decide:
-        """The step of a visit, for `Operation(decide=…)`."""
+    def decide(self, step: ShareStep) -> Decide:
+        """Return the function that performs a step, for `Operation(decide=…)`."""
 
         def decide(snapshot: WritableSnapshot) -> Sequence[Append]:
-            visit.begin()
+            step.begin()
             changed: list[internal.KeyedRecord] = []
             locked: list[tuple[bytes, bytes | None]] = []
             appends: list[Append] = []
-            for key in visit.partitions():
+            for key in step.partitions():
                 try:
                     loaded = self._load(snapshot, key)
                 except UnknownTopicError:  # deleted, with its state; `survey` raises the error to the user
                     continue
-                appends += self._step(snapshot, visit, key, loaded.partition)
+                appends += self._step(snapshot, step, key, loaded.partition)
                 self._save(key, loaded, changed, locked)
             for append in appends:
                 if append.topic is not None:
@@ -263,7 +263,7 @@ class ShareState:
             # Nothing may raise from here on: these rows stay even if the operation is refused later.
             for state_key, value in locked:
                 snapshot.set_share_locks(state_key, value)
-            if visit.is_last:
+            if step.is_last:
                 membership.leave(snapshot, self.group_id, self.owner)
             return [Append(SHARE_LOG, internal.batch_of(changed)), *appends] if changed else appends
 
@@ -286,41 +286,40 @@ class ShareState:
     def _step(
         self,
         snapshot: Snapshot,
-        visit: Visit,
+        step: ShareStep,
         key: SharePartitionKey,
         partition: SharePartition,
     ) -> list[Append]:
         now_ms = clock.boot_ms()
         outputs = partition.step(Tick(), now_ms)
-        said = visit.acknowledgements.get(key)
-        if said:
-            outputs += partition.step(Acknowledge(self.owner, said), now_ms)
+        if acknowledgements := step.acknowledgements.get(key):
+            outputs += partition.step(Acknowledge(self.owner, acknowledgements), now_ms)
         gone = self._dead(partition)
-        if key in visit.leaves:
+        if key in step.leaves:
             gone |= {self.owner}
         if gone:
             outputs += partition.step(Gone(gone), now_ms)
-        appends = self._bury(snapshot, visit, key, partition, outputs, now_ms)
-        left = visit.max_records - sum(one.acquired.last - one.acquired.first + 1 for one in visit.taken)
-        is_alone = any(one.acquired.delivery_count > 1 for one in visit.taken)
-        if left > 0 and key in visit.candidates and not is_alone:
-            end = _end(snapshot, key, visit.ends)
-            outputs += partition.step(Acquire(self.owner, left, end, is_fresh=bool(visit.taken)), now_ms)
-        _sort(visit, key, outputs)
+        appends = self._finish_archiving(snapshot, step, key, partition, outputs, now_ms)
+        left = step.max_records - sum(one.acquired.last - one.acquired.first + 1 for one in step.taken)
+        is_alone = any(one.acquired.delivery_count > 1 for one in step.taken)
+        if left > 0 and key in step.candidates and not is_alone:
+            end = _end(snapshot, key, step.ends)
+            outputs += partition.step(Acquire(self.owner, left, end, is_fresh=bool(step.taken)), now_ms)
+        _collect(step, key, outputs)
         return appends
 
-    def _bury(
+    def _finish_archiving(
         self,
         snapshot: Snapshot,
-        visit: Visit,
+        step: ShareStep,
         key: SharePartitionKey,
         partition: SharePartition,
         outputs: list[Output],
         now_ms: int,
     ) -> list[Append]:
-        """Finish archived records: at once without a dead letter topic, else together with their dead letters.
+        """Finish archived records: immediately without a dead letter topic, or else together with their dead letters.
 
-        Only embedded members know the dead letter topic. So a Kafka client leaves archived records to them, if any.
+        Only kafkalite's own members know the dead letter topic, so a Kafka client leaves the records to them, if any.
         """
         appends: list[Append] = []
         archiving = partition.archiving()
@@ -329,15 +328,15 @@ class ShareState:
             return appends
         if not self._has_dead_letter:
             spans = [(span.first, span.last) for span in archiving]
-            outputs += partition.step(Bury(spans), now_ms) if spans else []
+            outputs += partition.step(Archive(spans), now_ms) if spans else []
             return appends
-        for first, last, letters in visit.letters.get(key, ()):
+        for first, last, letters in step.letters.get(key, ()):
             if any(span.first <= first and last <= span.last for span in partition.archiving()):
-                outputs += partition.step(Bury([(first, last)]), now_ms)
+                outputs += partition.step(Archive([(first, last)]), now_ms)
                 appends += letters
         left = partition.archiving()
         if left:
-            visit.archiving[key] = left
+            step.archiving[key] = left
         return appends
 
     def _dead(self, partition: SharePartition) -> frozenset[str]:
@@ -349,15 +348,15 @@ class ShareState:
     def _load(self, snapshot: Snapshot, key: SharePartitionKey) -> _Loaded:
         snapshot.refresh(key.topic)
         start = snapshot.log_start_offset(key.log_id)
-        was = _read(snapshot, key.state_key)
+        stored = _read(snapshot, key.state_key)
         partition = SharePartition(
             max_delivery_count=self._max_delivery_count, acquire_timeout_ms=self._acquire_timeout_ms
         )
         locks = _locks_of(snapshot.share_locks(key.state_key))
-        partition.restore(PartitionSnapshot(start) if was is None else _snapshot_of(was), locks)
+        partition.restore(PartitionSnapshot(start) if stored is None else _snapshot_of(stored), locks)
         if start > partition.start_offset:
             partition.step(LogStart(start), 0)
-        return _Loaded(partition, was, partition.snapshot(), partition.locks())
+        return _Loaded(partition, stored, partition.snapshot(), partition.locks())
 
     def _save(
         self,
@@ -369,14 +368,14 @@ class ShareState:
         snapshot, locks = loaded.partition.snapshot(), loaded.partition.locks()
         if snapshot != loaded.snapshot:
             now_ms = clock.now_ms()
-            was = loaded.was
+            stored = loaded.stored
             record = ShareSnapshot(
                 group_id=self.group_id,
                 topic_id=key.topic.topic_id,
                 partition=key.partition,
-                snapshot_epoch=was.snapshot_epoch + 1 if was else 0,
+                snapshot_epoch=stored.snapshot_epoch + 1 if stored else 0,
                 start_offset=snapshot.start_offset,
-                create_timestamp_ms=was.create_timestamp_ms if was else now_ms,
+                create_timestamp_ms=stored.create_timestamp_ms if stored else now_ms,
                 write_timestamp_ms=now_ms,
                 state_batches=[
                     StateBatch(first_offset=first, last_offset=last, delivery_state=state, delivery_count=count)
@@ -390,7 +389,7 @@ class ShareState:
     # The group
 
     def enter(self, snapshot: WritableSnapshot, owner: str, topics: Sequence[str]) -> Sequence[Append]:
-        """Become a member. Make the group a share group if its id is new, or a consumer group without members has it.
+        """Join the group. It becomes a share group if its id is new, or belongs to an unused consumer group.
 
         Raises `ConfigError`.
         """
@@ -406,30 +405,30 @@ class ShareState:
         members = records.group_prefix(ConsumerGroupMemberMetadata, group_id)
         if any(True for _ in snapshot.states(OFFSETS_LOG, members)) or self._has_clients(snapshot):
             raise ConfigError(
-                f"the group {group_id!r} is a consumer group with members, and a group has one type: give this "
-                "share group another id"
+                f"the group {group_id!r} is a consumer group with members, and a group has one type: use "
+                "another id for this share group"
             )
         offsets = records.group_prefix(records.OffsetCommit, group_id)
         if any(True for _ in snapshot.states(OFFSETS_LOG, offsets)):
             raise ConfigError(
-                f"the group {group_id!r} is a consumer group with committed offsets, and a group has one type: give "
-                "this share group another id, or delete that group first"
+                f"the group {group_id!r} is a consumer group with committed offsets, and a group has one type: use "
+                "another id for this share group, or delete that group first"
             )
         own = ShareGroupMetadata(group_id=group_id, epoch=1)
-        said: list[internal.KeyedRecord] = [(own.key(), own.value())]
+        changes: list[internal.KeyedRecord] = [(own.key(), own.value())]
         former = [kind.key_of(group_id=group_id) for kind in (ConsumerGroupMetadata, GroupMetadata)]
-        said += [(key, None) for key in former if snapshot.state(OFFSETS_LOG, key) is not None]
-        return [Append(OFFSETS_LOG, internal.batch_of(said))]
+        changes += [(key, None) for key in former if snapshot.state(OFFSETS_LOG, key) is not None]
+        return [Append(OFFSETS_LOG, internal.batch_of(changes))]
 
     def _has_clients(self, snapshot: Snapshot) -> bool:
-        """Whether Kafka clients are members of the group, which only a server can tell."""
+        """Return whether the group has classic members, which exist only while a server runs."""
         key = GroupMetadata.key_of(group_id=self.group_id)
         value = snapshot.state(OFFSETS_LOG, key)
         found = None if value is None else records.decode(OFFSETS_LOG, key, value)
         return isinstance(found, GroupMetadata) and bool(found.members) and self._engine.is_served()
 
     def restart(self, snapshot: WritableSnapshot, starts: Mapping[SharePartitionKey, int]) -> list[Append]:
-        """Set the start offsets, as if no record from there on had been delivered. For a group without members."""
+        """Set the start offsets, as if no later record had been delivered. The group must have no members."""
         changed: list[internal.KeyedRecord] = []
         locked: list[tuple[bytes, bytes | None]] = []
         for key, offset in starts.items():
@@ -441,17 +440,17 @@ class ShareState:
         return [Append(SHARE_LOG, internal.batch_of(changed))] if changed else []
 
 
-def _sort(visit: Visit, key: SharePartitionKey, outputs: Iterable[Output]) -> None:
+def _collect(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output]) -> None:
     for output in outputs:
         match output:
             case Acquired():
-                visit.taken.append(Taken(key, output))
+                step.taken.append(Taken(key, output))
             case Refused():
-                visit.refused.append((key, output))
+                step.refused.append((key, output))
             case Archived():
-                visit.archived.append((key, output))
+                step.archived.append((key, output))
             case Freed():
-                visit.freed.add(key)
+                step.freed.add(key)
 
 
 def _end(
@@ -459,9 +458,7 @@ def _end(
     key: SharePartitionKey,
     ends: Mapping[SharePartitionKey, int] | None = None,
 ) -> int:
-    """The offset before which records of a share partition may be taken: its visible end, or an earlier one in
-    `ends`.
-    """
+    """Return the offset before which records may be acquired: the high watermark, or a lower one in `ends`."""
     end = snapshot.high_watermark(key.log_id)
     return end if ends is None else min(end, ends.get(key, 0))
 
@@ -502,7 +499,7 @@ def _packed(locks: Sequence[Lock]) -> bytes | None:
 
 
 def _locks_of(row: bytes | None) -> list[Lock]:
-    """The locks of a row. A damaged row counts as empty, since locks may be lost."""
+    """Return the locks in a row. A damaged row counts as empty, since locks may be lost."""
     if row is None:
         return []
     is_of_this_boot = row[:_BOOT_ID_SIZE] == disk.boot_id()
@@ -516,7 +513,7 @@ def _locks_of(row: bytes | None) -> list[Lock]:
             at += size
             if at > len(row) or first > last:
                 return []
-            # a lock of another boot has ended: time 1 lets it time out, so that its delivery counts
+            # a lock from another boot has expired: time 1 lets it time out, so that its delivery counts
             locks.append(Lock(first, last, delivery_count, owner, until_ms if is_of_this_boot else 1))
     except (struct.error, UnicodeDecodeError):
         return []

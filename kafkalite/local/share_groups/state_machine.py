@@ -1,27 +1,27 @@
-"""The share partition: which records of a partition are available, acquired or done, as a pure state machine.
+"""The share partition: which records of a partition are available, acquired or finished, as a pure state machine.
 
-A share group (KIP-932) is a queue: its members take records from the same partitions. Each record is locked for the
-member that acquired it, and acknowledged separately. So one committed offset is not enough; there is a window:
+A share group (KIP-932) is a queue: its members acquire records from the same partitions. Each record is locked for the
+member that acquired it, and acknowledged individually. So instead of one committed offset, there is a window:
 
-    start offset            every record before is done
-    spans                   runs of records of one state each, side by side, from the start offset to the end offset
-    end offset              no record from here on was ever acquired
+    start offset            all earlier records are finished
+    spans                   adjacent ranges of records in one state each, from the start offset to the end offset
+    end offset              no record at or after it was ever acquired
 
-    state          a record is                                    goes over to
-    AVAILABLE      free, perhaps only after a delay               ACQUIRED, or ARCHIVING when delivered too often
-    ACQUIRED       locked for its owner until a deadline          what its owner acknowledges, or AVAILABLE again
-    ACKNOWLEDGED   processed: done
-    ARCHIVING      given up, not yet in the dead letter topic     ARCHIVED
-    ARCHIVED       given up: done
+    state          a record is                                    next state
+    AVAILABLE      free, possibly after a delay                   ACQUIRED, or ARCHIVING at the delivery limit
+    ACQUIRED       locked for its owner until a deadline          depends on the acknowledgement; or AVAILABLE
+    ACKNOWLEDGED   processed: finished
+    ARCHIVING      discarded, not yet in the dead letter topic    ARCHIVED
+    ARCHIVED       discarded: finished
 
-`snapshot` holds what must survive: start offset, states and delivery counts. An acquired record is in it as it was
-before. `locks` may be lost without harm: the acquired records are then available again, and that delivery does not
-count. Each event carries its time, in ms of a clock that all users of the locks share. Every event first frees the
-records past their deadlines, so a late acknowledgement is always refused.
+`snapshot` is the durable state: start offset, states and delivery counts. An acquired record appears there as it was
+before. `locks` may be lost safely: the acquired records are then available again, and that delivery does not count.
+Each event carries its time, in ms on a clock that all users of the locks share. Every event first frees the records
+whose deadlines have passed, so a late acknowledgement is always refused.
 
-An event takes as many steps as there are spans, however many records they hold, and the window has at most about
-`MAX_SPANS`. A record that was delivered before is acquired alone: if it kills its process again, it affects no other
-records. There is no order: a released record is delivered again as soon as possible, after later ones or before.
+The cost of an event depends on the number of spans, not of records, and the window has at most about `MAX_SPANS`. A
+record that was delivered before is acquired alone, so that it affects no other record if it kills its process again.
+There is no order: a released record is delivered again as soon as possible, before or after later ones.
 """
 
 from bisect import bisect_right
@@ -33,7 +33,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite.backend import Acknowledgement, AcknowledgeType
 
 MAX_SPANS: Final = 2000
-"""At this many, no new record is acquired until old ones are done: Kafka's `group.share.partition.max.record.locks`."""
+"""At this limit, new records wait until old ones are finished. See Kafka's `group.share.partition.max.record.locks`."""
 NOBODY: Final = ""
 MAX_OFFSET: Final = 2**63 - 1
 
@@ -54,10 +54,10 @@ class Trigger(StrEnum):
     ACQUIRE = "acquire"
     TIME_OUT = "time out"
     ABANDON = "abandon"
-    """The owner left, or its process ended."""
+    """The owner left, or its process exited."""
     EXHAUST = "exhaust"
     """The record reached the delivery limit."""
-    BURY = "bury"
+    ARCHIVE = "archive"
     """The record is in the dead letter topic, or the group has none."""
 
 
@@ -72,7 +72,7 @@ TRANSITIONS: Final[Mapping[tuple[State, AcknowledgeType | Trigger], State]] = {
     (State.ACQUIRED, AcknowledgeType.SKIP): State.ARCHIVED,
     (State.ACQUIRED, Trigger.TIME_OUT): State.AVAILABLE,
     (State.ACQUIRED, Trigger.ABANDON): State.AVAILABLE,
-    (State.ARCHIVING, Trigger.BURY): State.ARCHIVED,
+    (State.ARCHIVING, Trigger.ARCHIVE): State.ARCHIVED,
 }
 """The only changes of state. An owner's request that is not in this table is refused."""
 
@@ -82,7 +82,7 @@ DONE: Final = frozenset({State.ACKNOWLEDGED, State.ARCHIVED})
 class Span(NamedTuple):
     """Records `first` to `last` (inclusive), all in one state.
 
-    `until_ms` is when the lock of an acquired record ends, or when a delayed record becomes available; 0 means now.
+    `until_ms` is when an acquired record's lock expires, or when a delayed record becomes available; 0 means now.
     """
 
     first: int
@@ -103,14 +103,14 @@ class Batch(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """What must survive. Records between the batches, and after the last, are available and were never delivered."""
+    """The durable state. Records between the batches, and after the last, are available and were never delivered."""
 
     start_offset: int
     batches: tuple[Batch, ...] = ()
 
 
 class Lock(NamedTuple):
-    """What may be lost: an acquisition, or the delay of an available span. A delay has no owner."""
+    """State that may be lost: an acquisition, or the delay of an available span. A delay has no owner."""
 
     first: int
     last: int
@@ -124,9 +124,7 @@ class Lock(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Acquire:
-    """A member asks for up to `max_records`, none at or beyond `end_offset`; with `is_fresh` none that was delivered
-    before.
-    """
+    """A member requests up to `max_records` before `end_offset`. With `is_fresh`, only first deliveries."""
 
     owner: str
     max_records: int
@@ -144,13 +142,13 @@ class Acknowledge:
 
 @dataclass(frozen=True, slots=True)
 class Gone:
-    """Owners left, or their processes ended."""
+    """Owners left, or their processes exited."""
 
     owners: frozenset[str]
 
 
 @dataclass(frozen=True, slots=True)
-class Bury:
+class Archive:
     """These archived records reach the dead letter topic in the same commit, or there is no such topic."""
 
     spans: Sequence[tuple[int, int]]
@@ -158,7 +156,7 @@ class Bury:
 
 @dataclass(frozen=True, slots=True)
 class LogStart:
-    """The log now begins at this offset: all records before it are done."""
+    """The log start offset has advanced: all earlier records are finished."""
 
     offset: int
 
@@ -168,7 +166,7 @@ class Tick:
     """Time has passed. Only deadlines are checked, as before every event."""
 
 
-Event = Acquire | Acknowledge | Gone | Bury | LogStart | Tick
+Event = Acquire | Acknowledge | Gone | Archive | LogStart | Tick
 
 
 # Outputs
@@ -186,7 +184,7 @@ class Acquired:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """An acknowledgement was refused: the member does not hold these records, or holds them no longer."""
+    """An acknowledgement was refused, because the member does not hold these records."""
 
     first: int
     last: int
@@ -204,7 +202,7 @@ class Freed:
 
 @dataclass(frozen=True, slots=True)
 class Archived:
-    """These records were archived, after so many deliveries."""
+    """These records were archived after `delivery_count` deliveries."""
 
     first: int
     last: int
@@ -225,10 +223,10 @@ class SharePartition:
 
     @property
     def end_offset(self) -> int:
-        """No record from here on was ever acquired."""
+        """No record at or after this offset was ever acquired."""
         return self.spans[-1].last + 1 if self.spans else self.start_offset
 
-    # Recorded and loaded
+    # Saving and loading
 
     def restore(self, snapshot: Snapshot, locks: Iterable[Lock] = ()) -> None:
         """Load a snapshot and locks. Locks count only where the snapshot says that a record is available."""
@@ -246,10 +244,10 @@ class SharePartition:
                         state=state, delivery_count=lock.delivery_count, owner=lock.owner, until_ms=lock.until_ms
                     )
                     self._put(at, locked)
-        self._tidy()
+        self._normalize()
 
     def snapshot(self) -> Snapshot:
-        """The state that must survive."""
+        """Return the durable state."""
         batches: list[Batch] = []
         for first, last, state, delivery_count, _, _ in self.spans:
             if state is State.ACQUIRED:
@@ -266,25 +264,25 @@ class SharePartition:
         )
 
     def locks(self) -> list[Lock]:
-        """The locks and delays, which may be lost."""
+        """Return the locks and delays, which may be lost."""
         return [
             Lock(span.first, span.last, span.delivery_count, span.owner, span.until_ms)
             for span in self.spans
             if span.state is State.ACQUIRED or span.until_ms
         ]
 
-    # What there is
+    # Queries
 
     def owners(self) -> set[str]:
-        """The members that hold records."""
+        """Return the members that hold records."""
         return {span.owner for span in self.spans if span.state is State.ACQUIRED}
 
     def archiving(self) -> list[Span]:
-        """The records that are not yet in the dead letter topic."""
+        """Return the records that are not yet in the dead letter topic."""
         return [span for span in self.spans if span.state is State.ARCHIVING]
 
     def is_available(self, end_offset: int, now_ms: int, gone: frozenset[str] = frozenset()) -> bool:
-        """Whether an event would change anything: records can be acquired, freed or archived."""
+        """Return whether an event would change anything: records can be acquired, freed or archived."""
         if self.end_offset < end_offset and len(self.spans) < MAX_SPANS:
             return True
         return any(
@@ -295,7 +293,7 @@ class SharePartition:
         )
 
     def unfinished(self, end_offset: int) -> int:
-        """How many records before `end_offset` are not done."""
+        """Count the unfinished records before `end_offset`."""
         done = sum(
             min(span.last + 1, end_offset) - span.first for span in self.spans if self._is_done(span, end_offset)
         )
@@ -306,7 +304,7 @@ class SharePartition:
         return span.state in DONE and span.first < end_offset
 
     def in_flight(self, now_ms: int, gone: frozenset[str] = frozenset()) -> int:
-        """How many records are locked for members other than those in `gone`."""
+        """Count the records that are locked for members other than those in `gone`."""
         return sum(
             span.last + 1 - span.first
             for span in self.spans
@@ -314,11 +312,11 @@ class SharePartition:
         )
 
     def next_deadline(self) -> int | None:
-        """When the next lock or delay ends, in ms; None if there is none."""
+        """Return when the next lock or delay expires, in ms, or None if there is none."""
         return min((span.until_ms for span in self.spans if span.until_ms), default=None)
 
     def describe(self) -> dict[str, Any]:
-        """The partition's state, as plain data."""
+        """Return the partition's state, as plain data."""
         return {
             "start offset": self.start_offset,
             "end offset": self.end_offset,
@@ -331,20 +329,20 @@ class SharePartition:
         }
 
     def check(self) -> list[str]:
-        """Broken invariants; always empty unless the code is wrong."""
+        """Return the violated invariants. There are none unless the code has a bug."""
         problems: list[str] = []
         expected = self.start_offset
         for before, span in zip([None, *self.spans], self.spans, strict=False):
             if span.first != expected or span.last < span.first:
-                problems.append(f"{span} does not begin at {expected}, or has no records")
+                problems.append(f"{span} does not start at {expected}, or has no records")
             if (span.state is State.ACQUIRED) != bool(span.owner):
                 problems.append(f"{span} has an owner and is not acquired, or the reverse")
             if (span.state is State.ACQUIRED and not span.until_ms) or (span.state > State.ACQUIRED and span.until_ms):
-                problems.append(f"{span} has a deadline that makes no sense")
+                problems.append(f"{span} has an invalid deadline")
             if span.state is State.ACQUIRED and not span.delivery_count:
                 problems.append(f"{span} is acquired and was never delivered")
             if before is not None and before[2:] == span[2:]:
-                problems.append(f"{before} and {span} are one")
+                problems.append(f"{before} and {span} are not merged")
             expected = span.last + 1
         if self.spans and self.spans[0].state in DONE:
             problems.append(f"{self.spans[0]} is done and at the start")
@@ -352,14 +350,14 @@ class SharePartition:
             problems.append(f"{self.spans[-1]} was never delivered and is at the end")
         return problems
 
-    # What happens
+    # Events
 
     def step(self, event: Event, now_ms: int) -> list[Output]:
         """Apply an event and return its outputs."""
         outputs = self._expire(now_ms)
         outputs += self._handle(event, now_ms)
         self._exhaust()
-        self._tidy()
+        self._normalize()
         return outputs
 
     def _handle(self, event: Event, now_ms: int) -> list[Output]:
@@ -370,8 +368,8 @@ class SharePartition:
                 return self._acknowledge(event, now_ms)
             case Gone():
                 return self._gone(event)
-            case Bury():
-                return self._bury(event)
+            case Archive():
+                return self._archive(event)
             case LogStart():
                 return self._log_start(event)
             case Tick():
@@ -390,9 +388,9 @@ class SharePartition:
         return outputs
 
     def _exhaust(self) -> None:
-        most = self.max_delivery_count
+        limit = self.max_delivery_count
         for at, span in enumerate(self.spans):
-            if span.state is State.AVAILABLE and span.delivery_count >= most:
+            if span.state is State.AVAILABLE and span.delivery_count >= limit:
                 self.spans[at] = _after(span, Trigger.EXHAUST)
 
     def _acquire(self, event: Acquire, now_ms: int) -> list[Output]:
@@ -447,12 +445,12 @@ class SharePartition:
                 outputs.append(Freed(span.first, span.last, Trigger.ABANDON))
         return outputs
 
-    def _bury(self, event: Bury) -> list[Output]:
+    def _archive(self, event: Archive) -> list[Output]:
         outputs: list[Output] = []
         for first, last in event.spans:
             for at, span in self._overlapping(first, last):
                 if span.state is State.ARCHIVING:
-                    self._put(at, _after(span, Trigger.BURY))
+                    self._put(at, _after(span, Trigger.ARCHIVE))
                     outputs.append(Archived(span.first, span.last, span.delivery_count))
         return outputs
 
@@ -472,9 +470,7 @@ class SharePartition:
             self.spans.append(Span(self.end_offset, last, State.AVAILABLE))
 
     def _overlapping(self, first: int, last: int) -> Iterator[tuple[int, Span]]:
-        """The parts of spans within [first, last], each with its span's index. The caller may replace a part with
-        `_put`.
-        """
+        """Yield the parts of spans in [first, last], with their spans' indexes. The caller may `_put` a part."""
         at = max(0, bisect_right(self.spans, (first, MAX_OFFSET)) - 1)
         while at < len(self.spans) and self.spans[at].first <= last:
             span = self.spans[at]
@@ -495,8 +491,8 @@ class SharePartition:
             pieces.append(span._replace(first=part.last + 1))
         self.spans[at : at + 1] = pieces
 
-    def _tidy(self) -> None:
-        """Join equal neighbours. Drop what is done at the start, and what was never delivered at the end."""
+    def _normalize(self) -> None:
+        """Merge equal neighbors. Drop finished spans at the start, and undelivered ones at the end."""
         joined: list[Span] = []
         for span in self.spans:
             if joined and joined[-1][2:] == span[2:]:
@@ -515,7 +511,7 @@ def _is_fresh(span: Span) -> bool:
 
 
 def _after(span: Span, cause: AcknowledgeType | Trigger, owner: str = NOBODY, until_ms: int = 0) -> Span:
-    """A span after an event, by the table of transitions."""
+    """Return a span after an event, according to `TRANSITIONS`."""
     state = TRANSITIONS[span.state, cause]
     count = span.delivery_count + (cause is Trigger.ACQUIRE) - (cause is AcknowledgeType.RETURN)
     return Span(span.first, span.last, state, 0 if state in DONE else count, owner, until_ms)

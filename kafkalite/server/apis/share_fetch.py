@@ -156,8 +156,8 @@ async def _change(found: Found, session: Session, call: Call, deadline: Deadline
         return member.has_records(found.idle) if len(ends) <= FEW else member.ends(ends) != ends
 
     seconds = deadline.left()
-    if found.look_again is not None:
-        seconds = min(seconds, max(0, found.look_again - clock.boot_ms() + 1) / 1000)
+    if found.recheck_ms is not None:
+        seconds = min(seconds, max(0, found.recheck_ms - clock.boot_ms() + 1) / 1000)
     with call.stream.patience():
         await broker.watch.until([key.log_id for key in ends], is_different, Deadline(seconds))
 

@@ -370,7 +370,7 @@ def test_unknown_topics_raise(store: Store, jobs: Topic[bytes, int]) -> None:
 
 def test_only_within_its_block(store: Store, jobs: Topic[bytes, int]) -> None:
     group = store.share_group("g", [jobs])
-    with pytest.raises(ClosedError, match="outside of its block"):
+    with pytest.raises(ClosedError, match="outside its block"):
         group.poll()
     with group:
         records = iter(group)

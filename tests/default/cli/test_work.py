@@ -51,7 +51,7 @@ def test_setting_that_no_share_group_has_is_told(run: Run, directory: Path, orde
         ("nowhere:handle", 1, "there is no module 'nowhere'"),
         ("handlers:handel", 1, "did you mean 'handle'?"),
         ("handlers:HANDLE", 1, "name a function at its top"),
-        ("handlers:os", 1, "give a function that takes a record"),
+        ("handlers:os", 1, "pass a function that takes a record"),
     ],
 )
 def test_handler_that_is_not_there_is_told(

@@ -43,7 +43,7 @@ def waiting(directory: Path, orders: Path) -> Iterator["subprocess.Popen[str]"]:
 
 
 def worker_of(process: "subprocess.Popen[str]") -> int:
-    found = re.search(r"worker 1 is at work \(process (\d+)\)", process.seen)  # type: ignore[attr-defined]
+    found = re.search(r"worker 1 is running \(process (\d+)\)", process.seen)  # type: ignore[attr-defined]
     assert found
     return int(found[1])
 
@@ -70,7 +70,7 @@ def test_records_have_the_types_of_a_module(run: Run, directory: Path, path: Pat
 def test_share_group_gives_up_failed_records_and_goes_on(directory: Path, orders: Path) -> None:
     with started(directory, orders, "handlers:Desk.fail", "--share", "--retries", "0", "--burst") as process:
         _, log = process.communicate(timeout=PATIENCE_S)
-    assert (process.returncode, log.count("given up, there is no dead letter topic")) == (0, 5)
+    assert (process.returncode, log.count("archived, there is no dead letter topic")) == (0, 5)
 
 
 def test_failure_is_one_line_and_status_1_after_the_handlers_traceback(directory: Path, orders: Path) -> None:
@@ -102,7 +102,7 @@ def test_first_signal_finishes_the_record_in_hand_with_status_0(
 ) -> None:
     waiting.send_signal(number)
     assert waiting.stderr is not None
-    assert any("a second signal ends at once" in line for line in waiting.stderr)
+    assert any("a second signal exits immediately" in line for line in waiting.stderr)
     (directory / "release").touch()
     _, log = waiting.communicate(timeout=PATIENCE_S)
     assert waiting.returncode == 0
@@ -112,7 +112,7 @@ def test_first_signal_finishes_the_record_in_hand_with_status_0(
 def test_second_signal_ends_at_once(waiting: "subprocess.Popen[str]") -> None:
     waiting.send_signal(signal.SIGINT)
     assert waiting.stderr is not None
-    assert any("a second signal ends at once" in line for line in waiting.stderr)
+    assert any("a second signal exits immediately" in line for line in waiting.stderr)
     waiting.send_signal(signal.SIGINT)
     waiting.communicate(timeout=PATIENCE_S)
     assert waiting.returncode == 130

@@ -50,7 +50,7 @@ EXPECTED = {
     ],
     "worker_pool": [
         r"^resized: 38 without the two: True\n",
-        r"given up: picture 7, which failed 2 times, at last with ValueError: not a picture\n",
+        r"given up: picture 7, which failed 2 times, most recently with ValueError: not a picture\n",
         r"given up: picture 13, which killed its worker 3 times\ncheck: clean\n$",
     ],
     "several_processes": [

@@ -241,7 +241,7 @@ def test_member_that_was_stopped_for_too_long_comes_too_late(fork: Fork, board: 
     assert fork(next_after, path).result() == (0, 2)
     board[1] = 1
     holder.resume()
-    assert "its lock has ended" in holder.result()
+    assert "its lock expired" in holder.result()
     fork(check, path).result()
 
 

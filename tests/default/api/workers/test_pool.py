@@ -62,11 +62,11 @@ def local() -> Callable[..., object]:
     ("handler", "why"),
     [
         (lambda record: None, "it is a lambda"),
-        (local(), "it is defined inside of a function"),
+        (local(), "it is defined inside a function"),
         (functools.partial(local()), "cannot be imported by worker processes"),
         (asynchronous, "is asynchronous"),
         (AsynchronousDesk(), "is asynchronous"),
-        ("tests.handle", "give a function that takes a record"),
+        ("tests.handle", "pass a function that takes a record"),
     ],
 )
 def test_handler_that_no_other_process_can_import_is_refused_saying_why(
@@ -125,5 +125,5 @@ def test_group_that_is_entered_or_does_not_commit_is_refused(store: kafkalite.St
 def test_callback_that_no_other_process_can_import_is_refused(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
     group = store.consumer_group("g", "jobs", on_assigned=lambda *_: None)
-    with pytest.raises(kafkalite.ConfigError, match="have to be importable by name"):
+    with pytest.raises(kafkalite.ConfigError, match="must be importable by name"):
         group.run(handle)

@@ -44,7 +44,7 @@ def test_rejected_without_a_dead_letter_topic_is_archived_counted_and_logged(
             if record.value % 2:
                 group.reject(record)
         assert (group.archived_count, lag(group)) == (5, 0)
-    assert "'g' gave up 1 records from offset 9 of topic 'jobs', partition 0, after 1 deliveries" in caplog.text
+    assert "'g' archived 1 records from offset 9 of topic 'jobs', partition 0, after 1 deliveries" in caplog.text
     assert drained(store, jobs) == []
 
 

@@ -14,9 +14,9 @@ from kafkalite.local.share_groups.state_machine import (
     Acknowledge,
     Acquire,
     Acquired,
+    Archive,
     Archived,
     Batch,
-    Bury,
     Event,
     Freed,
     Gone,
@@ -77,7 +77,7 @@ class Script:
             case "gone":
                 event = Gone(frozenset(words))
             case "bury":
-                event = Bury([(int(a), int(b)) for a, b in (word.split("-") for word in words)])
+                event = Archive([(int(a), int(b)) for a, b in (word.split("-") for word in words)])
             case "log-start":
                 event = LogStart(int(words[0]))
             case "reload":
@@ -171,7 +171,7 @@ def test_every_row_of_the_table_is_reached() -> None:
             Trigger.ACQUIRE: (Acquire("a", 1, 3), 5),
             Trigger.TIME_OUT: (Tick(), 10),
             Trigger.ABANDON: (Gone(frozenset("a")), 5),
-            Trigger.BURY: (Bury([(1, 1)]), 5),
+            Trigger.ARCHIVE: (Archive([(1, 1)]), 5),
         }
         if verb is Trigger.EXHAUST:
             partition.max_delivery_count = 1
@@ -376,7 +376,7 @@ class World:
     def bury(self) -> None:
         partition = SharePartition(max_delivery_count=self.most)
         partition.restore(self.snapshot, self.locks)
-        self.step(Bury([(span.first, span.last) for span in partition.archiving()]))
+        self.step(Archive([(span.first, span.last) for span in partition.archiving()]))
 
     def lose(self) -> None:
         self.locks = []

@@ -1,5 +1,6 @@
 """The Share API: lost connections, local and remote members in one group, permissions and limits."""
 
+import socket
 from collections.abc import Iterator
 from typing import Any
 
@@ -90,3 +91,17 @@ def test_invalid_requests_change_nothing(remote: Store) -> None:
             response = member._link.call(SHARE, request, Deadline(PATIENCE))
             assert response.failure.error_class == InvalidRequestError.__name__
         assert sum(group.lag().values()) == 3
+
+
+@pytest.mark.full
+def test_a_member_with_locks_outlasts_the_idle_timeout(local: Store) -> None:
+    with (
+        kafkalite.serve(local, port=0, connections_max_idle_ms=1000) as server,
+        kafkalite.connect(f"kafka://{server.bootstrap}") as remote,
+        remote.share_group("g", "jobs", acquire_timeout_ms=3_600_000) as group,
+    ):
+        [record] = group.poll(1)
+        with socket.create_connection((server.host, server.port), PATIENCE) as idle:
+            assert idle.recv(1) == b""
+        group.accept(record)
+        group.commit()

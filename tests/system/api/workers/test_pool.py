@@ -97,7 +97,7 @@ def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(s
     )
     assert headers(letter) == {
         "topic": "jobs", "partition": "0", "offset": "1", "group": "g", "delivery.count": "2",
-        "message": "failed 2 times, at last with ValueError: this one is bad",
+        "message": "failed 2 times, most recently with ValueError: this one is bad",
     }  # fmt: skip
     assert committed(store) == [3]
     assert (status.handled, status.letters) == (2, 1)
@@ -140,7 +140,7 @@ def test_skip_gives_up_what_fails_and_what_cannot_be_decoded(
     assert values("handled") == ["a", "d"]
     assert committed(store) == [4]
     assert "offset 1 cannot be decoded" in caplog.text
-    assert "offset 2 failed 1 times, at last with ValueError: this one is bad; skipped" in caplog.text
+    assert "offset 2 failed 1 times, most recently with ValueError: this one is bad; skipped" in caplog.text
 
 
 def test_workers_of_a_share_group_take_records_from_the_same_partition(store: kafkalite.Store) -> None:
@@ -172,7 +172,7 @@ def test_share_group_gives_up_at_once_what_cannot_be_decoded(store: kafkalite.St
 
 def test_worker_that_never_gets_so_far_as_to_join_ends_the_group(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
-    with pytest.raises(WorkerError, match="ended with status 7 3 times before it had joined"):
+    with pytest.raises(WorkerError, match="exited with status 7 3 times before it joined"):
         pool.run(store.consumer_group("g", "jobs"), handlers.handle, begin=functools.partial(os._exit, 7))
 
 
@@ -258,7 +258,7 @@ def test_killed_workers_lose_nothing_and_repeat_at_most_the_record_in_hand(store
     chance = random.Random(7)
 
     def watch(status: Status) -> None:
-        living = [one.pid for one in status.workers if one.state == "at work" and one.pid is not None]
+        living = [one.pid for one in status.workers if one.state == "running" and one.pid is not None]
         if living and len(killed) < 5:
             killed.append(chance.choice(living))
             os.kill(killed[-1], signal.SIGKILL)
@@ -303,8 +303,8 @@ def test_sigterm_finishes_the_record_in_hand_of_a_share_group(store: kafkalite.S
     def watch(status: Status) -> None:
         if status.is_stopping:
             (tmp_path / "release").touch()
-        elif status.workers[0].in_hand is not None:
-            assert status.workers[0].in_hand == ("jobs", 0, 0)
+        elif status.workers[0].in_flight is not None:
+            assert status.workers[0].in_flight == ("jobs", 0, 0)
             os.kill(os.getpid(), signal.SIGTERM)
 
     pool.run_share_group(store.share_group("g", "jobs"), handlers.wait_for_release, watch=watch)
@@ -323,8 +323,8 @@ def test_first_signal_finishes_the_record_in_hand(
     def watch(status: Status) -> None:
         if status.is_stopping:
             (tmp_path / "release").touch()
-        elif status.workers[0].in_hand is not None:
-            assert status.workers[0].in_hand == ("jobs", 0, 0)
+        elif status.workers[0].in_flight is not None:
+            assert status.workers[0].in_flight == ("jobs", 0, 0)
             os.kill(os.getpid(), number)
 
     pool.run(store.consumer_group("g", "jobs"), handlers.wait_for_release, watch=watch)
@@ -340,7 +340,7 @@ def test_second_signal_ends_at_once_and_the_record_is_handed_out_again(
     fill(store, [b"a"])
 
     def watch(status: Status) -> None:
-        if status.is_stopping or status.workers[0].in_hand is not None:
+        if status.is_stopping or status.workers[0].in_flight is not None:
             os.kill(os.getpid(), number)
 
     with pytest.raises(error):
