@@ -199,8 +199,6 @@ WAITS: dict[str, Callable[[Store, contextlib.ExitStack], tuple[Any, Callable[[],
 def test_close_wakes_a_call_that_waits_for_records(
     target: Path | str, handle: Handle, monkeypatch: pytest.MonkeyPatch, wait: str, closes: str
 ) -> None:
-    if wait == "share" and isinstance(target, str):
-        pytest.skip("share groups need a local store")
     monkeypatch.setattr(wakeup, "LONGEST_SLEEP", 3600.0)
     with kafkalite.connect(target) as store, contextlib.ExitStack() as stack:
         owner, take = WAITS[wait](store, stack)
@@ -208,7 +206,7 @@ def test_close_wakes_a_call_that_waits_for_records(
         handle({"store": store, "itself": owner, "unrelated": producer}[closes].close)
         if closes == "unrelated":
             producer.send("t", b"flushed by close")
-        interrupt_in("_fetch" if isinstance(target, str) else "sleep")
+        interrupt_in(("wait" if wait == "share" else "_fetch") if isinstance(target, str) else "sleep")
         if closes == "unrelated":
             assert take().value == b"flushed by close"
         else:
