@@ -479,29 +479,39 @@ class Store:
         acquire_timeout_ms: int = 30_000,
         dead_letter: str | Topic[Any, Any] | None = None,
     ) -> "ShareGroup[Any, Any]":
-        """A work queue over topics (KIP-932); use it as a context manager, which makes this a member.
+        """Return a member of a share group: a job queue over topics (KIP-932).
 
-        A record is locked for its member for `acquire_timeout_ms`. It is archived when it is rejected, or not accepted
-        after `max_delivery_count` deliveries; it then goes to the topic `dead_letter`, if there is one. A group begins
-        with the first record. Topics given by name have bytes as values. Raises `ConfigError`, `UnknownTopicError`.
+        A new group starts at the first record. On Apache Kafka, the two limits must equal those that the cluster
+        applies to the group.
+
+        Args:
+            group_id: The name of the group (`group.id`).
+            topics: One or more topics of this store, or their names. A topic passed by name has `bytes` as values.
+            max_delivery_count: The number of deliveries after which a record is archived, 1 to 32767
+                (`group.share.delivery.count.limit`).
+            acquire_timeout_ms: Milliseconds for which a record is locked for its member, 1 to 3600000
+                (`share.record.lock.duration.ms`).
+            dead_letter: An existing topic that receives a copy of each archived record (KIP-1191). With `None`,
+                archived records are only logged.
+
+        Returns:
+            A member that joins the group when its `with` block is entered.
+
+        Raises:
+            ConfigError: An argument is not valid. Entering raises it if `group_id` belongs to a consumer group.
+            UnknownTopicError: A topic does not exist.
+            StorePermissionError: The store is read-only, or an ACL denies access.
+            UnsupportedError: The store is an Apache Kafka cluster, and is older than 4.2, applies other limits, or
+                was passed a `dead_letter`.
         """
-        from kafkalite.api.share_group import ShareGroup
-        from kafkalite.api.workers.pool import run_share_group
-        from kafkalite.local.share_groups.member import ShareSource
+        from kafkalite.api.share_group import ShareGroup, check_settings, listed, share_config
 
         self._handle.use_to_write()
-        wanted = [topics] if isinstance(topics, str | Topic) else topics
-        handles = [one if isinstance(one, Topic) else self.topic(one, create=False) for one in wanted]
-        letters = self.topic(dead_letter, create=False) if isinstance(dead_letter, str) else dead_letter
+        check_settings(group_id, max_delivery_count, acquire_timeout_ms)
+        handles = [self._own_topic(one) for one in listed(topics)]
+        letters = None if dead_letter is None else self._own_topic(dead_letter)
         group: ShareGroup[Any, Any] = ShareGroup(
-            self._backend.engine("share_group()"),
-            group_id,
-            [ShareSource(topic._state, topic.key_serde, topic.value_serde) for topic in handles],
-            max_delivery_count=max_delivery_count,
-            acquire_timeout_ms=acquire_timeout_ms,
-            dead_letter=None if letters is None else letters._state,
-            store=self,
-            run_workers=run_share_group,
+            self, share_config(group_id, handles, max_delivery_count, acquire_timeout_ms, letters)
         )
         self._handle.children.add(group)
         return group

@@ -7,13 +7,27 @@ advertises kafkalite's extension APIs, a `Connection` of our own carries commits
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
-from kafkalite.backend import Admin, Backend, Fetched, Member, MemberConfig, Range, Reader, Source, Topics, Writer
+from kafkalite.backend import (
+    Admin,
+    Backend,
+    Fetched,
+    Member,
+    MemberConfig,
+    Range,
+    Reader,
+    ShareConfig,
+    ShareMember,
+    Source,
+    Topics,
+    Writer,
+)
 from kafkalite.config import defaults
 from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError, UnsupportedError
 from kafkalite.formats.schemas.apis.commit import COMMIT
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT
+from kafkalite.formats.schemas.apis.share_fetch import SHARE_FETCH
 from kafkalite.log import log
 from kafkalite.remote import extensions
 from kafkalite.remote.admin import KafkaAdmin
@@ -24,11 +38,16 @@ from kafkalite.remote.failure import unsupported
 from kafkalite.remote.member import KafkaMember
 from kafkalite.remote.reader import KafkaReader, TableReader
 from kafkalite.remote.server import ServerAdmin, ServerTopics
+from kafkalite.remote.share_consumer import KafkaShareMember
+from kafkalite.remote.share_member import ServerShareMember
 from kafkalite.remote.topics import KafkaTopics
 from kafkalite.remote.writer import KafkaWriter, TransactionalClients
 from kafkalite.storage import key_index
 from kafkalite.storage.engine import Engine
 from kafkalite.system.wakeup import Wait
+
+SHARE_FETCH_VERSION: Final = 2
+"""Added in Apache Kafka 4.2, where share groups are no longer a preview."""
 
 
 def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[str, Any]) -> Backend:
@@ -43,6 +62,7 @@ def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[s
         versions = {}
     cluster.is_kafkalite = COMMIT.key in versions
     cluster.offers_consumer_protocol = 1 in versions.get(CONSUMER_GROUP_HEARTBEAT.key, ())  # 0 was early access
+    cluster.offers_share_groups = SHARE_FETCH_VERSION in versions.get(SHARE_FETCH.key, ())
     backend = RemoteBackend(
         cluster, connection if cluster.is_kafkalite else None, partial(open_remote, url, settings, {})
     )
@@ -146,3 +166,8 @@ class RemoteBackend:
     def member(self, config: MemberConfig) -> Member[Any]:
         writer = None if self._server is None else CommitWriter(self._server, defaults("producer"))
         return KafkaMember(self._cluster, self.topics, config, writer)
+
+    def share_member(self, config: ShareConfig) -> ShareMember:
+        if self._server is None:
+            return KafkaShareMember(self._cluster, config)
+        return ServerShareMember(self._server, config)

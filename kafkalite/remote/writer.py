@@ -366,7 +366,7 @@ class KafkaWriter:
             member, own, _ = commit.member_offsets
             assert isinstance(member, KafkaMember)
             member.refuse_replaced(own)
-            offsets = [TopicPartition(*place, offset) for place, offset in own.items()]
+            offsets = [TopicPartition(name, number, offset) for (name, number), offset in own.items()]
             client.producer.send_offsets_to_transaction(offsets, member.group_metadata(), deadline.left())
 
     def _metadata(self, group: GroupMetadata) -> bytes:

@@ -12,13 +12,14 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.local.share_groups.member import report_archived
 from kafkalite.local.share_groups.membership import Client
-from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, Visit
-from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acknowledgement, Acquired, Verb
+from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, ShareStep
+from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
 from kafkalite.model import TopicPartition
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.partition_log import Fetched, PartitionLogs, Wanted
@@ -63,7 +64,7 @@ class Found(NamedTuple):
     idle: Sequence[SharePartitionKey]
     """Partitions that had no records."""
     ends: Mapping[SharePartitionKey, int]
-    look_again: int | None
+    recheck_ms: int | None
     """When a lock or a delay may end, in ms since boot."""
 
 
@@ -123,7 +124,7 @@ class ServedMember:
 
     def leave(self) -> None:
         """Leave the group, and keep the records: the client may still acknowledge them."""
-        self._commit(Visit(is_last=True))
+        self._commit(ShareStep(is_last=True))
 
     def end(self) -> None:
         """End the member. Should the store fail, its records are free because its file has gone."""
@@ -131,23 +132,23 @@ class ServedMember:
         if file is None:
             return
         try:
-            self._commit(Visit(leaves=list(self._holds), is_last=True))
+            self._commit(ShareStep(leaves=list(self._holds), is_last=True))
         finally:
             self._engine.member_files.end(file)
 
     def release(self, *, is_lost: bool) -> None:
         """Release all records. Those of a client that is lost count as delivered: one of them may have killed it."""
         holds, self._holds = list(self._holds), set()
-        everything = [Acknowledgement(0, MAX_OFFSET - 1, Verb.RETURN)]
+        everything = [Acknowledgement(0, MAX_OFFSET - 1, AcknowledgeType.RETURN)]
         if holds:
-            self._commit(Visit(leaves=holds) if is_lost else Visit(dict.fromkeys(holds, everything)))
+            self._commit(ShareStep(leaves=holds) if is_lost else ShareStep(dict.fromkeys(holds, everything)))
 
     # Acknowledging
 
     def acknowledge(self, find: FindTopic, said: Mapping[Place, Sequence[Acknowledgement]]) -> dict[Place, int]:
         """Write acknowledgements, and return an error code for each partition. A refused one does not affect others."""
         keys, codes = self._find(find, said)
-        visit = Visit({key: said[place] for place, key in keys.items()})
+        visit = ShareStep({key: said[place] for place, key in keys.items()})
         try:
             self._commit(visit)
         except KafkaliteError as error:
@@ -168,16 +169,16 @@ class ServedMember:
         survey = self._state.survey(keys, ends)
         taken: dict[Place, Taken] = {}
         if survey.candidates and max_records > 0:
-            visit = Visit(candidates=survey.candidates, max_records=max_records, ends=ends)
+            visit = ShareStep(candidates=survey.candidates, max_records=max_records, ends=ends)
             self._commit(visit)
             self._holds.update(key for key, _ in visit.taken)
             taken = self._read(visit, max_bytes)
             if not taken:  # another member was faster, or the records cannot be taken yet
                 survey = self._state.survey(keys, ends)
-        candidates, look_again = set(survey.candidates), survey.look_again
+        candidates, recheck_ms = set(survey.candidates), survey.recheck_ms
         if candidates:
-            look_again = min(look_again or MAX_OFFSET, clock.boot_ms() + PROBE_MS)
-        return Found(taken, errors, [key for key in keys if key not in candidates], ends, look_again)
+            recheck_ms = min(recheck_ms or MAX_OFFSET, clock.boot_ms() + PROBE_MS)
+        return Found(taken, errors, [key for key in keys if key not in candidates], ends, recheck_ms)
 
     def ends(self, keys: Collection[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """The end of each partition, or the first record of an open transaction."""
@@ -217,13 +218,13 @@ class ServedMember:
                 keys[place] = key
         return keys, codes
 
-    def _commit(self, visit: Visit) -> None:
+    def _commit(self, visit: ShareStep) -> None:
         self._engine.commit(Operation(decide=self._state.decide(visit)))
         report_archived(self.group_id, visit)
         if visit.freed:
             self._engine.wakeup.poke([key.log_id for key in visit.freed])
 
-    def _read(self, visit: Visit, max_bytes: int) -> dict[Place, Taken]:
+    def _read(self, visit: ShareStep, max_bytes: int) -> dict[Place, Taken]:
         """Read what was acquired. Finish offsets without a record, and return records that are too many bytes."""
         found: dict[Place, Taken] = {}
         noted: dict[SharePartitionKey, list[Acknowledgement]] = {}
@@ -231,7 +232,7 @@ class ServedMember:
         for key, acquired in visit.taken:
             taken = found.setdefault((key.topic.topic_id, key.partition), Taken())
             if size >= max_bytes > 0:
-                said = [Acknowledgement(acquired.first, acquired.last, Verb.RETURN)]
+                said = [Acknowledgement(acquired.first, acquired.last, AcknowledgeType.RETURN)]
             else:
                 before = len(taken.batches)
                 said = self._read_run(key, acquired, taken, max_bytes - size)
@@ -239,7 +240,7 @@ class ServedMember:
             if said:
                 noted.setdefault(key, []).extend(said)
         if noted:
-            self._commit(Visit(noted))
+            self._commit(ShareStep(noted))
         return {place: taken for place, taken in found.items() if taken.acquired or taken.error_code}
 
     def _read_run(
@@ -251,7 +252,9 @@ class ServedMember:
         if not isinstance(fetched, Fetched):
             is_damaged = isinstance(fetched, CorruptRecordError)
             taken.error_code = code_of(fetched) if is_damaged else 0
-            return [Acknowledgement(run.first, run.last, Verb.RELEASE if is_damaged else Verb.RETURN)]
+            return [
+                Acknowledgement(run.first, run.last, AcknowledgeType.RELEASE if is_damaged else AcknowledgeType.RETURN)
+            ]
         said: list[Acknowledgement] = []
         offset, read_to = run.first, run.first - 1
         for header, batch in _committed(fetched):
@@ -260,13 +263,13 @@ class ServedMember:
                 continue
             first = max(offset, header.base_offset)
             if first > offset:
-                said.append(Acknowledgement(offset, first - 1, Verb.SKIP))
+                said.append(Acknowledgement(offset, first - 1, AcknowledgeType.SKIP))
             taken.add(header, batch, Acquired(first, read_to, run.delivery_count, run.until_ms))
             offset = read_to + 1
         if read_to >= offset:
-            said.append(Acknowledgement(offset, read_to, Verb.SKIP))
+            said.append(Acknowledgement(offset, read_to, AcknowledgeType.SKIP))
         if read_to < run.last:
-            said.append(Acknowledgement(read_to + 1, run.last, Verb.RETURN))
+            said.append(Acknowledgement(read_to + 1, run.last, AcknowledgeType.RETURN))
         return said
 
 

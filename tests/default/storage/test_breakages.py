@@ -1,4 +1,4 @@
-"""What broke simpler designs, one test each: the rule that mends it stands in `docs/internals.md`."""
+"""What broke simpler designs, one test each: the module docstrings of `storage/` have the rules."""
 
 import random
 from pathlib import Path
