@@ -370,6 +370,26 @@ class Topics(Protocol):
         """Return the first offset of each partition with this timestamp or a later one, or else its end."""
 
 
+class AccessPolicy(NamedTuple):
+    """Who may use a kafkalite server."""
+
+    epoch: int
+    """Changes whenever users or ACLs do."""
+    requires_login: bool
+    acls: Sequence[Acl] | None
+    """None if every client may do everything."""
+
+
+class RemoteAccess(Protocol):
+    """The users and ACLs of a kafkalite server, for a service that applies them to its own clients."""
+
+    def policy(self, known: AccessPolicy | None) -> AccessPolicy:
+        """Return the leader's current policy, which is `known` itself if nothing has changed."""
+
+    def is_password(self, name: str, password: str) -> bool:
+        """Return whether the leader accepts this login. The password is not sent."""
+
+
 class Admin(Protocol):
     """Groups, users, ACLs and the store as a whole. Methods without a docstring are those of `Store`."""
 
@@ -385,11 +405,14 @@ class Admin(Protocol):
     def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
         """Remove members whose processes have exited, so that their partitions do not wait for a session timeout."""
 
+    def remote_access(self) -> RemoteAccess | None:
+        """Return None for a local store, whose engine has the users and ACLs. Apache Kafka refuses this."""
+
     def alter(self, settings: Mapping[str, Any]) -> None: ...
     def flush(self, timeout: float | None) -> None: ...
     def ping(self) -> None: ...
     def stats(self) -> "Stats": ...
-    def partition_stats(self) -> "list[PartitionStats]": ...
+    def partition_stats(self, names: Sequence[str]) -> "list[PartitionStats]": ...
     def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]: ...
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None: ...
     def delete_group(self, group_id: str) -> None: ...

@@ -5,7 +5,8 @@
 Topic and group metrics are named as in kafka_exporter. Broker metrics follow the Kafka rules of Prometheus' JMX
 exporter. Metrics that are specific to kafkalite start with `kafkalite_`.
 
-Each scrape reads the store, so the values cover all processes, and nothing runs between scrapes.
+Each scrape reads the store, so the values cover all processes, and nothing runs between scrapes. What a
+backend does not report has no sample: Apache Kafka has only offsets and groups.
 
 `kafkalite metrics STORE` serves them. This module needs the extra `metrics`.
 """
@@ -101,24 +102,26 @@ class StoreCollector(Collector):
             for name, (kind, description, labels) in FAMILIES.items()
         }
         for name, labels, *values in (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats)):
-            families[name].add_metric(labels, *values)
+            if None not in values:
+                families[name].add_metric(labels, *values)
         return families.values()
 
 
 def _topic_samples(partitions: Sequence[PartitionStats]) -> Iterator[_Sample]:
     counts, records, appended = Counter[str](), Counter[str](), Counter[str]()
-    for topic, partition, start, end, size, appended_bytes, skipped_offsets in partitions:
-        labels = topic, str(partition)
-        yield "kafka_topic_partition_current_offset", labels, end
-        yield "kafka_topic_partition_oldest_offset", labels, start
-        yield "kafka_log_log_size", labels, size
-        counts[topic] += 1
-        records[topic] += end - skipped_offsets
-        appended[topic] += appended_bytes
+    for one in partitions:
+        labels = one.topic, str(one.partition)
+        yield "kafka_topic_partition_current_offset", labels, one.end_offset
+        yield "kafka_topic_partition_oldest_offset", labels, one.start_offset
+        yield "kafka_log_log_size", labels, one.size_bytes
+        counts[one.topic] += 1
+        if one.appended_records is not None and one.appended_bytes is not None:
+            records[one.topic] += one.appended_records
+            appended[one.topic] += one.appended_bytes
     for topic, count in counts.items():
         yield "kafka_topic_partitions", [topic], count
-        yield "kafka_server_brokertopicmetrics_messagesin_total", [topic], records[topic]
-        yield "kafka_server_brokertopicmetrics_bytesin_total", [topic], appended[topic]
+        yield "kafka_server_brokertopicmetrics_messagesin_total", [topic], records.get(topic)
+        yield "kafka_server_brokertopicmetrics_bytesin_total", [topic], appended.get(topic)
 
 
 def _group_samples(groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
@@ -144,7 +147,12 @@ def _group_samples(groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
 def _store_samples(stats: Stats) -> Iterator[_Sample]:
     yield "kafka_server_brokertopicmetrics_messagesin_total", [""], stats.records
     yield "kafka_server_brokertopicmetrics_bytesin_total", [""], stats.appended_bytes
-    yield "kafka_log_logflushstats_logflushrateandtimems", [], stats.flushes, stats.flush_seconds * 1000
+    yield (
+        "kafka_log_logflushstats_logflushrateandtimems",
+        [],
+        stats.flushes,
+        stats.flush_seconds and stats.flush_seconds * 1000,
+    )
     yield "kafkalite_commits_total", [], stats.commits
     yield "kafkalite_segments", [], stats.segments
     yield "kafkalite_journal_bytes", [], stats.journal_bytes

@@ -99,7 +99,8 @@ class GroupMember(NamedTuple):
 
 class GroupPartition(NamedTuple):
     """A partition that a group reads, or has an offset of. `lag` counts offsets; it is None without a committed offset,
-    and 0 if there is no record from that offset on.
+    and 0 if there is no record from that offset on. On Apache Kafka it is always `end - committed`, as in Kafka's own
+    tools, so a trailing transaction marker leaves a lag of 1.
 
     `committed` is the next offset to be read, `start` is the log start offset, `end` is the end offset for readers;
     `owner` is a member's id.

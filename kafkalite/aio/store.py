@@ -454,10 +454,24 @@ class Store:
         self._context.use()
         await self._context.threads.call(lambda: self._sync.copy_permissions(source._sync), pool=CHORES)
 
-    async def partition_stats(self) -> list[PartitionStats]:
-        """Return the offsets and sizes of all partitions."""
+    async def partition_stats(self, *topics: str) -> list[PartitionStats]:
+        """Return the offsets, sizes and record counts of partitions.
+
+        The first call reads the header of every record batch; later calls read only new ones. Apache Kafka reports
+        only offsets.
+
+        Args:
+            *topics: The names of the topics. Without any, all topics that the user is authorized to describe.
+
+        Returns:
+            One entry for each partition, ordered by topic and partition.
+
+        Raises:
+            UnknownTopicError: A named topic does not exist.
+            StorePermissionError: The user is not authorized to describe a named topic.
+        """
         self._context.use()
-        return await self._context.threads.call(self._sync.partition_stats, pool=CHORES)
+        return await self._context.threads.call(lambda: self._sync.partition_stats(*topics), pool=CHORES)
 
     async def flush(self, timeout: float | None = 60.0) -> None:
         """Return when everything committed so far is on the disk; raises `StoreFailedError`."""

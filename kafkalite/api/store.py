@@ -19,7 +19,7 @@ from kafkalite.api.handle import Handle
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
-from kafkalite.backend import Backend, Reader
+from kafkalite.backend import Backend, Reader, RemoteAccess
 from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
 from kafkalite.errors import (
     ConfigError,
@@ -557,10 +557,26 @@ class Store:
         self._handle.use()
         return self._backend.admin.stats()
 
-    def partition_stats(self) -> "list[PartitionStats]":
-        """Return the offsets and sizes of all partitions. After the first call, only new batches are counted."""
+    def partition_stats(self, *topics: str) -> "list[PartitionStats]":
+        """Return the offsets, sizes and record counts of partitions.
+
+        The first call reads the header of every record batch; later calls read only new ones. Apache Kafka reports
+        only offsets.
+
+        Args:
+            *topics: The names of the topics. Without any, all topics that the user is authorized to describe.
+
+        Returns:
+            One entry for each partition, ordered by topic and partition.
+
+        Raises:
+            UnknownTopicError: A named topic does not exist.
+            StorePermissionError: The user is not authorized to describe a named topic.
+        """
         self._handle.use()
-        return self._backend.admin.partition_stats()
+        for name in topics:
+            check_name(name)
+        return self._backend.admin.partition_stats(sorted(set(topics)))
 
     def check(self, *, progress: "Progress | None" = None) -> "Report":
         """Read the whole journal and compare the index with it; see `report.ok`, `print(report)`.
@@ -684,6 +700,11 @@ def _unpickled(opener: Callable[[], Backend], read_only: bool) -> Store:
 def engine_of(store: Store, operation: str = "this operation") -> Engine:
     """Return the engine of a local store, for an operation on its files. Raises `UnsupportedError` for `kafka://`."""
     return store._backend.engine(operation)
+
+
+def remote_access_of(store: Store) -> RemoteAccess | None:
+    """Return the users and ACLs of a server; None for a local store. Raises `UnsupportedError` for Apache Kafka."""
+    return store._backend.admin.remote_access()
 
 
 def check_writable(store: Store) -> None:

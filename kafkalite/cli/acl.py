@@ -6,11 +6,11 @@ from typing import Any, Final, Literal, TypeVar
 
 import rich_click as click
 
-from kafkalite import Acl
-from kafkalite.api.store import engine_of
+from kafkalite import Acl, Store, UnsupportedError
+from kafkalite.api.store import engine_of, remote_access_of
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
-from kafkalite.cli.options import json_option, open_store, store_argument
+from kafkalite.cli.options import json_option, open_store, store_or_cluster_argument
 from kafkalite.storage.acls import CLUSTER, POSSIBLE, is_restricted
 
 ResourceType = Literal["TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID"]
@@ -66,7 +66,7 @@ def resource_options(command: F) -> F:
         "kafkalite acl add shop.klite '*' --topic 'public-*' -o read",
     )
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("user")
 @resource_options
 def add(store: str, user: str, operations: Sequence[str], host: str | None, *, deny: bool, **chosen: Any) -> None:
@@ -81,10 +81,9 @@ def add(store: str, user: str, operations: Sequence[str], host: str | None, *, d
         for operation in _operations(operations, resource[0], is_chosen=not chosen["everything"])
     ]
     with open_store(store, write=True) as opened:
-        is_first = not is_restricted(engine_of(opened))
-        opened.add_acls(*wanted)
-        known = {one.principal for one in opened.acls()}
-        users = opened.users()
+        is_first, users = _is_restricted(opened) is False, opened.users()
+        known = {one.principal for one in (*opened.acls(), *wanted)}
+        opened.add_acls(*wanted)  # last, because it may revoke this user's own access
         others = [name for name in users if f"User:{name}" not in known]
     output.note(f"{output.plural(len(wanted), 'ACL')} added")
     if user not in (*users, "*", "ANONYMOUS"):
@@ -95,12 +94,12 @@ def add(store: str, user: str, operations: Sequence[str], host: str | None, *, d
 
 
 @acl.command("list", epilog=examples("kafkalite acl list shop.klite", "kafkalite acl list shop.klite --json"))
-@store_argument
+@store_or_cluster_argument
 @json_option
 def list_(store: str, *, as_json: bool) -> None:
     """List what users may do."""
     with open_store(store) as opened:
-        acls, is_limited = opened.acls(), is_restricted(engine_of(opened))
+        acls, is_limited = opened.acls(), _is_restricted(opened)
     if as_json:
         for one in acls:
             output.print_json(one._asdict())
@@ -117,6 +116,8 @@ def list_(store: str, *, as_json: bool) -> None:
             for one in acls
         ]
         output.print_table(["USER", "PERMISSION", "OPERATION", "RESOURCE", "NAME", "HOST"], rows)
+    elif is_limited is None:
+        output.note("there are no ACLs")
     else:
         output.note(f"there are no ACLs: {NOTHING if is_limited else 'every user may do everything'}")
 
@@ -126,7 +127,7 @@ def list_(store: str, *, as_json: bool) -> None:
         "kafkalite acl delete shop.klite bob", "kafkalite acl delete shop.klite bob --topic orders -o write"
     )
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("user")
 @resource_options
 def delete(store: str, user: str, operations: Sequence[str], host: str | None, *, deny: bool, **chosen: Any) -> None:
@@ -146,20 +147,29 @@ def delete(store: str, user: str, operations: Sequence[str], host: str | None, *
         bans = f"; bans left: {left} (--deny deletes them)" if left else ""
         if not found:
             raise CommandFailedError(f"there is no such ACL of {user}: `kafkalite acl list` shows what there is{bans}")
+        is_last = len(found) == len(opened.acls()) and _is_restricted(opened)
         opened.delete_acls(*found)
-        is_last = not opened.acls()
     output.note(f"{output.plural(len(found), 'ACL')} deleted{bans}")
     if is_last:
         output.note(f"without any ACL, {NOTHING}")
 
 
 @acl.command(epilog=examples("kafkalite acl clear shop.klite"))
-@store_argument
+@store_or_cluster_argument
 def clear(store: str) -> None:
     """Delete all ACLs, and let every user do everything again."""
     with open_store(store, write=True) as opened:
         opened.clear_acls()
     output.note("every user may do everything")
+
+
+def _is_restricted(opened: Store) -> bool | None:
+    """Return whether ACLs apply; None on Apache Kafka, where the broker's configuration decides that."""
+    try:
+        access = remote_access_of(opened)
+    except UnsupportedError:
+        return None
+    return is_restricted(engine_of(opened)) if access is None else access.policy(None).acls is not None
 
 
 def _resources(

@@ -13,7 +13,7 @@ import random
 import tempfile
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from time import perf_counter, sleep
 from typing import Any, Final, NamedTuple
@@ -21,9 +21,9 @@ from typing import Any, Final, NamedTuple
 import rich_click as click
 
 import kafkalite
-from kafkalite.cli import output
+from kafkalite.cli import counts, output
 from kafkalite.cli.app import LazyGroup, examples
-from kafkalite.cli.options import json_option, settings_option
+from kafkalite.cli.options import command_config_option, connect, json_option, settings_option
 from kafkalite.cli.verb import ENVIRONMENT
 
 MAX_LATENCIES: Final = 10_000
@@ -116,6 +116,7 @@ def shared_options(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option("--topic", default="bench", show_default=True, metavar="TOPIC", help="The topic."),
         click.option("--durability", type=click.Choice(["commit", "interval", "none"]),
                      help="The store's durability. A new store has commit."),
+        command_config_option,
         json_option,
     ]  # fmt: skip
     for decorate in reversed(decorators):
@@ -217,7 +218,8 @@ def consume(*, as_json: bool, **options: Any) -> None:
     """
     load = Load(options["num_records"], options["record_size"], -1)
     with _store(options) as (store, topic):
-        there = sum(topic.end_offsets().values()) - sum(topic.beginning_offsets().values())
+        total = counts.total(counts.partitions_of(store, [topic.name]))
+        there = total.offsets if total.records is None else total.records
         if there < load.num_records:
             _fill(store, topic, load._replace(num_records=load.num_records - there))
         _tell(_consumed(topic, max(there, load.num_records)), store, as_json=as_json)
@@ -260,7 +262,7 @@ def _store(options: dict[str, Any]) -> Iterator[tuple[kafkalite.Store, kafkalite
     """Open the named store, or a temporary one, and the topic in it."""
     with tempfile.TemporaryDirectory(prefix="kafkalite-bench-") as temporary:
         path = options.get("store") or options["store_named"] or Path(temporary) / "bench.klite"
-        with kafkalite.connect(path, durability=options["durability"]) as store:
+        with connect(str(path), durability=options["durability"]) as store:
             there = options["topic"] in store.topics()
             yield store, store.topic(options["topic"], partitions=None if there else options["partitions"])
 
@@ -280,9 +282,11 @@ def _watched(what: str, total: int) -> Iterator[Callable[[int], None]]:
 
 
 def _tell(result: Result, store: kafkalite.Store, *, as_json: bool) -> None:
-    durability = store.settings["durability"]
+    durability = None
+    with suppress(kafkalite.UnsupportedError, kafkalite.StorePermissionError):
+        durability = store.settings["durability"]
     if as_json:
-        output.print_json({**result.members(), "durability": durability, "store": str(store.path)})
+        output.print_json({**result.members(), "durability": durability, "store": store.location})
         return
     click.echo(str(result))
-    output.note(f"durability {durability}, store {store.path}, latency of {result.what}")
+    output.note(f"durability {durability or 'unknown'}, store {store.location}, latency of {result.what}")

@@ -4,13 +4,16 @@ import contextlib
 import logging
 import signal
 import sys
+import threading
+from collections.abc import Callable
 
 import rich_click as click
 
+import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import FAILED, LazyGroup, examples
-from kafkalite.cli.options import json_option, settings_option, store_argument
-from kafkalite.cli.serve import raise_open_file_limit
+from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
+from kafkalite.cli.serve import Access, raise_open_file_limit, start_registry
 from kafkalite.replication.etcd import existing_etcd
 from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.host import Host
@@ -19,6 +22,7 @@ from kafkalite.replication.recovery import recover as recover_cluster
 from kafkalite.replication.secret import Secret, make_secret
 from kafkalite.replication.status import ask, summarize
 
+RETRY_SECONDS = 0.5
 PEERS = "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
 
 peers_option = click.option(
@@ -63,6 +67,11 @@ def cluster() -> None:
     "--insecure", is_flag=True,
     help="Run without users, in a trusted network. With `--etcd`, also without a secret.",
 )  # fmt: skip
+@click.option(
+    "--registry-port", type=click.IntRange(0, 65535), metavar="PORT",
+    help="Also serve a schema registry on this port. It is a client of the hosts: --command-config has its login.",
+)  # fmt: skip
+@command_config_option
 @settings_option
 def run(
     store: str,
@@ -72,6 +81,7 @@ def run(
     secret: Secret | None,
     etcd: tuple[str, ...],
     insecure: bool,
+    registry_port: int | None,
     settings: dict[str, str],
 ) -> None:
     """Run this host's part of the cluster, until SIGTERM or Ctrl-C.
@@ -90,7 +100,51 @@ def run(
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: host.stop())
     output.note(f"host {name} keeps {store}, and serves Kafka's clients at {host.members[name].bootstrap}")
-    host.run()
+    if registry_port is None:
+        host.run()
+        return
+    url = "kafka://" + ",".join(member.bootstrap for member in host.members.values())
+    config, certificate = connection_config(url) or {}, None if secret is None else str(secret.path)
+    if certificate is not None:
+        protocol = "SASL_SSL" if "sasl.username" in config else "SSL"
+        config = {"security.protocol": protocol, "ssl.ca.location": certificate} | config
+    access = Access(tls_cert=certificate, tls_key=None, insecure=insecure)
+
+    def start(stack: contextlib.ExitStack) -> None:
+        opened = stack.enter_context(kafkalite.connect(url, config=config))
+        registry = start_registry(opened, host.members[name].host, registry_port, access, settings)
+        output.note(f"the schema registry is at {stack.enter_context(registry).url}")
+
+    _run_with_registry(host, start)
+
+
+def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]) -> None:
+    """Run a host, and start its registry once there is a leader. If the registry cannot start, stop the host."""
+    is_stopping = threading.Event()
+    errors: list[Exception] = []
+
+    def serve() -> None:
+        while not is_stopping.wait(RETRY_SECONDS):
+            with contextlib.ExitStack() as stack:
+                try:
+                    start(stack)
+                except Exception as error:  # noqa: BLE001  (the main thread raises it)
+                    if isinstance(error, kafkalite.KafkaliteError) and error.retriable:
+                        output.note(f"the schema registry is waiting for the hosts: {error}")
+                        continue
+                    errors.append(error)
+                    host.stop()
+                is_stopping.wait()
+
+    thread = threading.Thread(target=serve, name="kafkalite-registry", daemon=True)
+    thread.start()
+    try:
+        host.run()
+    finally:
+        is_stopping.set()
+        thread.join(RETRY_SECONDS)  # it may be waiting for hosts that never start
+    if errors:
+        raise errors[0]
 
 
 @cluster.command(epilog=examples(f"kafkalite cluster secret cluster.pem --peers {PEERS}"))

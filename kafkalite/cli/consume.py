@@ -172,8 +172,10 @@ def _runs(
         wanted = sorted(set(partitions) or set(known))
         bounds = {number: known[number] for number in wanted}
         is_whole = follow and not partitions and start.kind in ("earliest", "latest")
-        begin = start.kind if is_whole else start.position(bounds)  # a mapping would exclude partitions added later
-        finish = None if follow else "end" if until is None else until.position(bounds)
+        begin = (
+            start.kind if is_whole else start.position(topic, bounds)
+        )  # a mapping would exclude partitions added later
+        finish = None if follow else "end" if until is None else until.position(topic, bounds)
         if partitions and not isinstance(begin, dict):
             yield from (Run(topic, number, begin, _part(finish, number), key) for number in wanted)
         else:

@@ -5,7 +5,7 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import examples
-from kafkalite.cli.options import json_option
+from kafkalite.cli.options import is_cluster, json_option
 from kafkalite.cli.output import note, plural, print_json, print_table, size
 
 
@@ -53,6 +53,8 @@ def copy(
     already has is refused, unless --append is given. Internal topics are left out; `kafkalite backup` copies
     everything.
     """  # fmt: skip
+    if is_cluster(source) or is_cluster(target):
+        raise click.UsageError("this command works on a store's files: use `kafkalite mirror` for kafka://HOST:PORT")
     patterns = topics or (".*" if regex else "*",)
     with advancing(f"copying {source}", "items") as tell:
         copied = kafkalite.copy_topics(

@@ -1,5 +1,6 @@
 """`kafkalite info`: a store's layout, size and contents, and the processes that have it open."""
 
+import contextlib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -7,17 +8,18 @@ from typing import Any, Final
 import rich_click as click
 
 import kafkalite
-from kafkalite.cli import output
+from kafkalite.cli import counts, output
 from kafkalite.cli.app import examples
 from kafkalite.cli.journal_walk import OpenJournal, open_journal
-from kafkalite.cli.options import json_option, open_store, store_argument
-from kafkalite.cli.topic import records_of
+from kafkalite.cli.options import is_cluster, json_option, open_store, store_or_cluster_argument
 from kafkalite.cli.verb import Verb
 from kafkalite.storage import segment, superblock
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.index import Positions
 from kafkalite.storage.place import Place
 from kafkalite.system import disk
+
+Partitions = Sequence[kafkalite.PartitionStats]
 
 STATES: Final = {
     "sealed": "closed cleanly",
@@ -27,24 +29,51 @@ STATES: Final = {
 
 
 @click.command(cls=Verb, epilog=examples("kafkalite info shop.klite", "kafkalite info data/ --json"))
-@store_argument
+@store_or_cluster_argument
 @json_option
 def info(store: str, *, as_json: bool) -> None:
     """Show a store: its files, settings, topics, journal, and the processes that have it open.
 
     `disk` is the space that its files take. `unflushed` is what a power cut could remove now; with durability "commit",
     readers do not see it. Only root sees the processes of other users.
+
+    For kafka://HOST:PORT, it shows what the server reports, without the details of files and processes.
     """
+    if is_cluster(store):
+        _show_remote(store, as_json=as_json)
+        return
     with open_journal(store) as journal:
         state = journal.superblock.state.name.lower()
     holders = disk.processes_with(journal.place.file)  # this process is not among them: it has closed the file
     with open_store(store) as opened, open_journal(store) as journal:
-        found = _facts(opened, journal, _positions(opened))
+        partitions = counts.partitions_of(opened, opened.topics())
+        found = _facts(opened, journal, _positions(opened), partitions)
         found |= {"state": state, "open_by": [{"pid": pid, "command": command} for pid, command in holders]}
         if as_json:
             output.print_json(found)
         else:
-            _print(found)
+            _print(found, partitions)
+
+
+def _show_remote(store: str, *, as_json: bool) -> None:
+    settings, stats = None, None
+    with open_store(store) as opened:
+        cluster_id, partitions = opened.cluster_id, opened.partition_stats()
+        with contextlib.suppress(kafkalite.UnsupportedError, kafkalite.StorePermissionError):
+            settings = dict(opened.settings)
+        with contextlib.suppress(kafkalite.StorePermissionError):
+            stats = opened.stats()
+    topics = counts.by_topic(partitions)
+    if as_json:
+        found = {"store": store, "cluster_id": cluster_id, "settings": settings, "stats": stats and stats.as_dict()}
+        output.print_json(found | {"topics": counts.topics_as_json(topics)})
+        return
+    facts = {"store": store, "cluster id": cluster_id} | (_settings(settings) if settings else {})
+    if stats is not None and stats.journal_bytes is not None:
+        facts["disk"] = f"journal {output.size(stats.journal_bytes)}, index {output.size(stats.index_bytes)}"
+        facts["journal"] = f"{output.plural(stats.segments, 'segment')}, era {stats.era}"
+    output.print_facts(facts | {"holds": _contents(partitions)})
+    _print_topics(partitions)
 
 
 def _positions(opened: kafkalite.Store) -> Positions:
@@ -55,9 +84,10 @@ def _positions(opened: kafkalite.Store) -> Positions:
         engine.close()
 
 
-def _facts(opened: kafkalite.Store, journal: OpenJournal, positions: Positions) -> dict[str, Any]:
+def _facts(
+    opened: kafkalite.Store, journal: OpenJournal, positions: Positions, partitions: Partitions
+) -> dict[str, Any]:
     place = journal.place
-    topics = [opened.topic(name, create=False) for name in opened.topics()]
     return {
         "store": str(place.path),
         "layout": "directory" if place.is_directory else "single file",
@@ -67,9 +97,7 @@ def _facts(opened: kafkalite.Store, journal: OpenJournal, positions: Positions) 
         "created_ms": journal.headers[0].created_ms if journal.headers else None,
         "settings": dict(opened.settings),
         "disk_bytes": {name: sum(map(disk_bytes, paths)) for name, paths in _files(place).items()},
-        "topics": [
-            {"topic": each.name, "partitions": each.partition_count, "records": records_of(each)} for each in topics
-        ],
+        "topics": counts.topics_as_json(counts.by_topic(partitions)),
         "segments": [
             {"segment": header.number, "bytes": header.size, "era": header.era, "created_ms": header.created_ms}
             for header in journal.headers
@@ -107,11 +135,9 @@ def position(value: int) -> str:
     return f"{segment.number_of(value)}:{segment.byte_of(value)}"
 
 
-def _print(found: dict[str, Any]) -> None:
+def _print(found: dict[str, Any], partitions: Partitions) -> None:
     settings, where = found["settings"], found["positions"]
     sizes = found["disk_bytes"]
-    records = sum(each["records"] for each in found["topics"])
-    partitions = sum(each["partitions"] for each in found["topics"])
     created = found["created_ms"]
     facts = {
         "store": found["store"],
@@ -119,25 +145,31 @@ def _print(found: dict[str, Any]) -> None:
         "id": found["store_id"],
         "created": output.moment(created) if created is not None else None,
         "state": "in use" if found["open_by"] else STATES.get(found["state"], found["state"]),
-        "durability": settings["durability"],
-        "settings": ", ".join(
-            f"{name.replace('_', '.')}={settings[name]}" for name in sorted(settings) if name != "durability"
-        ),
+        **_settings(settings),
         "disk": f"{output.size(sum(sizes.values()))} ({', '.join(f'{k} {output.size(v)}' for k, v in sizes.items())})",
-        "holds": f"{output.plural(len(found['topics']), 'topic')}, {output.plural(partitions, 'partition')}, "
-        f"{output.plural(records, 'record')}",
+        "holds": _contents(partitions),
         "journal": f"{output.plural(len(found['segments']), 'segment')}, era {found['era']}, ends at {where['tail']}",
         "unflushed": _unflushed(where),
         "open by": _names(found["open_by"]),
     }
     output.print_facts(facts)
-    if found["topics"]:
+    _print_topics(partitions)
+
+
+def _settings(settings: dict[str, Any]) -> dict[str, str]:
+    others = (f"{name.replace('_', '.')}={settings[name]}" for name in sorted(settings) if name != "durability")
+    return {"durability": settings["durability"], "settings": ", ".join(others)}
+
+
+def _contents(partitions: Partitions) -> str:
+    topics = output.plural(len({one.topic for one in partitions}), "topic")
+    return f"{topics}, {output.plural(len(partitions), 'partition')}, {counts.total(partitions)}"
+
+
+def _print_topics(partitions: Partitions) -> None:
+    if partitions:
         output.print_heading("topics")
-        output.print_table(
-            ["TOPIC", "PARTITIONS", "RECORDS"],
-            [tuple(each.values()) for each in found["topics"]],
-            right=["PARTITIONS", "RECORDS"],
-        )
+        counts.print_topics(counts.by_topic(partitions))
 
 
 def _names(processes: Sequence[dict[str, Any]]) -> str:

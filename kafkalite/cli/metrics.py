@@ -7,7 +7,7 @@ import rich_click as click
 
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.options import open_store, store_argument
+from kafkalite.cli.options import open_store, store_or_cluster_argument
 from kafkalite.cli.verb import Verb
 from kafkalite.errors import missing_extra
 
@@ -17,7 +17,7 @@ A_DAY: Final = 86400
 
 
 @click.command(cls=Verb, epilog=examples("kafkalite metrics shop.klite", "kafkalite metrics data/ --port 9309"))
-@store_argument
+@store_or_cluster_argument
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="Where to listen.")
 @click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 takes a free one.")
 @click.option("--tls-cert", type=click.Path(), metavar="FILE", help="Encrypt, with the certificate in this PEM file.")

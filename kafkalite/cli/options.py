@@ -55,12 +55,16 @@ def store_argument(command: F, *, may_be_cluster: bool = False) -> F:
 
 def store_or_cluster_argument(command: F) -> F:
     """As `store_argument`, for a verb that works on `kafka://HOST:PORT` too. `connect` uses its `--command-config`."""
-    option = click.option(
+    return command_config_option(store_argument(command, may_be_cluster=True))
+
+
+def command_config_option(command: F) -> F:
+    """Add `--command-config`, whose settings `connect` uses for a kafka:// URL."""
+    return click.option(
         "--command-config", type=click.File(), callback=_keep_connection, expose_value=False, metavar="FILE",
         envvar="KAFKALITE_COMMAND_CONFIG", show_envvar=True,
-        help="If the store is a cluster, kafka://HOST:PORT: its login and other settings, a line NAME=VALUE for each.",
-    )  # fmt: skip
-    return option(store_argument(command, may_be_cluster=True))
+        help="The login and other settings for kafka://HOST:PORT, one NAME=VALUE per line.",
+    )(command)  # fmt: skip
 
 
 def _keep_connection(ctx: click.Context, parameter: click.Parameter, file: TextIO | None) -> None:
@@ -82,7 +86,10 @@ def _given(store: str | None, *, may_be_cluster: bool) -> str:
             "':memory:' is a store inside one process: name a file; below /dev/shm it is in memory too"
         )
     if is_cluster(store) and not may_be_cluster:
-        raise click.UsageError(f"{store!r} is a Kafka cluster, and this command needs a store's files: name a path")
+        raise click.UsageError(
+            f"{store!r} is a network address, and this command works on a store's files: run it on the server's host, "
+            "with the store's path"
+        )
     return store
 
 

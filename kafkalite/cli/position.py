@@ -38,23 +38,42 @@ class Place(NamedTuple):
     kind: Literal["earliest", "latest", "offset", "after_first", "before_last", "time", "ago"]
     value: Any = None
 
-    def position(self, bounds: Bounds) -> Any:
-        """The place as `Topic.read` takes it: a time, or an offset for each partition in `bounds`."""
+    def position(self, topic: kafkalite.Topic[Any, Any], bounds: Bounds) -> Any:
+        """Return the position for `Topic.read`: a time, or an offset for each partition in `bounds`."""
         if self.kind in ("time", "ago"):
             return self.value
+        if self.kind == "before_last":
+            return _before_last(topic, bounds, self.value)
+        if self.kind == "after_first":
+            return {number: _after_first(topic, number, *both, self.value) for number, both in bounds.items()}
         return {partition: self._offset(*both, alone=len(bounds) == 1) for partition, both in bounds.items()}
 
-    def _offset(self, first: int, end: int, *, alone: bool) -> int:
+    def _offset(self, start: int, end: int, *, alone: bool) -> int:
         if self.kind in ("earliest", "latest"):
-            return first if self.kind == "earliest" else end
+            return start if self.kind == "earliest" else end
         offset: int = self.value
-        if self.kind == "after_first":
-            offset += first
-        elif self.kind == "before_last":
-            offset = end - offset
-        elif alone:
-            return offset  # a wrong offset is an error here: it is not moved into the range
-        return min(max(first, offset), end)
+        return offset if alone else min(max(start, offset), end)  # for one partition, a wrong offset is an error
+
+
+def _before_last(topic: kafkalite.Topic[Any, Any], bounds: Bounds, count: int) -> dict[int, int]:
+    """Return where the last `count` records of each partition start. Not every offset has a record."""
+    if all(count >= end - start for start, end in bounds.values()):
+        return {partition: start for partition, (start, _) in bounds.items()}
+    offsets = {partition: end for partition, (_, end) in bounds.items()}
+    for record in topic.tail(count) if count else ():
+        if record.offset < offsets.get(record.partition, 0):
+            offsets[record.partition] = record.offset
+    return offsets
+
+
+def _after_first(topic: kafkalite.Topic[Any, Any], partition: int, start: int, end: int, count: int) -> int:
+    """Return the offset of the record that follows the first `count` records, or else the end."""
+    if count < end - start:
+        for batch in topic.batches(partition, start=start, until=end):
+            if count < len(batch):
+                return batch[count].offset
+            count -= len(batch)
+    return end
 
 
 def parse(text: str) -> Place:
@@ -124,7 +143,7 @@ def offsets_at(topic: kafkalite.Topic[Any, Any], place: Place, partitions: Seque
         if number not in known:
             raise CommandFailedError(f"topic {topic.name!r} has no partition {number}: it has {len(known)}")
     bounds = {number: known[number] for number in partitions or sorted(known)}
-    position = place.position(bounds)
+    position = place.position(topic, bounds)
     if isinstance(position, Mapping):
         return dict(position)
     return {number: _at(topic, number, position, end) for number, (_, end) in bounds.items()}

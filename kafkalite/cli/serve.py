@@ -17,7 +17,7 @@ from rich.text import Text
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.options import settings_option, store_argument
+from kafkalite.cli.options import connect, is_cluster, settings_option, store_or_cluster_argument
 from kafkalite.cli.verb import Verb
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ class Access(TypedDict):
         "-c advertised.listeners=example.com:9092",
     ),
 )
-@store_argument
+@store_or_cluster_argument
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="The address to listen at.")
 @click.option(
     "-p", "--port", type=click.IntRange(0, 65535), default=9092, show_default=True,
@@ -83,19 +83,26 @@ def serve(
 
     If the store has users, clients log in with SASL: see `kafkalite user`, and `kafkalite acl` for what each may do. An
     address that other machines reach needs users and TLS.
+
+    With kafka://HOST:PORT of a kafkalite server or replicated store, only the schema registry runs.
     """
+    if is_cluster(store) and registry_port is None:
+        raise click.UsageError(f"{store} is already served: pass a path, or add --registry-port to run only a registry")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     raise_open_file_limit()
     screen = Console(stderr=True)
     _show_log(screen)
     with contextlib.ExitStack() as stack:
         access = Access(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
-        server = stack.enter_context(kafkalite.serve(store, host, port, config=settings, **access))
+        server = None if is_cluster(store) else kafkalite.serve(store, host, port, config=settings, **access)
+        if server is not None:
+            stack.enter_context(server)
         if registry_port is not None:
-            opened = stack.enter_context(kafkalite.connect(store))
-            registry = stack.enter_context(_registry(opened, host, registry_port, access, settings))
+            opened = stack.enter_context(connect(store))
+            registry = stack.enter_context(start_registry(opened, host, registry_port, access, settings))
             output.note(f"the schema registry is at {registry.url}")
-        output.note(f"{store} is served at {server.bootstrap}; Ctrl-C ends it")
+        if server is not None:
+            output.note(f"{store} is served at {server.bootstrap}; Ctrl-C ends it")
         try:
             _watch(server, screen)
         except KeyboardInterrupt:
@@ -109,7 +116,10 @@ def raise_open_file_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-def _registry(store: kafkalite.Store, host: str, port: int, access: Access, settings: Mapping[str, str]) -> "Registry":
+def start_registry(
+    store: kafkalite.Store, host: str, port: int, access: Access, settings: Mapping[str, str]
+) -> "Registry":
+    """Start a schema registry with the server's `super.users`."""
     try:
         from kafkalite.registry import Registry  # noqa: PLC0415  (it needs the extra)
     except ModuleNotFoundError as error:
@@ -129,9 +139,9 @@ def _show_log(screen: Console) -> None:
     logging.getLogger("kafkalite").setLevel(logging.INFO)
 
 
-def _watch(server: kafkalite.Server, screen: Console) -> None:
+def _watch(server: kafkalite.Server | None, screen: Console) -> None:
     """Show what the server does, as long as it runs."""
-    if not screen.is_terminal:
+    if server is None or not screen.is_terminal:
         while True:
             sleep(3600)
     with Live(console=screen, transient=True, auto_refresh=False) as live:

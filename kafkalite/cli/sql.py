@@ -17,7 +17,7 @@ import rich_click as click
 from kafkalite import KafkaliteError
 from kafkalite.cli import output
 from kafkalite.cli.app import examples, show_error
-from kafkalite.cli.options import json_option, open_store, store_argument
+from kafkalite.cli.options import json_option, open_store, store_or_cluster_argument
 from kafkalite.cli.verb import Verb
 from kafkalite.console.display import for_json
 
@@ -43,7 +43,7 @@ NOTHING: Final = re.compile(r"(?:\s|;|--.*|/\*(?:.|\n)*?\*/)*+")
         "kafkalite sql shop.klite < report.sql",
     ),
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("query", required=False)
 @click.option("--once", is_flag=True, help="End an INSERT when all records that are there have been read.")
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV with a header.")

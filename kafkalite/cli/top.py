@@ -17,13 +17,15 @@ from rich.text import Text
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
-from kafkalite.cli.options import json_option, open_store, store_argument
+from kafkalite.cli.options import json_option, open_store, store_or_cluster_argument
 from kafkalite.cli.verb import Verb
 from kafkalite.console.activity import Sampler, compare
 
 OTHER_LINES: Final = 10
 """Lines of a screen that do not belong to the two tables."""
 TOPICS: Final = ("TOPIC", "PARTITIONS", "RECORDS", "SIZE", "RECORDS/S", "BYTES/S")
+KAFKA_TOPICS: Final = ("TOPIC", "PARTITIONS", "OFFSETS", "OFFSETS/S")
+"""Apache Kafka reports neither sizes nor record counts."""
 GROUPS: Final = ("GROUP", "STATE", "MEMBERS", "LAG", "RECORDS/S")
 
 
@@ -33,7 +35,7 @@ GROUPS: Final = ("GROUP", "STATE", "MEMBERS", "LAG", "RECORDS/S")
         "kafkalite top shop.klite", "kafkalite top shop.klite --once", "kafkalite top shop.klite --json --interval 10"
     ),
 )
-@store_argument
+@store_or_cluster_argument
 @click.option(
     "-i", "--interval", type=click.FloatRange(min=0.1), default=1.0, show_default=True, metavar="SECONDS",
     help="The time between two views.",
@@ -64,7 +66,7 @@ def _views(opened: kafkalite.Store, interval: float) -> Iterator[dict[str, Any]]
     while True:
         sleep(interval)
         now = sampler.sample(monotonic())
-        yield {"store": str(opened.path), "time": datetime.now(UTC)} | compare(before, now)
+        yield {"store": opened.location, "time": datetime.now(UTC)} | compare(before, now)
         before = now
 
 
@@ -72,13 +74,19 @@ def _views(opened: kafkalite.Store, interval: float) -> Iterator[dict[str, Any]]
 
 
 def _facts(view: Mapping[str, Any]) -> dict[str, str]:
+    store = f"{view['store']}, {view['time']:%H:%M:%S} UTC"
+    appends = f"{view['records_per_s']:,.0f} offsets/s"
+    if view["bytes_per_s"] is not None:
+        appends = f"{view['records_per_s']:,.0f} records/s, {output.size(view['bytes_per_s'])}/s"
+    if "journal_bytes" not in view:
+        return {"store": store, "appends": appends}
     flushes = f"{view['flushes_per_s']:,.0f} flushes/s"
     flushes += f" of {view['flush_ms']:.1f} ms" if view["flush_ms"] is not None else ""
     cleaner = "at work (or a check, or a backup)" if view["cleaning"] else "idle"
     size = output.size
     return {
-        "store": f"{view['store']}, {view['time']:%H:%M:%S} UTC",
-        "appends": f"{view['records_per_s']:,.0f} records/s, {size(view['bytes_per_s'])}/s",
+        "store": store,
+        "appends": appends,
         "commits": f"{view['commits_per_s']:,.0f} commits/s, {flushes}, {size(view['unpublished_bytes'])} unflushed",
         "disk": f"journal {size(view['journal_bytes'])} in {output.plural(view['segments'], 'segment')}, "
         f"index {size(view['index_bytes'])}",
@@ -86,7 +94,16 @@ def _facts(view: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
+def _topic_columns(view: Mapping[str, Any]) -> tuple[str, ...]:
+    return KAFKA_TOPICS if view["bytes_per_s"] is None else TOPICS
+
+
 def _topic_rows(view: Mapping[str, Any]) -> list[tuple[object, ...]]:
+    if view["bytes_per_s"] is None:
+        return [
+            (one["topic"], one["partitions"], one.get("offsets", 0), f"{one['records_per_s']:,.0f}")
+            for one in view["topics"]
+        ]
     return [
         (
             one["topic"], one["partitions"], one["records"], output.size(one["bytes"]),
@@ -108,7 +125,7 @@ def _print(view: Mapping[str, Any], *, as_json: bool) -> None:
     else:
         output.print_facts(_facts(view))
         output.print_heading("topics")
-        output.print_table(TOPICS, _topic_rows(view), right=TOPICS[1:])
+        output.print_table(_topic_columns(view), _topic_rows(view), right=_topic_columns(view)[1:])
         output.print_heading("groups")
         output.print_table(GROUPS, _group_rows(view), right=GROUPS[2:])
         click.echo()
@@ -120,7 +137,7 @@ def _drawn(view: Mapping[str, Any], rows: int) -> Group:
     return Group(
         *(Text.assemble((name.ljust(9), "bold"), fact) for name, fact in _facts(view).items()),
         "",
-        output.table_of(TOPICS, _topic_rows(view)[:rows], right=TOPICS[1:]),
+        output.table_of(_topic_columns(view), _topic_rows(view)[:rows], right=_topic_columns(view)[1:]),
         "",
         output.table_of(GROUPS, _group_rows(view)[:rows], right=GROUPS[2:]),
     )

@@ -1,14 +1,14 @@
 """`kafkalite topic`: create, list, describe, alter, repartition, trim, delete."""
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from typing import Any
 
 import rich_click as click
 
 import kafkalite
-from kafkalite.cli import output
+from kafkalite.cli import counts, output
 from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
 from kafkalite.cli.options import (
@@ -18,10 +18,9 @@ from kafkalite.cli.options import (
     json_option,
     open_store,
     settings_option,
-    store_argument,
     store_or_cluster_argument,
 )
-from kafkalite.cli.position import Place, PlaceType, bounds_of, offsets_at
+from kafkalite.cli.position import Place, PlaceType, offsets_at
 
 topics_argument = click.argument(
     "names", nargs=-1, required=True, metavar="TOPIC...", shell_complete=complete_topic
@@ -86,22 +85,20 @@ def create(
 @click.option("--match", metavar="PATTERN", default="*", help="Only names that match, such as 'order*'.")
 @json_option
 def list_(store: str, *, match: str, as_json: bool) -> None:
-    """List the topics of a store, with partitions and records."""
+    """List the topics of a store, with their partition and record counts.
+
+    On Apache Kafka, and for a local store with very many batches, the last column counts offsets instead.
+    """
     with open_store(store) as opened:
-        found = [get_topic(opened, name) for name in opened.topics() if fnmatchcase(name, match)]
-        rows = [(each.name, each.partition_count, records_of(each)) for each in found]
+        names = [name for name in opened.topics() if fnmatchcase(name, match)]
+        topics = counts.by_topic(counts.partitions_of(opened, names))
     if as_json:
-        for name, partitions, records in rows:
-            output.print_json({"topic": name, "partitions": partitions, "records": records})
-    elif rows or not output.is_terminal():
-        output.print_table(["TOPIC", "PARTITIONS", "RECORDS"], rows, right=["PARTITIONS", "RECORDS"])
+        for one in counts.topics_as_json(topics):
+            output.print_json(one)
+    elif topics or not output.is_terminal():
+        counts.print_topics(topics)
     else:
         output.note("there are no topics")
-
-
-def records_of(found: kafkalite.Topic[Any, Any]) -> int:
-    """How many offsets a topic's partitions have."""
-    return sum(end - first for first, end in bounds_of(found).values())
 
 
 @topic.command(
@@ -121,22 +118,23 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
                 show_error(error)
                 failed += 1
                 continue
-            bounds = bounds_of(found)
+            partitions = counts.partitions_of(opened, [name])
             if as_json:
-                output.print_json(_described(found, bounds))
+                output.print_json(_described(found, partitions))
             else:
-                _print_topic(found, bounds)
+                _print_topic(found, partitions)
     if failed:
         fail()
 
 
-def _described(found: kafkalite.Topic[Any, Any], bounds: Mapping[int, tuple[int, int]]) -> dict[str, Any]:
+def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalite.PartitionStats]) -> dict[str, Any]:
     return {
         "topic": found.name,
         "settings": found.settings,
         "partitions": [
-            {"partition": partition, "beginning_offset": first, "end_offset": end, "records": end - first}
-            for partition, (first, end) in bounds.items()
+            {"partition": one.partition, "beginning_offset": one.start_offset, "end_offset": one.end_offset}
+            | counts.total([one]).as_json()
+            for one in partitions
         ],
     }
 
@@ -145,15 +143,19 @@ def _in_kafkas_words(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _print_topic(found: kafkalite.Topic[Any, Any], bounds: Mapping[int, tuple[int, int]]) -> None:
-    records = sum(end - first for first, end in bounds.values())
-    output.print_facts({"topic": found.name, "partitions": len(bounds), "records": records})
+def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalite.PartitionStats]) -> None:
+    total = counts.total(partitions)
+    unit = "offsets" if total.records is None else "records"
+    output.print_facts({"topic": found.name, "partitions": total.partitions, unit: getattr(total, unit)})
     output.print_heading("settings")
     settings = sorted(found.settings.items())
     output.print_facts({name.replace("_", "."): _in_kafkas_words(value) for name, value in settings})
     output.print_heading("partitions")
-    columns = ["PARTITION", "BEGINNING OFFSET", "END OFFSET", "RECORDS"]
-    rows = [(str(number), str(first), str(end), end - first) for number, (first, end) in bounds.items()]
+    columns = ["PARTITION", "BEGINNING OFFSET", "END OFFSET", unit.upper()]
+    rows = [
+        (str(one.partition), str(one.start_offset), str(one.end_offset), getattr(counts.total([one]), unit))
+        for one in partitions
+    ]
     output.print_table(columns, rows, right=columns)
 
 
@@ -190,7 +192,7 @@ def alter(store: str, names: Sequence[str], *, partitions: int | None, settings:
 
 
 @topic.command(epilog=examples("kafkalite topic repartition shop.klite orders --partitions 12"))
-@store_argument
+@store_or_cluster_argument
 @topics_argument
 @click.option(
     "-p", "--partitions", type=click.IntRange(1), metavar="N", required=True,
@@ -240,13 +242,16 @@ def trim(
 
         def one(name: str) -> str:
             found = get_topic(opened, name)
-            before, bounds = offsets_at(found, place, partitions), bounds_of(found)
-            records = sum(max(0, offset - bounds[partition][0]) for partition, offset in before.items())
-            question = f"Delete the oldest {output.plural(records, 'record')} of topic {name!r}?"
+            before = offsets_at(found, place, partitions)
+            trimmed = [each for each in counts.partitions_of(opened, [name]) if each.partition in before]
+            offsets = sum(max(0, before[each.partition] - each.start_offset) for each in trimmed)
+            total = counts.total(trimmed)
+            amount = output.plural(offsets, "record" if total.records == total.offsets else "offset")
+            question = f"Delete the oldest {amount} of topic {name!r}?"
             if not yes and is_asked() and not click.confirm(question, err=True):
                 return "kept"
             found.delete_records(before)
-            return f"{output.plural(records, 'record')} deleted"
+            return f"{amount} deleted"
 
         _each(names, one, as_json=as_json)
 
@@ -263,10 +268,11 @@ def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> Non
     with open_store(store, write=True) as opened:
 
         def one(name: str) -> str:
-            records = records_of(get_topic(opened, name))
-            question = f"Delete topic {name!r} and its {output.plural(records, 'record')}?"
-            if not yes and is_asked() and not click.confirm(question, err=True):
-                return "kept"
+            get_topic(opened, name)
+            if not yes and is_asked():
+                total = counts.total(counts.partitions_of(opened, [name]))
+                if not click.confirm(f"Delete topic {name!r} and its {total}?", err=True):
+                    return "kept"
             opened.delete_topic(name)
             return "deleted"
 

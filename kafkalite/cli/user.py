@@ -6,10 +6,9 @@ from typing import Final
 
 import rich_click as click
 
-import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
-from kafkalite.cli.options import json_option, open_store, store_argument
+from kafkalite.cli.options import connect, is_cluster, json_option, open_store, store_or_cluster_argument
 
 PASSWORD: Final = "KAFKALITE_PASSWORD"  # noqa: S105  (the variable's name)
 
@@ -28,7 +27,7 @@ def user() -> None:
         "kafkalite user add shop.klite alice", "kafkalite user add shop.klite alice < /run/secrets/alice-password"
     )
 )
-@store_argument
+@store_or_cluster_argument
 @click.argument("name")
 def add(store: str, name: str) -> None:
     """Add a user, or change a user's password. Creates the store if it is missing.
@@ -36,7 +35,7 @@ def add(store: str, name: str) -> None:
     The password is asked for. Without a terminal it is the first line of standard input. KAFKALITE_PASSWORD is used
     instead if it is set.
     """
-    with kafkalite.connect(store) as opened:
+    with connect(store) as opened:
         is_new = name not in opened.users()
         opened.add_user(name, _password(name))
     output.note(f"user {name} added" if is_new else f"user {name} has a new password")
@@ -56,7 +55,7 @@ def _password(name: str) -> str:
 
 
 @user.command("list", epilog=examples("kafkalite user list shop.klite", "kafkalite user list shop.klite --json"))
-@store_argument
+@store_or_cluster_argument
 @json_option
 def list_(store: str, *, as_json: bool) -> None:
     """List the names of users."""
@@ -67,12 +66,12 @@ def list_(store: str, *, as_json: bool) -> None:
             output.print_json({"user": name})
         else:
             output.console().print(name, markup=False)
-    if not names and output.is_terminal():
+    if not names and output.is_terminal() and not is_cluster(store):
         output.note("there are no users: everybody who reaches the store's server may use it")
 
 
 @user.command(epilog=examples("kafkalite user delete shop.klite alice"))
-@store_argument
+@store_or_cluster_argument
 @click.argument("name")
 def delete(store: str, name: str) -> None:
     """Delete a user. Clients that have logged in with this name stay until they disconnect."""

@@ -1,15 +1,27 @@
 """The activity of a store: two samples, and the rates between them.
 
-A sample covers all processes, at no cost to them. `kafkalite top` and the console show the same metrics. A Kafka
-cluster reports only offsets and groups, so its journal metrics are omitted and its sizes are None.
+A sample covers all processes, at no cost to them. `kafkalite top` and the console show the same metrics. Apache Kafka
+reports only offsets and groups. Sizes and record counts are None there, and rates count offsets.
 """
 
-from collections import Counter
 from collections.abc import Iterable, Mapping
+from itertools import groupby
 from typing import Any, NamedTuple
 
 import kafkalite
 from kafkalite.model import REPARTITION_GAP
+
+
+class TopicTotals(NamedTuple):
+    """The sums over a topic's partitions."""
+
+    partitions: int = 0
+    start_offset: int = 0
+    end_offset: int = 0
+    size_bytes: int | None = 0
+    appended_bytes: int | None = 0
+    records: int | None = 0
+    appended_records: int | None = 0
 
 
 class Sample(NamedTuple):
@@ -17,11 +29,8 @@ class Sample(NamedTuple):
 
     time: float
     stats: kafkalite.Stats | None
-    partitions: Counter[str]
-    starts: Counter[str]
-    ends: Counter[str]
-    sizes: Counter[str]
-    appended: Counter[str]
+    """None if the backend has no journal, or the user may not describe the cluster."""
+    topics: Mapping[str, TopicTotals]
     groups: Mapping[str, kafkalite.GroupInfo]
 
 
@@ -30,56 +39,58 @@ class Sampler:
 
     def __init__(self, store: kafkalite.Store) -> None:
         self._store = store
-        try:
-            store.stats()
-            self._has_stats = True
-        except kafkalite.UnsupportedError:
-            self._has_stats = False
+        self._has_journal = True
 
     def sample(self, time: float) -> Sample:
         """Return the current state. `time` is the caller's clock, in seconds."""
-        partitions, starts, ends, sizes, appended = (Counter[str]() for _ in range(5))
-        for one in self._store.partition_stats() if self._has_stats else _offsets(self._store):
-            partitions[one.topic] += 1
-            starts[one.topic] += one.start_offset
-            ends[one.topic] += one.end_offset
-            sizes[one.topic] += one.size_bytes
-            appended[one.topic] += one.appended_bytes
+        topics = {}
+        for name, partitions in groupby(self._store.partition_stats(), lambda one: one.topic):
+            _, numbers, *columns = zip(*partitions, strict=True)
+            sums: list[Any] = [_sum(column) for column in columns]
+            topics[name] = TopicTotals(len(numbers), *sums)
         groups = {one.group_id: one for one in self._store.groups()}
-        stats = self._store.stats() if self._has_stats else None
-        return Sample(time, stats, partitions, starts, ends, sizes, appended, groups)
+        return Sample(time, self._stats(), topics, groups)
 
-
-def _offsets(cluster: kafkalite.Store) -> Iterable[kafkalite.PartitionStats]:
-    for name in cluster.topics():
+    def _stats(self) -> kafkalite.Stats | None:
         try:
-            topic = cluster.topic(name, create=False)
-            starts, ends = topic.beginning_offsets(), topic.end_offsets()
-        except kafkalite.UnknownTopicError:  # deleted meanwhile
-            continue
-        yield from (kafkalite.PartitionStats(name, number, starts[number], end, 0, 0) for number, end in ends.items())
+            stats = self._store.stats() if self._has_journal else None
+        except kafkalite.StorePermissionError:
+            return None
+        self._has_journal = stats is not None and stats.journal_bytes is not None
+        return stats if self._has_journal else None
+
+
+def _sum(values: Iterable[Any]) -> Any:
+    """Return the sum, or None if any value is unknown."""
+    found = list(values)
+    return None if None in found else sum(found)
 
 
 def compare(before: Sample, now: Sample) -> dict[str, Any]:
     """Return the current values, and the rates between two samples."""
     seconds = now.time - before.time
 
-    def rate(later: float, earlier: float) -> float:
-        return round((later - earlier) / seconds, 1)
+    def rate(later: int | None, earlier: int | None) -> float | None:
+        """Counters restart when another replica becomes the leader, so a rate is never negative."""
+        return None if later is None or earlier is None else round(max(0, later - earlier) / seconds, 1)
 
     def offset_rate(later: int, earlier: int) -> float:
         """Return offsets per second, or 0 for the jump of a repartition."""
-        return rate(later, earlier) if later - earlier < REPARTITION_GAP else 0.0
+        return round((later - earlier) / seconds, 1) if later - earlier < REPARTITION_GAP else 0.0
 
-    has_sizes = now.stats is not None
-    topics = [
-        {
-            "topic": name, "partitions": now.partitions[name], "records": now.ends[name] - now.starts[name],
-            "bytes": now.sizes[name] if has_sizes else None,
-            "records_per_s": offset_rate(now.ends[name], before.ends[name]),
-            "bytes_per_s": rate(now.appended[name], before.appended[name]) if has_sizes else None,
-        } for name in now.partitions
-    ]  # fmt: skip
+    def describe(name: str, later: TopicTotals, earlier: TopicTotals) -> dict[str, Any]:
+        offsets_per_s = offset_rate(later.end_offset, earlier.end_offset)
+        records_per_s = rate(later.appended_records, earlier.appended_records)
+        return {
+            "topic": name, "partitions": later.partitions, "records": later.records,
+            **({"offsets": later.end_offset - later.start_offset} if later.records is None else {}),
+            "bytes": later.size_bytes,
+            "records_per_s": offsets_per_s if records_per_s is None else max(0.0, min(records_per_s, offsets_per_s)),
+            "bytes_per_s": rate(later.appended_bytes, earlier.appended_bytes),
+        }  # fmt: skip
+
+    earlier = {name: before.topics.get(name, TopicTotals()) for name in now.topics}
+    topics = [describe(name, one, earlier[name]) for name, one in now.topics.items()]
     groups = [
         {
             "group": name, "state": one.state, "members": len(one.members), "lag": one.lag,
@@ -88,8 +99,10 @@ def compare(before: Sample, now: Sample) -> dict[str, Any]:
     ]  # fmt: skip
     return {
         "records_per_s": sum(one["records_per_s"] for one in topics),
-        "bytes_per_s": sum(one["bytes_per_s"] for one in topics) if has_sizes else None,
-        "removed_per_s": offset_rate(sum(now.starts.values()), sum(before.starts[name] for name in now.starts)),
+        "bytes_per_s": _sum(one["bytes_per_s"] for one in topics) if topics or now.stats else None,
+        "removed_per_s": offset_rate(
+            *(sum(one.start_offset for one in each.values()) for each in (now.topics, earlier))
+        ),
         **(_compare_stats(before.stats, now.stats, seconds) if before.stats and now.stats else {}),
         "topics": sorted(topics, key=lambda one: (-one["records_per_s"], -(one["bytes"] or 0), one["topic"])),
         "groups": sorted(groups, key=lambda one: (-one["lag"], one["group"])),
@@ -97,10 +110,10 @@ def compare(before: Sample, now: Sample) -> dict[str, Any]:
 
 
 def _compare_stats(before: kafkalite.Stats, now: kafkalite.Stats, seconds: float) -> dict[str, Any]:
-    flushes = now.flushes - before.flushes
+    flushes = max(0, now.flushes - before.flushes)
     flush_seconds = now.flush_seconds - before.flush_seconds
     return {
-        "commits_per_s": round((now.commits - before.commits) / seconds, 1),
+        "commits_per_s": round(max(0, now.commits - before.commits) / seconds, 1),
         "flushes_per_s": round(flushes / seconds, 1),
         "flush_ms": round(flush_seconds / flushes * 1000, 3) if flushes else None,
         "cleaning": now.is_cleaning,

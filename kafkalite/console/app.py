@@ -44,6 +44,7 @@ def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config:
         Route("/", console.page),
         Route("/api/store", console.about),
         Route("/api/metrics", console.metrics),
+        Route("/api/cleaning", console.cleaning),
         Route("/api/messages", console.search),
         Route("/api/follow", console.follow),
         Route("/api/record", console.record),
@@ -54,9 +55,7 @@ def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config:
     ]
     if write:
         routes.append(Route("/api/append", console.append, methods=["POST"]))
-    if not console.is_cluster:
-        routes.append(Route("/api/cleaning", console.cleaning))
-        if write:
+        if not console.is_remote:
             routes.append(Route("/api/clean", console.clean, methods=["POST"]))
     return Starlette(
         routes=routes,
@@ -100,7 +99,7 @@ class _Console:
     def __init__(self, store: kafkalite.Store, target: str, *, write: bool, config: Config | None = None) -> None:
         self._store = store
         self._target = target
-        self.is_cluster = target.startswith("kafka://")
+        self.is_remote = target.startswith("kafka://")
         self._write = write
         self._live = Live(store)
         self._queries = Queries(target, write=write, config=config)
@@ -138,7 +137,7 @@ class _Console:
 
     def about(self, _: Request) -> Response:
         """Return what the page needs at startup."""
-        about = {"store": self._target, "write": self._write, "is_cluster": self.is_cluster}
+        about = {"store": self._target, "write": self._write, "is_remote": self.is_remote}
         return _json(about | {"topics": self._store.topics()[:MAX_TOPICS]})
 
     def metrics(self, _: Request) -> Response:

@@ -229,11 +229,14 @@ class LocalAdmin:
 
         return gather(self._engine)
 
-    def partition_stats(self) -> "list[PartitionStats]":
+    def remote_access(self) -> None:
+        return None
+
+    def partition_stats(self, names: Sequence[str]) -> "list[PartitionStats]":
         from kafkalite.storage.maintenance.stats import PartitionWatch
 
         watch = copy.copy(self._watch) or PartitionWatch(self._engine)  # a copy, so threads need no lock
-        partitions = watch.look()
+        partitions = watch.poll(names)
         self._watch = watch
         return partitions
 

@@ -13,13 +13,14 @@ import os
 from typing import Any, Final, Literal, Self
 from urllib.parse import parse_qsl, urlsplit
 
-from kafkalite import KafkaliteError, RecordTooLargeError, Store
+from kafkalite import KafkaliteError, RecordTooLargeError, Store, UnsupportedError
 from kafkalite.registry.api import Outcome, Request, route
 from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAILED, ApiError
 from kafkalite.registry.schema import parse_json
 from kafkalite.registry.schema_log import TOPIC, SchemaLog
 from kafkalite.registry.subjects import Subjects
 from kafkalite.server.authorizer import Client
+from kafkalite.server.gate import gate_of
 from kafkalite.server.http_server import Access, Handler, HttpError, HttpServer, Response
 from kafkalite.server.tls import server_context
 
@@ -32,7 +33,8 @@ class Registry:
     """A running schema registry, usable as a context manager. Any number of them may run on one store.
 
     Args:
-        store: The store whose topic `_schemas` holds the schemas. The topic is created if it is missing.
+        store: The store whose topic `_schemas` holds the schemas. The topic is created if it is missing. This may
+            be a `kafka://` connection to a kafkalite server or a replicated store, whose users and ACLs then apply.
         host: The address to listen on.
         port: The port to listen on. 0 picks a free one.
         tls_cert: The path of a PEM certificate chain, which enables HTTPS.
@@ -43,6 +45,8 @@ class Registry:
     Raises:
         ConfigError: The address or the TLS settings are invalid or unsafe.
         OSError: The address is in use.
+        StorePermissionError: The connection's user may not describe the cluster, or use `_schemas`.
+        UnsupportedError: The store is an Apache Kafka cluster.
         TopicSettingsError: The topic `_schemas` is not compacted, or has several partitions.
     """
 
@@ -58,8 +62,14 @@ class Registry:
         super_users: str = "",
     ) -> None:
         tls = None if tls_cert is None else server_context(tls_cert, tls_key)
+        gate = gate_of(store, super_users)
+        if gate is None:
+            raise UnsupportedError(
+                f"the schema registry needs conditional appends, which the Kafka cluster at {store.location} lacks: "
+                "use a kafkalite store or server, or that cluster's own registry"
+            )
         schemas = SchemaLog(store)
-        self._server = _Server(store, (host, port), _Handler, Access(tls, insecure, super_users))
+        self._server = _Server((host, port), _Handler, Access(tls, insecure, gate))
         self._server.schemas = schemas
         self.host, self.port = self._server.host, self._server.port
         self._server.start()

@@ -1,7 +1,7 @@
 """Groups, users and ACLs of any Kafka cluster, through its admin API."""
 
-from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, get_args
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Final, NoReturn, get_args
 
 from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka import admin as kafka
@@ -14,11 +14,9 @@ from kafkalite.remote.cluster import Cluster
 from kafkalite.remote.failure import failure, unsupported
 from kafkalite.remote.reader import Place
 from kafkalite.storage.acls import sorted_acls
+from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 from kafkalite.storage.offsets import group_not_found
 from kafkalite.storage.users import ITERATIONS
-
-if TYPE_CHECKING:
-    from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 
 NO_EPOCH: Final = -1
 """Clients are not told a group's epoch."""
@@ -33,10 +31,15 @@ RESOURCE_TYPES: Final = {
 }
 
 
+MetadataOf = Callable[[str], Mapping[Place, str]]
+"""Returns the metadata of a group's committed offsets."""
+
+
 class KafkaAdmin:
     """The `Admin` of a Kafka cluster."""
 
-    def __init__(self, cluster: Cluster, topics: Topics) -> None:
+    def __init__(self, cluster: Cluster, topics: Topics, metadata_of: MetadataOf) -> None:
+        self._metadata_of = metadata_of
         self._cluster = cluster
         self._topics = topics
 
@@ -52,11 +55,27 @@ class KafkaAdmin:
     def flush(self, timeout: float | None) -> None:
         raise unsupported("flush()", "all in-sync replicas have every acknowledged record, so omit the call")
 
-    def stats(self) -> "Stats":
-        raise unsupported("stats()", "use store.groups(), topic.end_offsets() and the cluster's own metrics")
+    def stats(self) -> Stats:
+        partitions = self.partition_stats(())
+        return Stats(topics=len({one.topic for one in partitions}), partitions=len(partitions))
 
-    def partition_stats(self) -> "list[PartitionStats]":
-        raise unsupported("partition_stats()", "use topic.beginning_offsets() and topic.end_offsets()")
+    def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:
+        """Return only offsets: confluent-kafka cannot send DescribeLogDirs, and no API counts records."""
+        found = []
+        for name in names or self._topics.names():
+            try:
+                topic = self._topics.get(name)
+                bounds = self._topics.bounds(topic, range(topic.partition_count))
+            except UnknownTopicError:
+                if names:
+                    raise
+                continue
+            for number, (start, end) in sorted(bounds.items()):
+                found.append(PartitionStats(name, number, start, end, records=0 if start == end else None))
+        return found
+
+    def remote_access(self) -> NoReturn:
+        raise unsupported("way to check the logins of other services", "use a kafkalite store or server")
 
     def ping(self) -> None:
         self._topics.names()
@@ -70,7 +89,7 @@ class KafkaAdmin:
         if not names:
             return []
         found = cluster.ask("describing groups", "describe_consumer_groups", list(set(names)))
-        return [_info(cluster, self._topics, found[name]) for name in names]
+        return [_info(cluster, self._topics, found[name], self._metadata_of) for name in names]
 
     def _refuse_unknown(self, group_ids: Sequence[str]) -> set[str]:
         """Raise `GroupNotFoundError` unless these groups exist. Return all groups."""
@@ -200,12 +219,14 @@ def _names(cluster: Cluster, seconds: float) -> set[str]:
     return {one.group_id for one in listed.valid}
 
 
-def _info(cluster: Cluster, topics: Topics, group: Any) -> GroupInfo:
+def _info(cluster: Cluster, topics: Topics, group: Any, metadata_of: MetadataOf) -> GroupInfo:
     members = tuple(_member(one) for one in group.members)
     owners = {tuple(place): one.member_id for one in members for place in one.partitions}
     asked = [ConsumerGroupTopicPartitions(group.group_id)]
     (found,) = cluster.ask(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", asked).values()
-    offsets = {(one.topic, one.partition): one for one in found.topic_partitions if one.offset >= 0}
+    committed = {(one.topic, one.partition): one.offset for one in found.topic_partitions if one.offset >= 0}
+    metadata = metadata_of(group.group_id) if committed else {}
+    offsets = {place: (offset, metadata.get(place, "")) for place, offset in committed.items()}
     partitions = []
     for name in sorted({place[0] for place in (*owners, *offsets)}):
         partitions += _partitions(topics, name, owners, offsets)
@@ -231,8 +252,7 @@ def _partitions(topics: Topics, name: str, owners: dict[Any, str], offsets: dict
         return []
     found = []
     for number, (start, end) in topics.stable_bounds(topic, range(topic.partition_count)).items():
-        commit = offsets.get((name, number))
-        at, metadata = (None, "") if commit is None else (commit.offset, commit.metadata or "")
+        at, metadata = offsets.get((name, number), (None, ""))
         lag = None if at is None else max(0, end - at)
         found.append(GroupPartition(name, number, owners.get((name, number)), at, end, lag, None, start, metadata))
     return found

@@ -43,9 +43,7 @@ def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[s
         versions = {}
     cluster.is_kafkalite = COMMIT.key in versions
     cluster.offers_consumer_protocol = 1 in versions.get(CONSUMER_GROUP_HEARTBEAT.key, ())  # 0 was early access
-    backend = RemoteBackend(
-        cluster, connection if cluster.is_kafkalite else None, partial(open_remote, url, settings, {})
-    )
+    backend = RemoteBackend(cluster, connection, partial(open_remote, url, settings, {}))
     try:
         if cluster.is_kafkalite:
             with contextlib.suppress(StorePermissionError):
@@ -63,16 +61,17 @@ def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[s
 
 
 class RemoteBackend:
-    """A `Backend` on a Kafka cluster. With `server`, that is a kafkalite server or a replicated store."""
+    """A `Backend` on a Kafka cluster. That may be a kafkalite server or a replicated store."""
 
     is_remote = True
 
-    def __init__(self, cluster: Cluster, server: Connection | None, opener: Callable[[], Backend]) -> None:
+    def __init__(self, cluster: Cluster, connection: Connection, opener: Callable[[], Backend]) -> None:
+        server = connection if cluster.is_kafkalite else None
         self.identity = self._cluster = cluster
         self.location = cluster.name
         kafka_topics = KafkaTopics(cluster)
         self.topics: Topics = kafka_topics if server is None else ServerTopics(server, kafka_topics)
-        kafka_admin = KafkaAdmin(cluster, self.topics)
+        kafka_admin = KafkaAdmin(cluster, self.topics, connection.offset_metadata)
         self.admin: Admin = kafka_admin if server is None else ServerAdmin(server, kafka_admin)
         self._server = server
         self._opener = opener

@@ -27,7 +27,9 @@ from kafkalite.errors import (
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.formats.schemas.apis.commit import COMMIT, CommitRequest
+from kafkalite.formats.schemas.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
+from kafkalite.formats.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest
 from kafkalite.formats.schemas.apis.sasl_authenticate import SASL_AUTHENTICATE, SaslAuthenticateRequest
 from kafkalite.formats.schemas.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
 from kafkalite.formats.schemas.extension import error_of
@@ -221,6 +223,36 @@ class Connection:
             self._busy.pop(link, None)
         self._idle.append((pid, link))
         self._trim(0 if self._is_closed else MAX_IDLE_LINKS)
+
+    def as_user(self, mechanism: str, name: str, password: str) -> "Connection":
+        """Return a new connection to the same brokers, with another login."""
+        protocol = "SASL_PLAINTEXT" if self._tls is None else "SASL_SSL"
+        login = {"sasl_mechanism": mechanism, "sasl_username": name, "sasl_password": password}
+        brokers = ",".join(f"{host}:{port}" for host, port in self._brokers)
+        return Connection(brokers, {**self._settings, **login, "security_protocol": protocol})
+
+    def offset_metadata(self, group_id: str) -> dict[tuple[str, int], str]:
+        """Return the metadata of a group's committed offsets, from its coordinator in any Kafka cluster.
+
+        confluent-kafka reads beyond the end of these strings, and returns arbitrary bytes after them.
+        """
+        retries = Retries(self, DEFAULT_TIMEOUT)
+        deadline = retries.deadline
+        while True:
+            with retries, contextlib.closing(self._open(self._next_broker(), deadline)) as link:
+                found = link.call(FIND_COORDINATOR, FindCoordinatorRequest(key=group_id), deadline, 2)
+                if not found.error_code:
+                    request = OffsetFetchRequest(group_id=group_id, topics=None)
+                    with contextlib.closing(self._open((found.host, found.port), deadline)) as coordinator:
+                        found = coordinator.call(OFFSET_FETCH, request, deadline, 5)
+                if found.error_code:
+                    raise ConnectionError(f"the group's coordinator is unavailable: error code {found.error_code}")
+                return {
+                    (topic.name, one.partition_index): (one.metadata or "").removesuffix("\0")  # librdkafka adds one
+                    for topic in found.topics
+                    for one in topic.partitions
+                }
+            retries.wait()
 
     def check_open(self) -> None:
         """Raise `ClosedError` after `close`."""

@@ -28,7 +28,7 @@ from kafkalite.formats.schemas.apis.stats import STATS, StatsRequest
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, SILENCE_TIMEOUT, Connection
 from kafkalite.storage.catalogue import TopicState
-from kafkalite.storage.maintenance.stats import Stats
+from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 
 MAX_CHANGE_SECONDS: Final = 24 * 3600.0
 """How long the server may work on a change that reads a whole topic."""
@@ -73,6 +73,14 @@ def _lookup(
 def stats(connection: Connection) -> Stats:
     """Return the statistics of the leader's store."""
     return Stats(**vars(connection.call(STATS, StatsRequest()).stats))
+
+
+def partition_stats(connection: Connection, names: Sequence[str]) -> list[PartitionStats]:
+    """Return the statistics of the partitions of these topics, or of all that the client may describe."""
+    if len(names) > MAX_ITEMS:
+        raise UnsupportedError(f"{len(names)} topics are too many for one request: name at most {MAX_ITEMS}, or none")
+    found = connection.call(STATS, StatsRequest(topics=names), silence=DEFAULT_TIMEOUT).partitions
+    return [PartitionStats(**vars(one))._replace(records=None if one.records < 0 else one.records) for one in found]
 
 
 # Topics

@@ -12,6 +12,7 @@ from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
 )
 from kafkalite.model import Acl, GroupInfo, TopicPartition
 from kafkalite.remote import extensions
+from kafkalite.remote.access import ServerAccess
 from kafkalite.remote.admin import KafkaAdmin
 from kafkalite.remote.connection import Connection
 from kafkalite.remote.topics import KafkaTopics, TopicStates
@@ -122,8 +123,11 @@ class ServerAdmin:
     def stats(self) -> Stats:
         return extensions.stats(self._connection)
 
-    def partition_stats(self) -> list[PartitionStats]:
-        return self._kafka.partition_stats()
+    def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:
+        return extensions.partition_stats(self._connection, names)
+
+    def remote_access(self) -> ServerAccess:
+        return ServerAccess(self._connection)
 
     # Groups
 

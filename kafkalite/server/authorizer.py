@@ -103,10 +103,7 @@ class Authorizer:
 
     def __init__(self, engine: Engine, super_users: str) -> None:
         self._engine = engine
-        self._super_users = [name.strip() for name in super_users.split(";") if name.strip()]
-        for name in self._super_users:
-            if not name.startswith("User:"):
-                raise ConfigError(f"super_users={super_users!r} is not valid: write {f'User:{name}'!r} for {name!r}")
+        self._super_users = parse_super_users(super_users)
         self.had_users = False
         """Whether the store had a user at any call of `rules`. Deleting the last one does not open a running server."""
         self.known = Rules(-1, None)
@@ -141,6 +138,15 @@ class Authorizer:
         if not self.rules().is_open:
             return False
         return not Rules(-1, acls, self._super_users).allows(client, "ALTER", "CLUSTER", CLUSTER)
+
+
+def parse_super_users(super_users: str) -> list[str]:
+    """Return the principals in Kafka's `super.users`. Raises `ConfigError`."""
+    names = [name.strip() for name in super_users.split(";") if name.strip()]
+    for name in names:
+        if not name.startswith("User:"):
+            raise ConfigError(f"super_users={super_users!r} is not valid: write {f'User:{name}'!r} for {name!r}")
+    return names
 
 
 def _is_about(acl: Acl, client: Client, operation: AclOperation) -> bool:

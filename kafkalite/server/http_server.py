@@ -20,11 +20,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
-from kafkalite.api.store import Store, engine_of
-from kafkalite.errors import ConfigError
+from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.model import AclOperation, ResourceType
-from kafkalite.server.authentication import ANONYMOUS, is_password
-from kafkalite.server.authorizer import Authorizer, Client
+from kafkalite.server.authentication import ANONYMOUS
+from kafkalite.server.authorizer import Client
+from kafkalite.server.gate import Gate
 from kafkalite.server.limits import descriptors
 from kafkalite.server.server import ANYWHERE, listen
 from kafkalite.system import disk
@@ -64,7 +64,8 @@ class Access(NamedTuple):
 
     tls: ssl.SSLContext | None
     insecure: bool
-    super_users: str
+    gate: Gate | None
+    """None if there are no users or ACLs to apply."""
 
 
 class HttpServer(ThreadingHTTPServer):
@@ -72,10 +73,9 @@ class HttpServer(ThreadingHTTPServer):
 
     daemon_threads = True
 
-    def __init__(self, store: Store, address: tuple[str, int], handler: "type[Handler]", access: Access) -> None:
-        self._engine = engine_of(store)
-        self.authorizer = Authorizer(self._engine, access.super_users)
-        has_tls, has_users = access.tls is not None, self.authorizer.had_users
+    def __init__(self, address: tuple[str, int], handler: "type[Handler]", access: Access) -> None:
+        self.gate = access.gate
+        has_tls, has_users = access.tls is not None, self.gate is not None and self.gate.requires_login()
         listening = listen(*address, has_tls=has_tls, has_users=has_users, insecure=access.insecure)
         self.host, self.port = listening.getsockname()[:2]
         self.is_private = has_tls or ip_address(self.host).is_loopback
@@ -159,14 +159,15 @@ class HttpServer(ThreadingHTTPServer):
 
     def is_password(self, name: str, password: str, connection: Any) -> bool:
         """Whether a user has this password. Returns False if the connection is replaced before its turn."""
-        digest, epoch = hmac.digest(self._key, f"{name}:{password}".encode(), "sha256"), self.authorizer.rules().epoch
+        assert self.gate is not None
+        digest, epoch = hmac.digest(self._key, f"{name}:{password}".encode(), "sha256"), self.gate.rules().epoch
         if self._passwords.get(digest) == epoch:
             return True
         while not self._hashing.acquire(timeout=POLL_SECONDS):
             if connection not in self._connections:
                 return False
         try:
-            is_right = is_password(self._engine, name, password)
+            is_right = self.gate.is_password(name, password)
             if is_right:
                 if len(self._passwords) >= MAX_PASSWORDS:
                     self._passwords.clear()
@@ -212,7 +213,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def missing_right(self, client: Client, operation: AclOperation, kind: ResourceType, name: str) -> str | None:
         """The error message for a client that lacks a right; None if it has it."""
-        if self.server.authorizer.rules().allows(client, operation, kind, name):
+        if self.server.gate is None or self.server.gate.rules().allows(client, operation, kind, name):
             return None
         return f"{client.principal} has no right to {operation} on {kind} {name!r}: `kafkalite acl add` can give it"
 
@@ -234,6 +235,10 @@ class Handler(BaseHTTPRequestHandler):
             response = self.answer(client, self.rfile.read(size))
         except HttpError as error:
             response = self.refusal(error)
+        except KafkaliteError as error:
+            self.log.warning("the users and ACLs cannot be read: %s", error)
+            self.close_connection = True  # the body may be unread
+            response = self.refusal(HttpError(503, "the users and ACLs cannot be read: see the server's log"))
         self.send_response(response.status)
         if response.status == 401:
             self.send_header("WWW-Authenticate", 'Basic realm="kafkalite"')
@@ -274,7 +279,7 @@ class Handler(BaseHTTPRequestHandler):
         """The client's name, once its password is checked."""
         if "Origin" in self.headers:
             raise HttpError(403, "this port does not answer web pages")
-        if not self.server.authorizer.requires_login():
+        if self.server.gate is None or not self.server.gate.requires_login():
             host = self.headers.get("Host", "")
             if ip_address(self.server.host).is_loopback and _is_public(host):
                 raise HttpError(403, f"this port needs no password, and does not answer at {host!r}: use 127.0.0.1")

@@ -4,13 +4,15 @@ So a scrape needs what these need: a login, and DESCRIBE on the cluster. This mo
 """
 
 import threading
+from ipaddress import ip_address
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
 
 from kafkalite.api.store import Store
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.server.authorizer import Client
+from kafkalite.server.gate import gate_of
 from kafkalite.server.http_server import Access, Handler, HttpError, HttpServer, Response
 from kafkalite.server.tls import StrPath, server_context
 from kafkalite.storage.acls import CLUSTER
@@ -25,7 +27,14 @@ def serve_metrics(
 ) -> HttpServer:
     """Serve the metrics in `registry` to the users of a store. Raises `ConfigError`, `OSError`."""
     tls = None if tls_cert is None else server_context(tls_cert, tls_key)
-    server = _Server(store, address, _Handler, Access(tls, insecure=True, super_users=""))
+    gate = gate_of(store)
+    server = _Server(address, _Handler, Access(tls, insecure=True, gate=gate))
+    if gate is None and not ip_address(server.host).is_loopback:
+        server.close()
+        raise ConfigError(
+            f"the logins of {store.location} cannot be checked, so anyone who reaches {address[0]} could read its "
+            "metrics: listen on 127.0.0.1"
+        )
     server.registry, server.scraping = registry, threading.Lock()
     server.start()
     return server

@@ -3,10 +3,6 @@ import { Chart } from "./chart.js";
 import { request, count, h, panel, size, table, tiles } from "./dom.js";
 
 export function show(container, state, { showError }) {
-  if (state.about.is_cluster) {
-    container.append(panel("Cleaner", h("p", { className: "empty" }, "A Kafka cluster runs its own cleaner, and does not report its activity. Use the cluster's tools to monitor disk usage.")));
-    return {};
-  }
   const summary = h("div");
   const chartArea = h("div", { className: "chart" });
   const list = h("div");
@@ -42,7 +38,9 @@ export function show(container, state, { showError }) {
   }
 
   function update({ view, history }) {
-    summary.replaceChildren(tiles({
+    const hasJournal = view.journal_bytes !== undefined;
+    disk.hidden = !hasJournal;
+    summary.replaceChildren(!hasJournal ? h("p", { className: "empty" }, "This cluster does not report its cleaner or its disk usage to this user. Use the cluster's own tools.") : tiles({
       "Cleaner": view.cleaning ? "running" : "idle",
       "Removed/s": count(view.removed_per_s),
       "Journal": size(view.journal_bytes),
@@ -51,10 +49,10 @@ export function show(container, state, { showError }) {
     }));
     if (!isLoaded) {
       isLoaded = true;
-      container.append(summary, ...(state.about.write ? [h("p", { className: "buttons" }, button, status)] : []), disk, topics);
+      container.append(summary, ...(state.about.write && !state.about.is_remote ? [h("p", { className: "buttons" }, button, status)] : []), disk, topics);
       describe().catch(showError);
     }
-    chart.draw(history.map((one) => one.time), { journal: history.map((one) => one.journal_bytes) });
+    if (hasJournal) chart.draw(history.map((one) => one.time), { journal: history.map((one) => one.journal_bytes) });
   }
 
   return { update };

@@ -11,8 +11,10 @@ export function show(container, state) {
   const chart = new Chart(chartArea);
 
   function update({ view, history }) {
+    const hasSizes = view.bytes_per_s !== null;
+    const rate = hasSizes ? "Records/s" : "Offsets/s";
     summary.replaceChildren(tiles({
-      "Records/s": count(view.records_per_s),
+      [rate]: count(view.records_per_s),
       "Bytes/s": size(view.bytes_per_s),
       "Commits/s": count(view.commits_per_s),
       "Flush": view.flush_ms ? `${view.flush_ms.toFixed(1)} ms` : null,
@@ -26,16 +28,16 @@ export function show(container, state) {
     const columns = [
       ["Topic", (one) => h("a", { href: `#messages/${encodeURIComponent(one.topic)}` }, one.topic), "name"],
       ["Partitions", (one) => count(one.partitions), "number wide"],
-      ["Records", (one) => count(one.records), "number"],
+      ["Records", (one) => count(one.records) ?? `${count(one.offsets)} offsets`, "number"],
       ["Size", (one) => size(one.bytes), "number"],
-      ["Records/s", (one) => count(one.records_per_s), "number"],
+      [rate, (one) => count(one.records_per_s), "number"],
       ["Bytes/s", (one) => size(one.bytes_per_s), "number wide"],
-    ].filter(([title]) => !state.about.is_cluster || !["Size", "Bytes/s"].includes(title));
+    ].filter(([title]) => hasSizes || !["Size", "Bytes/s"].includes(title));
     list.replaceChildren(
       rows.length ? table(columns, rows) : h("p", { className: "empty" }, view.topics.length ? "No matching topics." : "There are no topics yet."),
       h("p", { className: "note" },
         view.topic_count > view.topics.length ? `Showing the ${view.topics.length} busiest of ${count(view.topic_count)} topics. ` : "",
-        state.about.is_cluster ? "A Kafka cluster does not report topic sizes." : ""));
+        hasSizes || !view.topics.length ? "" : "A Kafka cluster does not report topic sizes or record counts. Offsets and rates include transaction markers."));
     if (focused) [...list.querySelectorAll("a")].find((link) => link.textContent === focused)?.focus();
   }
 

@@ -17,6 +17,8 @@ from kafkalite.errors import (
 from kafkalite.formats.schemas.apis.admin import (
     ADMIN,
     MAX_ITEMS,
+    AccessDescription,
+    AclDescription,
     Action,
     AdminRequest,
     AdminResponse,
@@ -37,8 +39,11 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, on_leader
 from kafkalite.server.limits import Limits
 from kafkalite.server.topics import PartitionBudget, check_count
+from kafkalite.storage.acls import read_acls, restriction
 from kafkalite.storage.catalogue import UNFINISHED, TopicState, check_name
 from kafkalite.storage.quotas import CONSUMER
+from kafkalite.storage.snapshot import Snapshot
+from kafkalite.storage.users import first_credentials
 
 CLIENT_SETTINGS: Final = (
     "cleanup_policy",
@@ -219,6 +224,21 @@ def _clear_acls(_request: AdminRequest, call: Call) -> None:
     call.broker.store.clear_acls()
 
 
+def _describe_access(request: AdminRequest, call: Call) -> AdminResponse:
+    def read(snapshot: Snapshot) -> AccessDescription | None:
+        epoch = snapshot.positions.catalogue
+        if epoch == request.known_epoch:
+            return None
+        acls = (
+            None if restriction(snapshot) is None else [AclDescription(**one._asdict()) for one in read_acls(snapshot)]
+        )
+        requires_login = call.broker.authorizer.had_users or bool(first_credentials(snapshot, 1))
+        return AccessDescription(epoch=epoch, requires_login=requires_login, acls=acls)
+
+    call.check("CLUSTER", operation="DESCRIBE")
+    return AdminResponse(access=call.broker.engine.read(read))
+
+
 _ACTIONS: Final[Mapping[int, tuple[Callable[[AdminRequest, Call], AdminResponse | None], str]]] = {
     Action.DESCRIBE_TOPIC: (_describe_topic, READS),
     Action.DESCRIBE_TOPIC_SETTINGS: (_describe_topic, READS),
@@ -233,6 +253,7 @@ _ACTIONS: Final[Mapping[int, tuple[Callable[[AdminRequest, Call], AdminResponse 
     Action.ALTER_STORE: (_alter_store, CHORES),
     Action.FLUSH: (_flush, CHORES),
     Action.CLEAR_ACLS: (_clear_acls, CHORES),
+    Action.DESCRIBE_ACCESS: (_describe_access, SCANS),
 }
 """Each action's function, and the thread pool in which it runs."""
 

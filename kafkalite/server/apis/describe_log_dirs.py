@@ -15,7 +15,6 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
-from kafkalite.storage.maintenance.stats import PartitionWatch
 from kafkalite.system import disk
 
 
@@ -27,7 +26,7 @@ async def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> Desc
 def _answer(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:
     if not call.allows("CLUSTER"):
         return DescribeLogDirsResponse(error_code=REFUSALS["CLUSTER"], results=())
-    found = PartitionWatch(call.broker.engine).look()
+    found = call.broker.store.partition_stats()
     if request.topics is not None:
         wanted = {(topic.topic, number) for topic in request.topics for number in topic.partitions}
         found = [one for one in found if (one.topic, one.partition) in wanted]
@@ -36,7 +35,7 @@ def _answer(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsRespo
             name=name,
             partitions=[
                 DescribeLogDirsPartition(
-                    partition_index=one.partition, partition_size=one.size_bytes, offset_lag=0, is_future_key=False
+                    partition_index=one.partition, partition_size=one.size_bytes or 0, offset_lag=0, is_future_key=False
                 )
                 for one in partitions
             ],

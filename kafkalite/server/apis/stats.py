@@ -1,32 +1,49 @@
 """Stats, version 0: the statistics of the leader's store."""
 
+from collections.abc import Sequence
+from functools import cache, partial
+
 from kafkalite.aio.threads import SCANS
-from kafkalite.formats.schemas.apis.stats import STATS, StatsRequest, StatsResponse, StoreStats
+from kafkalite.formats.schemas.apis.stats import STATS, PartitionCounts, StatsRequest, StatsResponse, StoreStats
 from kafkalite.formats.schemas.extension import Failure
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import on_leader
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage.maintenance.stats import gather
 from kafkalite.storage.quotas import CONSUMER
 
 
-async def stats(_request: StatsRequest, call: Call) -> StatsResponse:
-    """They cover all topics, so they need a permission on the cluster."""
+async def stats(request: StatsRequest, call: Call) -> StatsResponse:
+    """Return the statistics of the store, or of partitions."""
+    topics = request.topics
+    found = await on_leader(call, lambda: _of_store(call) if topics is None else _of_partitions(topics, call))
+    return StatsResponse(failure=found) if isinstance(found, Failure) else found
 
-    def work() -> StoreStats:
-        call.check("CLUSTER")
-        return StoreStats(**gather(call.broker.engine).as_dict())
 
-    found = await on_leader(call, work)
-    return StatsResponse(failure=found) if isinstance(found, Failure) else StatsResponse(stats=found)
+def _of_store(call: Call) -> StatsResponse:
+    call.check("CLUSTER")  # they cover all topics
+    return StatsResponse(stats=StoreStats(**gather(call.broker.engine).as_dict()))
+
+
+def _of_partitions(topics: Sequence[str], call: Call) -> StatsResponse:
+    """Describe the named topics, or all that the client may describe. The store counts each batch only once."""
+    for name in topics:
+        call.check("TOPIC", name)
+    is_visible = cache(partial(call.allows, "TOPIC"))
+    partitions = [
+        PartitionCounts(**{name: -1 if value is None else value for name, value in one._asdict().items()})
+        for one in call.broker.store.partition_stats(*topics)
+        if is_visible(one.topic)
+    ]
+    return StatsResponse(partitions=partitions)
 
 
 ENDPOINT = Endpoint(
     STATS,
     stats,
     versions=(0, 0),
-    rights={"CLUSTER": "DESCRIBE"},
-    limits=Limits(SCANS, max_items=MAX_FILTERS),
+    rights={"CLUSTER": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    limits=Limits(SCANS, max_items=MAX_ENTRIES),
     quota=CONSUMER,
 )

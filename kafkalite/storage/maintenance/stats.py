@@ -5,27 +5,40 @@ own transaction, and flushes in the shared page. So no process has to be queried
 commit pays only 0.1 µs. The counters are volatile: they start at 0 when an index is rebuilt, for example after a power
 cut.
 
-`PartitionWatch` has the statistics of each partition. The first poll reads every row of the offset index, later ones
-only the new rows. Each snapshot lasts a few milliseconds, so a watcher does not let the index grow.
+`PartitionWatch` has the statistics of each partition. The first poll reads every row of the offset index and the header
+of its batch, later ones only the new rows. Headers are needed because an offset may have no record: transaction
+markers, aborted transactions, compaction and repairs leave gaps. Each snapshot lasts a few milliseconds, so a watcher
+does not let the index grow.
 """
 
-from collections.abc import Sequence
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from struct import Struct
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import lmdb
 import msgpack
 
-from kafkalite.storage import index
+from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedError
+from kafkalite.formats.records import batch, control
+from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, parse
+from kafkalite.storage import frame, index
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import Positions
+from kafkalite.storage.index import BatchRow, Positions
+from kafkalite.storage.journal import Journal
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
 SNAPSHOT_SECONDS: Final = 0.003
 ROWS_PER_STEP: Final = 1000
+_HEADER: Final = Struct(">q13xhi16xq6xi")
+"""Base offset, attributes, last offset delta, producer id and record count of a batch's header."""
+
+MaybeNone: TypeAlias = Any
+"""None on Apache Kafka. As in typeshed, this spares code that only uses kafkalite stores a check for None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +46,7 @@ class Stats:
     """A snapshot of a store's statistics. `as_dict()` returns them as plain data.
 
     The counters, from `commits` to `flush_seconds`, cover all processes since the index was built.
+    Apache Kafka reports only `topics` and `partitions`; everything else is None there.
 
     Attributes:
         topics: The number of topics.
@@ -44,7 +58,7 @@ class Stats:
         unpublished_bytes: Bytes that are appended, but not yet flushed or visible.
         commits: The number of commits.
         batches: The number of record batches appended.
-        records: The number of records appended.
+        records: The number of records appended, including internal ones such as offset commits and markers.
         appended_bytes: Bytes appended to the journal, compressed and including frames.
         flushes: The number of successful flushes.
         flush_seconds: The total time spent flushing, in seconds.
@@ -53,27 +67,31 @@ class Stats:
 
     topics: int
     partitions: int
-    segments: int
-    journal_bytes: int
-    index_bytes: int
-    era: int
-    unpublished_bytes: int
-    commits: int
-    batches: int
-    records: int
-    appended_bytes: int
-    flushes: int
-    flush_seconds: float
-    is_cleaning: bool
+    segments: int | MaybeNone = None
+    journal_bytes: int | MaybeNone = None
+    index_bytes: int | MaybeNone = None
+    era: int | MaybeNone = None
+    unpublished_bytes: int | MaybeNone = None
+    commits: int | MaybeNone = None
+    batches: int | MaybeNone = None
+    records: int | MaybeNone = None
+    appended_bytes: int | MaybeNone = None
+    flushes: int | MaybeNone = None
+    flush_seconds: float | MaybeNone = None
+    is_cleaning: bool | MaybeNone = None
 
     @property
-    def mean_flush_ms(self) -> float:
+    def mean_flush_ms(self) -> float | MaybeNone:
         """Average time of a flush in milliseconds; 0 if there was none."""
+        if self.flushes is None:
+            return None
         return self.flush_seconds / self.flushes * 1000 if self.flushes else 0.0
 
     @property
-    def commits_per_flush(self) -> float:
+    def commits_per_flush(self) -> float | MaybeNone:
         """Average number of commits that shared a flush; 0 if there was none."""
+        if self.flushes is None:
+            return None
         return self.commits / self.flushes if self.flushes else 0.0
 
     def as_dict(self) -> dict[str, Any]:
@@ -113,72 +131,89 @@ def _between(positions: Positions) -> int:
 
 
 class PartitionStats(NamedTuple):
-    """A partition as readers see it at one moment."""
+    """A partition at one moment. What the backend cannot report is None: Apache Kafka has only offsets.
+
+    Attributes:
+        topic: The topic's name.
+        partition: The partition's number.
+        start_offset: The log start offset.
+        end_offset: The high watermark.
+        size_bytes: Bytes of its batches in the journal: compressed, without their frames.
+        appended_bytes: Like `size_bytes`, but never decreasing: it includes what was removed since the first call.
+        records: The number of committed records. Transaction markers, aborted or open transactions, and records that
+            compaction removed have offsets, but do not count. Also None if a batch is damaged.
+        appended_records: A counter of the records appended, whether or not they are still there.
+    """
 
     topic: str
     partition: int
     start_offset: int
     end_offset: int
-    size_bytes: int
-    """Bytes of its batches in the journal: compressed, without their frames."""
-    appended_bytes: int
-    """Like `size_bytes`, but never decreasing: it includes what was removed since the first poll."""
-    skipped_offsets: int = 0
-    """The number of offsets that the partition never had, because a repartition made it start above them."""
+    size_bytes: int | None = None
+    appended_bytes: int | None = None
+    records: int | None = None
+    appended_records: int | None = None
 
 
 class _Counted(NamedTuple):
     """How far a log was counted."""
 
+    state: object = None
+    """The log start offset and the progress of compaction. If they change, the log is counted again."""
     start: int = 0
-    clean_end: int = 0
-    """The end of its compacted part."""
     end: int = 0
     size: int = 0
+    records: int = 0
+    undecided: Mapping[int, int] = {}
+    """The records of open transactions, by producer id."""
+    unreadable: int | None = None
+    """The position of a batch that could not be read. The cleaner may just have moved it, so it is tried twice."""
+    is_damaged: bool = False
     appended: int = 0
+    markers: int = 0
     appended_end: int = 0
-    """The end of what `appended` includes: past `end` while a log is counted again."""
+    """The end of what `appended` and `markers` include: past `end` while a log is counted again."""
 
 
 class PartitionWatch:
-    """The statistics of all partitions of a store, for a caller that polls repeatedly."""
+    """The statistics of the partitions of a store, for a caller that polls repeatedly."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._catalogue = -1
-        self._topics: list[TopicState] = []
+        self._topics: dict[str, TopicState] = {}
         self._logs: dict[int, _Counted] = {}
 
-    def look(self) -> list[PartitionStats]:
-        """Return the current statistics, by topic and partition; raises `ClosedError`."""
-        engine = self._engine
-        self._read_topics(engine)
-        self._count(engine, [log_id for topic in self._topics for log_id in topic.log_ids])
+    def poll(self, names: Sequence[str] = ()) -> list[PartitionStats]:
+        """Return the current statistics of these topics, or of all. Raises `UnknownTopicError`, `ClosedError`."""
+        self._read_topics(self._engine)
+        for name in names:
+            if name not in self._topics:
+                raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists the names")
+        topics = [self._topics[name] for name in names or self._topics]
+        self._count(self._engine, [log_id for topic in topics for log_id in topic.log_ids])
         return [
             PartitionStats(
-                topic.name,
-                partition,
-                counted.start,
-                counted.end,
-                counted.size,
-                counted.appended,
-                topic.base_offset(partition),
+                topic.name, partition, log.start, log.end, log.size, log.appended,
+                None if log.is_damaged else log.records, log.end - topic.base_offset(partition) - log.markers,
             )
-            for topic in self._topics
-            for partition, counted in enumerate(map(self._logs.__getitem__, topic.log_ids))
-        ]
+            for topic in topics
+            for partition, log in enumerate(map(self._logs.__getitem__, topic.log_ids))
+        ]  # fmt: skip
 
     def _read_topics(self, engine: Engine) -> None:
+        """Update the topics, and forget the logs of those that were deleted."""
         with engine.reading, engine.snapshot() as transaction:
             epoch = engine.index.seen(transaction).catalogue
-            if epoch != self._catalogue:
-                rows = index.rows(transaction, index.TOPICS)
-                self._topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), epoch) for key, value in rows]
-                self._catalogue = epoch
+            if epoch == self._catalogue:
+                return
+            rows = index.rows(transaction, index.TOPICS)
+            topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), epoch) for key, value in rows]
+        self._topics, self._catalogue = {topic.name: topic for topic in topics}, epoch
+        self._logs = {one: self._logs[one] for topic in topics for one in topic.log_ids if one in self._logs}
 
     def _count(self, engine: Engine, log_ids: Sequence[int]) -> None:
-        """Update the statistics of these logs, and forget all others."""
-        before, self._logs = self._logs, {}
+        self._logs = logs = dict(self._logs)  # a shallow copy of this watch shares nothing that changes
         left = list(reversed(log_ids))
         while left:
             with engine.reading, engine.snapshot() as transaction:
@@ -186,25 +221,71 @@ class PartitionWatch:
                 deadline = Deadline(SNAPSHOT_SECONDS)
                 while left and not deadline.passed():
                     log_id = left[-1]
-                    known = self._logs.get(log_id) or before.get(log_id, _Counted())
-                    self._logs[log_id], is_done = _counted(transaction, log_id, known, published)
-                    if is_done:
+                    known = _current(transaction, log_id, logs.get(log_id, _Counted()))
+                    rows = list(islice(index.batches(transaction, log_id, known.end), ROWS_PER_STEP))
+                    visible = [row for row in rows if row.position < published or row.is_copy]
+                    logs[log_id] = _add_batches(engine.journal, known, visible) if visible else known
+                    if logs[log_id].unreadable != known.unreadable:
+                        break
+                    if len(visible) < ROWS_PER_STEP:
                         left.pop()
 
 
-def _counted(transaction: lmdb.Transaction, log_id: int, known: _Counted, published: int) -> tuple[_Counted, bool]:
-    """Count a log's batches after `known`, or from its start if it was cleaned; return whether all were counted."""
-    start, clean_end = index.log_bounds(transaction, log_id)[0], index.cleaned(transaction, log_id).end
-    _, _, end, size, appended, appended_end = known
-    if (start, clean_end) != known[:2]:
-        end, size = start, 0
-    rows = 0
-    for row in islice(index.batches(transaction, log_id, end), ROWS_PER_STEP):
-        if row.position >= published and not row.is_copy:
-            break
-        rows += 1
+def _current(transaction: lmdb.Transaction, log_id: int, known: _Counted) -> _Counted:
+    """Return `known`, or a count that restarts at the log start offset if the log was cleaned."""
+    start = index.log_bounds(transaction, log_id)[0]
+    state = start, index.cleaned(transaction, log_id)
+    if state == known.state:
+        return known
+    return _Counted(
+        state, start, start, appended=known.appended, markers=known.markers, appended_end=known.appended_end
+    )
+
+
+def _add_batches(journal: Journal, known: _Counted, rows: Sequence[BatchRow]) -> _Counted:
+    """Count a log's next batches. Stop before one that is unreadable for the first time."""
+    state, start, end, size, records, undecided, unreadable, is_damaged, appended, markers, appended_end = known
+    undecided = dict(undecided)
+    for row in rows:
+        is_new = row.last_offset >= appended_end
+        try:
+            attributes, producer_id, count = _summary(journal, row, end)
+            if attributes & CONTROL:
+                kind = _control_type(journal, row)
+                decided = undecided.pop(producer_id, 0) if kind in (control.COMMIT, control.ABORT) else 0
+                records += decided if kind == control.COMMIT else 0
+                markers += is_new
+            elif attributes & TRANSACTIONAL:
+                undecided[producer_id] = undecided.get(producer_id, 0) + count
+            else:
+                records += count
+        except (CorruptRecordError, UnsupportedError):
+            if not is_damaged and unreadable != row.position:
+                unreadable = row.position
+                break
+            is_damaged = True
         end = row.last_offset + 1
         size += row.length
-        if end > appended_end:
+        if is_new:
             appended += row.length
-    return _Counted(start, clean_end, end, size, appended, max(end, appended_end)), rows < ROWS_PER_STEP
+    return _Counted(
+        state, start, end, size, records, undecided, unreadable, is_damaged, appended, markers, max(end, appended_end)
+    )
+
+
+def _summary(journal: Journal, row: BatchRow, start: int) -> tuple[int, int, int]:
+    """Return a batch's attributes, its producer id, and the number of its records from offset `start` on."""
+    position = row.position + frame.HEADER_SIZE
+    base_offset, attributes, delta, producer_id, count = _HEADER.unpack(journal.read(position, HEADER_SIZE))
+    if base_offset + delta != row.last_offset or not 0 <= count <= delta + 1:
+        raise CorruptRecordError(f"the batch at {position:#x} does not match the index")
+    if base_offset < start and count == delta + 1:
+        count -= start - base_offset
+    elif base_offset < start:
+        count -= bisect_left(batch.decode(journal.read(position, row.length))[1].offsets, start)
+    return attributes, producer_id, count
+
+
+def _control_type(journal: Journal, row: BatchRow) -> int:
+    data = journal.read(row.position + frame.HEADER_SIZE, row.length)
+    return control.decode(parse(data), memoryview(data)[HEADER_SIZE:]).type

@@ -1,12 +1,26 @@
 """Places as people write them."""
 
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from typing import Any
 
 import pytest
 
+import kafkalite
 from kafkalite.cli.position import parse, span_ms
 
 BOUNDS = {0: (5, 20), 1: (0, 3)}
+Topic = kafkalite.Topic[Any, Any]
+
+
+@pytest.fixture
+def topic(open_store: Callable[..., kafkalite.Store]) -> Topic:
+    """A topic with `BOUNDS`."""
+    topic = open_store(":memory:").topic("t", partitions=2)
+    for partition, (start, end) in BOUNDS.items():
+        topic.append_many([b"x"] * end, partition=partition)
+        topic.delete_records({partition: start})
+    return topic
 
 
 @pytest.mark.parametrize(
@@ -24,12 +38,12 @@ BOUNDS = {0: (5, 20), 1: (0, 3)}
         ("-0", {0: 20, 1: 3}),
     ],
 )
-def test_numbers_count_within_each_partition(text: str, offsets: dict[int, int]) -> None:
-    assert parse(text).position(BOUNDS) == offsets
+def test_numbers_count_within_each_partition(topic: Topic, text: str, offsets: dict[int, int]) -> None:
+    assert parse(text).position(topic, BOUNDS) == offsets
 
 
-def test_offset_of_a_single_partition_is_not_mended() -> None:
-    assert parse("99").position({0: (5, 20)}) == {0: 99}
+def test_offset_of_a_single_partition_is_not_clamped(topic: Topic) -> None:
+    assert parse("99").position(topic, {0: (5, 20)}) == {0: 99}
 
 
 FIVE = datetime(2013, 1, 1, 5, tzinfo=UTC)
@@ -52,8 +66,8 @@ FIVE = datetime(2013, 1, 1, 5, tzinfo=UTC)
         ("@-250ms", timedelta(milliseconds=250)),
     ],
 )
-def test_times_are_utc_and_spans_are_before_now(text: str, moment: datetime | timedelta) -> None:
-    assert parse(text).position(BOUNDS) == moment
+def test_times_are_utc_and_spans_are_before_now(topic: Topic, text: str, moment: datetime | timedelta) -> None:
+    assert parse(text).position(topic, BOUNDS) == moment
 
 
 @pytest.mark.parametrize(

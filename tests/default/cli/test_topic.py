@@ -95,7 +95,8 @@ def test_alter_adds_partitions_and_takes_none_away(run: Run, orders: Path) -> No
     for count in (5, 1):
         result = run("topic", "alter", "-s", orders, "orders", "-p", count)
         assert (result.exit_code, result.stdout) == (1, "")
-        assert result.stderr.startswith(f"kafkalite: topic 'orders' has 5 partitions, and {count} would be no more")
+        assert result.stderr.startswith(f"kafkalite: topic 'orders' has 5 partitions, and partitions can only be added")
+        assert result.stderr.endswith(f"not {count}\n")
     assert run("topic", "alter", "-s", orders, "orders", "-p", 0).exit_code == 2
     with kafkalite.connect(orders) as store:
         topic = store.topic("orders")
@@ -148,3 +149,9 @@ def test_repartition_keeps_a_key_together(run: Run, path: Path) -> None:
     assert run("topic", "repartition", path, "t", "--partitions", 4).stdout == "t: 4 partitions\n"
     assert run("consume", path, "t", "--key", "b").stdout.split() == [str(number) for number in range(1, 20, 2)]
     assert run("topic", "repartition", path, "t", "--partitions", 3).exit_code == 1
+
+
+def test_a_large_store_shows_offsets_and_says_so(run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    exact = run("topic", "list", orders).stdout
+    monkeypatch.setattr("kafkalite.cli.counts.MAX_BATCHES", 1)
+    assert run("topic", "list", orders).stdout == exact.replace("RECORDS", "OFFSETS") != exact

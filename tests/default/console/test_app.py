@@ -121,7 +121,7 @@ def test_figures_come_with_their_history(shop: kafkalite.Store) -> None:
     assert second["journal_bytes"]
 
 
-def test_a_cluster_has_figures_of_offsets_only(shop: kafkalite.Store) -> None:
+def test_a_server_reports_the_same_metrics_as_its_store(shop: kafkalite.Store) -> None:
     with kafkalite.serve(shop, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as cluster:
 
         async def view() -> dict[str, Any]:
@@ -135,5 +135,5 @@ def test_a_cluster_has_figures_of_offsets_only(shop: kafkalite.Store) -> None:
 
         found = asyncio.run(view())
     (orders,) = found["topics"]
-    assert (orders["records"], orders["bytes"]) == (2, None)
-    assert "journal_bytes" not in found
+    assert (orders["records"], orders["bytes"]) == (2, sum(one.size_bytes or 0 for one in shop.partition_stats()))
+    assert found["journal_bytes"] == shop.stats().journal_bytes

@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from tests.kit.apache_kafka import apache_kafka
 
 pytest.importorskip("playwright", reason="the page needs a browser")
 
@@ -238,19 +239,34 @@ def test_nothing_of_a_record_is_markup(browser: Browser, tmp_path: Path) -> None
         assert page.locator("main img, main script").count() == 0
 
 
-def test_a_cluster_says_what_it_lacks(browser: Browser, shop: Path) -> None:
+@pytest.mark.full
+def test_apache_kafka_shows_offsets_and_says_what_it_lacks(browser: Browser, tmp_path: Path) -> None:
+    with apache_kafka(tmp_path, 1) as broker:
+        with kafkalite.connect(f"kafka://{broker.bootstrap}") as store:
+            store.topic("orders").append_many([b'{"item": "tea"}', b'{"item": "pot"}'])
+        with console(f"kafka://{broker.bootstrap}") as address, page_of(browser, address) as page:
+            page.get_by_text("does not report topic sizes").wait_for()
+            page.get_by_text("3 offsets").wait_for()
+            page.get_by_role("link", name="orders").click()
+            page.get_by_text("2 shown").wait_for()
+            page.get_by_role("link", name="Cleaner").click()
+            page.get_by_text("does not report its cleaner").wait_for()
+            page.get_by_text("Retention time").wait_for()
+
+
+def test_every_page_works_on_a_server(browser: Browser, shop: Path) -> None:
     with (
         kafkalite.serve(shop, port=0) as server,
         console(f"kafka://{server.bootstrap}") as address,
         page_of(browser, address) as page,
     ):
-        page.get_by_text("does not report topic sizes").wait_for()
+        page.get_by_text("On disk").wait_for()
         page.get_by_role("link", name="orders").click()
         page.get_by_text("100 shown").wait_for()
         page.get_by_role("link", name="Groups").click()
         page.get_by_text("Members of").wait_for()
         page.get_by_role("link", name="Cleaner").click()
-        page.get_by_text("runs its own cleaner").wait_for()
+        page.get_by_text("Retention time").wait_for()
         page.get_by_role("link", name="SQL").click()
         page.get_by_role("button", name="Run").click()
         page.get_by_text("rows.").wait_for()

@@ -30,6 +30,8 @@ class Action(IntEnum):
     ALTER_STORE = 10
     FLUSH = 11
     CLEAR_ACLS = 12
+    DESCRIBE_ACCESS = 20
+    """Returns who may use the server, unless that is unchanged since `known_epoch`."""
 
 
 class Setting(Struct):
@@ -57,6 +59,7 @@ class AdminRequest(Struct):
     settings: Sequence[Setting] = ()
     group_ids: Sequence[String] = ()
     offsets: Sequence[PartitionOffset] = ()
+    known_epoch: Int64 = -1
 
 
 class Extent(Struct):
@@ -128,6 +131,26 @@ class GroupDescription(Struct):
     type: String
 
 
+class AclDescription(Struct):
+    """The fields of `Acl`."""
+
+    principal: String
+    operation: String
+    resource_type: String
+    resource_name: String
+    pattern_type: String
+    host: String
+    permission: String
+
+
+class AccessDescription(Struct):
+    """The fields of `AccessPolicy`."""
+
+    epoch: Int64
+    requires_login: Boolean
+    acls: Sequence[AclDescription] | None
+
+
 class AdminResponse(Struct):
     """What the action returns. `settings` are the topic's or the store's."""
 
@@ -136,6 +159,7 @@ class AdminResponse(Struct):
     topic: TopicDescription | None = None
     settings: Sequence[Setting] = ()
     groups: Sequence[GroupDescription] = ()
+    access: AccessDescription | None = None
 
 
 ADMIN = Api(FIRST_KEY + 3, AdminRequest, AdminResponse, first=0, last=0, flexible=0)

@@ -1,14 +1,16 @@
-"""Stats, an extension: the statistics of a store, as `Store.stats` returns them."""
+"""Stats, an extension: the statistics of a store, or of its partitions."""
+
+from collections.abc import Sequence
 
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.extension import FIRST_KEY, Failure
-from kafkalite.formats.schemas.fields import Boolean, Float64, Int8, Int32, Int64, Struct
+from kafkalite.formats.schemas.fields import Boolean, Float64, Int32, Int64, String, Struct
 
 
 class StatsRequest(Struct):
-    """A request that has no arguments yet."""
+    """A request for the store's statistics, or else for those of the partitions of `topics` (empty means all)."""
 
-    reserved: Int8 = 0
+    topics: Sequence[String] | None = None
 
 
 class StoreStats(Struct):
@@ -30,12 +32,26 @@ class StoreStats(Struct):
     is_cleaning: Boolean
 
 
+class PartitionCounts(Struct):
+    """The fields of the public `PartitionStats`, with -1 for None."""
+
+    topic: String
+    partition: Int32
+    start_offset: Int64
+    end_offset: Int64
+    size_bytes: Int64
+    appended_bytes: Int64
+    records: Int64
+    appended_records: Int64
+
+
 class StatsResponse(Struct):
     """The statistics, or a failure."""
 
     throttle_time_ms: Int32 = 0
     failure: Failure | None = None
     stats: StoreStats | None = None
+    partitions: Sequence[PartitionCounts] = ()
 
 
 STATS = Api(FIRST_KEY + 2, StatsRequest, StatsResponse, first=0, last=0, flexible=0)

@@ -85,21 +85,24 @@ def test_figures_by_name(path: Path) -> None:
 def test_a_watch_counts_only_what_is_new_and_forgets_what_was_removed(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic, watch = store.topic("t", partitions=2), PartitionWatch(engine_of(store))
-        assert watch.look() == [("t", 0, 0, 0, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0)]
+        assert watch.poll() == [("t", 0, 0, 0, 0, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0, 0)]
         topic.append(bytes(1000), partition=0)
-        size = watch.look()[0].size_bytes
+        size = watch.poll()[0].size_bytes or 0
         assert size > 1000
         topic.append_many([b"x"] * 9, partition=0)
-        first = watch.look()[0]
+        first = watch.poll()[0]
+        assert first.size_bytes is not None
         assert (first.start_offset, first.end_offset) == (0, 10)
         assert first.appended_bytes == first.size_bytes > size
         topic.delete_records({0: 1})
-        assert watch.look()[0] == ("t", 0, 1, 10, first.size_bytes - size, first.appended_bytes, 0)
+        assert watch.poll()[0] == ("t", 0, 1, 10, first.size_bytes - size, first.appended_bytes, 9, 10)
+        topic.delete_records({0: 4})  # inside a batch
+        assert watch.poll(["t"])[0].records == 6
         topic.delete_records({0: 10})
-        assert watch.look()[0] == ("t", 0, 10, 10, 0, first.appended_bytes, 0)
-        assert PartitionWatch(engine_of(store)).look() == [("t", 0, 10, 10, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0)]
+        assert watch.poll()[0] == ("t", 0, 10, 10, 0, first.appended_bytes, 0, 10)
+        assert PartitionWatch(engine_of(store)).poll() == [("t", 0, 10, 10, 0, 0, 0, 10), ("t", 1, 0, 0, 0, 0, 0, 0)]
         store.delete_topic("t")
-        assert watch.look() == []
+        assert watch.poll() == []
         assert store.check().ok
 
 
@@ -108,11 +111,14 @@ def test_a_watch_counts_a_compacted_partition_anew(path: Path) -> None:
         topic, watch = store.topic("t", cleanup_policy="compact"), PartitionWatch(engine_of(store))
         for _ in range(9):
             topic.append(bytes(1000), key=b"k")
-        before = watch.look()[0]
+        before = watch.poll()[0]
         cleaner_of(engine_of(store)).clean()
-        after = watch.look()[0]
-        assert after == PartitionWatch(engine_of(store)).look()[0]._replace(appended_bytes=before.appended_bytes)
+        after = watch.poll()[0]
+        assert after == PartitionWatch(engine_of(store)).poll()[0]._replace(appended_bytes=before.appended_bytes)
+        assert after.size_bytes is not None
+        assert before.size_bytes is not None
         assert (after.end_offset, after.size_bytes < before.size_bytes / 2) == (9, True)
+        assert (before.records, after.records) == (9, 1)
         assert store.check().ok
 
 
@@ -126,10 +132,27 @@ def test_a_watch_sees_what_readers_see_however_many_batches_there_are(
             topic.append(b"%d" % number)
         engine_of(store).committer.submit([kit.append(b"x", log_id=topic._state.log_ids[0])], 10.0)
         watch = PartitionWatch(engine_of(store))
-        assert watch.look()[0].end_offset == 10
+        assert watch.poll()[0].end_offset == 10
         store.flush()
-        assert watch.look()[0].end_offset == 11
+        assert watch.poll()[0].end_offset == 11
         assert store.check().ok
+
+
+def test_a_damaged_batch_makes_the_record_count_unknown(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("t").append_many([b"a", b"b"])
+        engine = engine_of(store)
+        read = engine.journal.read
+        for failures, records in ((1, 2), (2, None)):  # after one failure, the cleaner may just have moved it
+            wrong = iter(range(failures))
+            with monkeypatch.context() as patch:
+                patch.setattr(
+                    engine.journal,
+                    "read",
+                    lambda at, size, wrong=wrong: read(at, size) if next(wrong, None) is None else bytes(size),
+                )
+                (found,) = PartitionWatch(engine).poll()
+            assert (found.end_offset, found.records) == (2, records)
 
 
 def test_a_cleaning_is_seen(path: Path) -> None:

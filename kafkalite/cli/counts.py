@@ -1,0 +1,78 @@
+"""Record counts for the commands that list topics.
+
+Not every offset has a record, so a count takes a pass over the batch headers. Where that is impossible (Apache Kafka)
+or slow (a large store that this process has just opened), commands show offsets and label them as such.
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+
+import kafkalite
+from kafkalite.cli import output
+from kafkalite.cli.options import is_cluster
+from kafkalite.cli.position import bounds_of
+
+MAX_BATCHES: Final = 300_000
+"""Counting this many batches takes about a second."""
+MAX_NAMES: Final = 1000
+"""Above this many topics, all are requested."""
+INDEX_BYTES_PER_BATCH: Final = 45
+"""The minimum index size per batch, which gives an upper bound on their number."""
+
+
+class Count(NamedTuple):
+    """The size of some partitions. `records` is None if it is unknown."""
+
+    partitions: int
+    records: int | None
+    offsets: int
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the record count, and the number of offsets if that count is null."""
+        return {"records": self.records} | ({"offsets": self.offsets} if self.records is None else {})
+
+    def __str__(self) -> str:
+        return output.plural(self.offsets, "offset") if self.records is None else output.plural(self.records, "record")
+
+
+def partitions_of(opened: kafkalite.Store, names: Sequence[str]) -> list[kafkalite.PartitionStats]:
+    """Return the partitions of these topics, with record counts where they are affordable."""
+    if not names:
+        return []
+    if not is_cluster(opened.location) and opened.stats().index_bytes > MAX_BATCHES * INDEX_BYTES_PER_BATCH:
+        found = [
+            kafkalite.PartitionStats(name, number, *bounds)
+            for name in names
+            for number, bounds in bounds_of(opened.topic(name, create=False)).items()
+        ]
+        if total(found).offsets > MAX_BATCHES:
+            return found
+    wanted = set(names)
+    return [one for one in opened.partition_stats(*(names if len(names) <= MAX_NAMES else ())) if one.topic in wanted]
+
+
+def total(partitions: Iterable[kafkalite.PartitionStats]) -> Count:
+    """Add up partitions."""
+    found = list(partitions)
+    counts = [one.records for one in found if one.records is not None]
+    offsets = sum(one.end_offset - one.start_offset for one in found)
+    return Count(len(found), sum(counts) if len(counts) == len(found) else None, offsets)
+
+
+def by_topic(partitions: Iterable[kafkalite.PartitionStats]) -> dict[str, Count]:
+    """Add up the partitions of each topic."""
+    return {name: total(found) for name, found in groupby(partitions, lambda one: one.topic)}
+
+
+def topics_as_json(topics: dict[str, Count]) -> list[dict[str, Any]]:
+    """Return a JSON object for each topic."""
+    return [{"topic": name, "partitions": one.partitions} | one.as_json() for name, one in topics.items()]
+
+
+def print_topics(topics: dict[str, Count]) -> None:
+    """Print a table of topics, with records if all counts are known, and otherwise with offsets."""
+    is_exact = all(one.records is not None for one in topics.values())
+    columns = ["TOPIC", "PARTITIONS", "RECORDS" if is_exact else "OFFSETS"]
+    rows = [(name, one.partitions, one.records if is_exact else one.offsets) for name, one in topics.items()]
+    output.print_table(columns, rows, right=columns[1:])

@@ -1,0 +1,47 @@
+"""The users and ACLs of a kafkalite server, for the schema registry and the metrics port."""
+
+import contextlib
+from typing import Final
+
+from kafkalite.backend import AccessPolicy
+from kafkalite.errors import AuthenticationError, ConfigError
+from kafkalite.formats.schemas.apis.admin import ADMIN, Action, AdminRequest
+from kafkalite.model import Acl
+from kafkalite.remote.connection import Connection, Retries
+from kafkalite.storage.users import MECHANISMS, check_password, check_user_name
+
+LOGIN_SECONDS: Final = 15.0
+
+
+class ServerAccess:
+    """The `RemoteAccess` of a kafkalite server. Only the leader is asked: a follower may not know of a revocation."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def policy(self, known: AccessPolicy | None) -> AccessPolicy:
+        request = AdminRequest(action=Action.DESCRIBE_ACCESS, known_epoch=-1 if known is None else known.epoch)
+        found = self._connection.call(ADMIN, request).access
+        if found is None and known is not None:
+            return known
+        acls = None if found.acls is None else [Acl(**vars(one)) for one in found.acls]
+        return AccessPolicy(found.epoch, found.requires_login, acls)
+
+    def is_password(self, name: str, password: str) -> bool:
+        try:
+            check_user_name(name)
+            check_password(name, password)
+        except ConfigError:
+            return False
+        return any(self._can_log_in(mechanism, name, password) for mechanism in MECHANISMS)  # a user may have only one
+
+    def _can_log_in(self, mechanism: str, name: str, password: str) -> bool:
+        with contextlib.closing(self._connection.as_user(mechanism, name, password)) as connection:
+            retries = Retries(connection, LOGIN_SECONDS)
+            while True:
+                try:
+                    with retries, connection.link(retries.deadline):
+                        return True
+                except AuthenticationError:
+                    return False
+                retries.wait()
