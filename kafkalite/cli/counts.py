@@ -17,8 +17,8 @@ MAX_BATCHES: Final = 300_000
 """Counting this many batches takes about a second."""
 MAX_NAMES: Final = 1000
 """Above this many topics, all are requested."""
-INDEX_BYTES_PER_BATCH: Final = 45
-"""The minimum index size per batch, which gives an upper bound on their number."""
+INDEX_BYTES_PER_BATCH: Final = 90
+"""The typical index size per batch, from which their number is estimated."""
 
 
 class Count(NamedTuple):

@@ -1,7 +1,8 @@
 """Stats, version 0: the statistics of the leader's store."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import cache, partial
+from typing import Any
 
 from kafkalite.aio.threads import SCANS
 from kafkalite.formats.schemas.apis.stats import STATS, PartitionCounts, StatsRequest, StatsResponse, StoreStats
@@ -32,11 +33,15 @@ def _of_partitions(topics: Sequence[str], call: Call) -> StatsResponse:
         call.check("TOPIC", name)
     is_visible = cache(partial(call.allows, "TOPIC"))
     partitions = [
-        PartitionCounts(**{name: -1 if value is None else value for name, value in one._asdict().items()})
+        PartitionCounts(**_without_none(one._asdict()))
         for one in call.broker.store.partition_stats(*topics)
         if is_visible(one.topic)
     ]
     return StatsResponse(partitions=partitions)
+
+
+def _without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: -1 if value is None else value for name, value in fields.items()}
 
 
 ENDPOINT = Endpoint(

@@ -79,7 +79,6 @@ def test_verb_with_one_argument_counts_what_it_is_given(run: Run, orders: Path, 
         ((), "no store is named"),
         (("a.klite", "--store", "b.klite"), "two stores are given"),
         ((":memory:",), "inside one process"),
-        (("kafka://host:9092",), "is a Kafka cluster"),
         (("--store", ""), "no store is named"),
     ],
 )

@@ -95,7 +95,7 @@ def test_alter_adds_partitions_and_takes_none_away(run: Run, orders: Path) -> No
     for count in (5, 1):
         result = run("topic", "alter", "-s", orders, "orders", "-p", count)
         assert (result.exit_code, result.stdout) == (1, "")
-        assert result.stderr.startswith(f"kafkalite: topic 'orders' has 5 partitions, and partitions can only be added")
+        assert result.stderr.startswith("kafkalite: topic 'orders' has 5 partitions, and partitions can only be added")
         assert result.stderr.endswith(f"not {count}\n")
     assert run("topic", "alter", "-s", orders, "orders", "-p", 0).exit_code == 2
     with kafkalite.connect(orders) as store:

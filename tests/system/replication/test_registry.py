@@ -67,7 +67,12 @@ def test_cluster_run_serves_a_registry_with_tls_and_logins(tmp_path: Path, etcd:
     ]
     try:
         for number, (host, port) in enumerate(zip(hosts, registries.values(), strict=True)):
-            assert any("the schema registry is at https://" in line for line in host.stderr or ())
+            log = ""
+            while "the schema registry is at https://" not in log:
+                assert host.stderr is not None
+                line = host.stderr.readline()
+                assert line, log
+                log += line
             config = {"url": f"https://127.0.0.1:{port}", "basic.auth.user.info": "alice:secret"}
             with SchemaRegistryClient(config | {"ssl.ca.location": str(certificate)}) as client:
                 assert client.register_schema(f"s{number}", schema(number)) == number + 1
