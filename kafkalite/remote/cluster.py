@@ -163,7 +163,7 @@ class Cluster:
         answer = self.admin.describe_cluster(request_timeout=seconds)
         while not answer.done() and not deadline.passed():
             self.admin.poll(LOOK_SECONDS)
-            if self._trouble is not None and self._trouble.code() in _HOPELESS:
+            if self._trouble is not None and _is_refusal(self._trouble):
                 raise failure(self._trouble, f"{self.name} refuses the connection")
         if not answer.done() or answer.exception() is not None:
             if self._trouble is None:  # if this process stood still, the reason may have come meanwhile
@@ -263,3 +263,8 @@ def topic_id_of(description: Any) -> bytes:
     """A topic's id, as the bytes that a store has for it."""
     found = description.topic_id
     return struct.pack(">qq", found.get_most_significant_bits(), found.get_least_significant_bits())
+
+
+def _is_refusal(error: KafkaError) -> bool:
+    """librdkafka also reports a failed login if a broker restarts during the SASL exchange, as it does in a failover."""
+    return error.code() in _HOPELESS and "Broker transport failure" not in error.str()
