@@ -1,8 +1,8 @@
 """The pytest plugin: fixtures for tests of an application that uses kafkalite.
 
 It is part of the wheel, and pytest finds it by its entry point (`pytest11`): no import or configuration is needed. A
-test that names the fixture `kafkalite_store` gets its own store; other tests open none. `kafkalite_server` serves that
-store to Kafka clients. `-p no:kafkalite` disables the plugin.
+test that requests the fixture `kafkalite_store` gets its own store; other tests open none. `kafkalite_server` serves
+that store to Kafka clients. `-p no:kafkalite` disables the plugin.
 """
 
 from collections.abc import Iterator
@@ -14,11 +14,14 @@ import kafkalite
 
 @pytest.fixture
 def kafkalite_store() -> Iterator[kafkalite.Store]:
-    """A new, empty store for one test, which is checked and closed at the end of the test.
+    """Provide a new, empty store for one test, and check and close it afterward.
 
-    It is a `":memory:"` store, with the code and the guarantees of a store on disk; other processes of the test open it
-    by its `path`. Closing it raises what a producer could not deliver. If the test closes the store itself, nothing is
+    It is a `":memory:"` store, with the same code and guarantees as a store on disk. Other processes can open it by
+    its `path`. Closing it raises any delivery errors of its producers. If the test closes the store itself, nothing is
     checked, because closing deletes the store.
+
+    Yields:
+        The open store.
     """
     with kafkalite.connect(":memory:") as store:
         yield store
@@ -32,6 +35,13 @@ def kafkalite_store() -> Iterator[kafkalite.Store]:
 
 @pytest.fixture
 def kafkalite_server(kafkalite_store: kafkalite.Store) -> Iterator[kafkalite.Server]:
-    """A server of the test's `kafkalite_store`: clients take its `bootstrap` as their bootstrap servers."""
+    """Serve the test's store to Kafka clients, on a free port.
+
+    Args:
+        kafkalite_store: The store to serve.
+
+    Yields:
+        The running server. Pass its `bootstrap` to clients as `bootstrap.servers`.
+    """
     with kafkalite.serve(kafkalite_store, port=0) as server:
         yield server

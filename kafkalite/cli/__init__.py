@@ -1,7 +1,7 @@
-"""The command line. `app` has the root command and the table of verbs; each verb or noun has its own module.
+"""The command line. `app` has the root command and the command table; each command has its own module.
 
-`options` and `output` take arguments and print for all verbs. `position` and `record_format` parse the texts for places
-and records.
+`options` and `output` handle arguments and printing for all commands. `position` and `record_format` parse positions
+and record formats.
 """
 
 from kafkalite.cli.app import cli

@@ -1,4 +1,4 @@
-"""`kafkalite acl`: what each user may do at a server of the store."""
+"""`kafkalite acl`: manage what each user may do on the store's server."""
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
@@ -10,7 +10,7 @@ from kafkalite import Acl, Store, UnsupportedError
 from kafkalite.api.store import engine_of, remote_access_of
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
-from kafkalite.cli.options import json_option, open_store, store_or_cluster_argument
+from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.storage.acls import CLUSTER, POSSIBLE, is_restricted
 
 ResourceType = Literal["TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID"]
@@ -29,30 +29,30 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 @click.group(cls=LazyGroup, epilog=examples("kafkalite acl add shop.klite bob --topic orders --group billing -o read"))
 def acl() -> None:
-    """Add, list and delete access control lists: what each user may do at a server of the store (`kafkalite serve`).
+    """Add, list and delete access control lists: what each user may do on the store's server (`kafkalite serve`).
 
-    At first every user may do everything. From the first ACL on, a user may do only what an ACL allows. Programs that
-    open the store itself are not restricted.
+    Initially every user may do everything. Once there is an ACL, a user may do only what ACLs allow. Applications that
+    open the store directly are not restricted.
     """
 
 
 def resource_options(command: F) -> F:
-    """Give a verb the options that choose ACLs."""
+    """Add the options that select ACLs."""
     for option in (
-        click.option("--deny", is_flag=True, help="Bans, which count more than what other ACLs allow."),
+        click.option("--deny", is_flag=True, help="DENY rules, which take precedence over ALLOW rules."),
         click.option("--host", metavar="IP", help="Only for clients at this address."),
         click.option("--everything", is_flag=True, help="All topics, groups and transactional ids, and the server."),
         click.option("--cluster", is_flag=True, help="The server: users, ACLs, quotas, new topics."),
-        click.option("--transactional-id", "transactional_ids", metavar="ID", multiple=True, help="As --topic."),
-        click.option("-g", "--group", "groups", metavar="GROUP", multiple=True, help="As --topic."),
+        click.option("--transactional-id", "transactional_ids", metavar="ID", multiple=True, help="Like --topic."),
+        click.option("-g", "--group", "groups", metavar="GROUP", multiple=True, help="Like --topic."),
         click.option(
             "-t", "--topic", "topics", metavar="TOPIC", multiple=True,
-            help="A topic's name; * for all, and orders-* for those that begin with orders-. Repeatable.",
+            help="A topic's name; * for all, and orders-* for a prefix. May be repeated.",
         ),
         click.option(
             "-o", "--operation", "operations", metavar="NAME", multiple=True,
-            help="What to do with it: read, write, create, delete, alter, describe, describe-configs, alter-configs, "
-            "idempotent-write. Repeatable.",
+            help="The operation: read, write, create, delete, alter, describe, describe-configs, alter-configs, "
+            "idempotent-write. May be repeated.",
         ),
     ):  # fmt: skip
         command = option(command)
@@ -66,14 +66,14 @@ def resource_options(command: F) -> F:
         "kafkalite acl add shop.klite '*' --topic 'public-*' -o read",
     )
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("user")
 @resource_options
 def add(store: str, user: str, operations: Sequence[str], host: str | None, *, deny: bool, **chosen: Any) -> None:
-    """Allow a user something, or forbid it. USER is a name, or * for everybody. Without -o it is every operation."""
+    """Allow or deny operations. USER is a name, or * for everyone. The default for -o is all operations."""
     resources = _resources(**chosen)
     if not resources:
-        raise click.UsageError("name a resource: --topic, --group, --transactional-id, --cluster, or --everything")
+        raise click.UsageError("specify a resource: --topic, --group, --transactional-id, --cluster, or --everything")
     permission: Literal["ALLOW", "DENY"] = "DENY" if deny else "ALLOW"
     wanted = [
         Acl(f"User:{user}", operation, *resource, host or "*", permission)
@@ -94,7 +94,7 @@ def add(store: str, user: str, operations: Sequence[str], host: str | None, *, d
 
 
 @acl.command("list", epilog=examples("kafkalite acl list shop.klite", "kafkalite acl list shop.klite --json"))
-@store_or_cluster_argument
+@store_or_url_argument
 @json_option
 def list_(store: str, *, as_json: bool) -> None:
     """List what users may do."""
@@ -127,11 +127,11 @@ def list_(store: str, *, as_json: bool) -> None:
         "kafkalite acl delete shop.klite bob", "kafkalite acl delete shop.klite bob --topic orders -o write"
     )
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("user")
 @resource_options
 def delete(store: str, user: str, operations: Sequence[str], host: str | None, *, deny: bool, **chosen: Any) -> None:
-    """Delete ACLs of a user: all of them, or those that the options name. Bans stay, unless --deny names them."""
+    """Delete all ACLs of a user, or those that the options select. DENY rules are deleted only with --deny."""
     resources, wanted = _resources(**chosen), [_operation(name) for name in operations]
     with open_store(store, write=True) as opened:
         named = [
@@ -144,9 +144,9 @@ def delete(store: str, user: str, operations: Sequence[str], host: str | None, *
         ]
         found = [one for one in named if (one.permission == "DENY") == deny]
         left = 0 if deny else len(named) - len(found)
-        bans = f"; bans left: {left} (--deny deletes them)" if left else ""
+        bans = f"; DENY rules left: {left} (--deny deletes them)" if left else ""
         if not found:
-            raise CommandFailedError(f"there is no such ACL of {user}: `kafkalite acl list` shows what there is{bans}")
+            raise CommandFailedError(f"there is no such ACL of {user}: `kafkalite acl list` shows all ACLs{bans}")
         is_last = len(found) == len(opened.acls()) and _is_restricted(opened)
         opened.delete_acls(*found)
     output.note(f"{output.plural(len(found), 'ACL')} deleted{bans}")
@@ -155,7 +155,7 @@ def delete(store: str, user: str, operations: Sequence[str], host: str | None, *
 
 
 @acl.command(epilog=examples("kafkalite acl clear shop.klite"))
-@store_or_cluster_argument
+@store_or_url_argument
 def clear(store: str) -> None:
     """Delete all ACLs, and let every user do everything again."""
     with open_store(store, write=True) as opened:
@@ -175,7 +175,7 @@ def _is_restricted(opened: Store) -> bool | None:
 def _resources(
     *, topics: Sequence[str], groups: Sequence[str], transactional_ids: Sequence[str], cluster: bool, everything: bool
 ) -> list[Resource]:
-    """The resources that the options name: type, name, type of the pattern."""
+    """Return the selected resources as (type, name, pattern type)."""
     if everything:
         return [(kind, name, "LITERAL") for kind, name in EVERYTHING]
     named: Mapping[ResourceType, Sequence[str]] = {
@@ -188,13 +188,14 @@ def _resources(
 
 
 def _pattern(name: str) -> tuple[str, PatternType]:
-    """`orders-*` is a prefix; `*` stands for itself, which means all."""
+    """Parse a name: `orders-*` is a prefix, and `*` is Kafka's literal wildcard."""
     return (name[:-1], "PREFIXED") if name.endswith("*") and name != "*" else (name, "LITERAL")
 
 
 def _operations(names: Sequence[str], kind: ResourceType, *, is_chosen: bool) -> list[Any]:
-    """Those that a resource knows. Raises `UsageError` for others, unless the resource was not chosen by itself and
-    another one knows them.
+    """Return the operations that apply to a resource type.
+
+    Others raise `UsageError`, unless the resource comes from --everything and they apply to another type.
     """
     wanted = [_operation(name) for name in names or ["all"]]
     known = [one for one in wanted if one in ("ALL", *POSSIBLE[kind])]
@@ -207,5 +208,5 @@ def _operations(names: Sequence[str], kind: ResourceType, *, is_chosen: bool) ->
 
 
 def _operation(name: str) -> Any:
-    """Kafka's word."""
+    """Return Kafka's name of an operation."""
     return name.upper().replace("-", "_")

@@ -1,13 +1,13 @@
-"""What all verbs of `kafkalite` share: the root command, the form of errors, and the exit status.
+"""The root command of `kafkalite`, with error reporting and exit statuses for all commands.
 
-Exit status: 0 done, 1 failed, 2 wrong usage (click's), 130 interrupted, 141 when the reader of the output has gone
-(`kafkalite consume … | head`), as shells report SIGINT and SIGPIPE. An operating error (`KafkaliteError`, a verb's
-`CommandFailedError`, the system's `OSError`) is one line on standard error, without a traceback: its message already
-names the object, the value and the fix. Any other exception is a defect and keeps its traceback. Ctrl-C and a closed
+Exit status: 0 success, 1 failure, 2 usage error, 130 interrupted, 141 when the output pipe is closed
+(`kafkalite consume … | head`), as shells report SIGINT and SIGPIPE. An operational error (`KafkaliteError`, a command's
+`CommandFailedError`, an `OSError`) is one line on standard error, without a traceback: its message already
+names the object, the value and the fix. Any other exception is a bug and keeps its traceback. Ctrl-C and a closed
 pipe print nothing.
 
-`LazyGroup` has a table of verbs and their modules. It imports a module when its verb is used, so no verb waits for the
-imports of another. rich omits colour and progress where the output is not a terminal, and respects NO_COLOR.
+`LazyGroup` has a table of commands and their modules. It imports a module when its command is used, so no command waits
+for the imports of another. rich omits color and progress where the output is not a terminal, and respects NO_COLOR.
 """
 
 import contextlib
@@ -24,80 +24,80 @@ from rich.console import Console
 from rich.text import Text
 
 from kafkalite import KafkaliteError, __version__
-from kafkalite.cli.verb import Verb, looks_like_store
+from kafkalite.cli.command import StoreCommand, looks_like_store
 
 FAILED = 1
 INTERRUPTED = 130
-READER_GONE = 141
+BROKEN_PIPE = 141
 
 
 class CommandFailedError(Exception):
-    """A verb has failed; the message is printed as it is."""
+    """A command failed. The message is printed verbatim."""
 
 
 class LazyGroup(click.RichGroup):
-    """A group that imports its verbs on first use.
+    """A group that imports its commands on first use.
 
-    `verbs` lists them: verb -> "module:object". Verbs that are added with `add_command` are listed with them.
+    `lazy_commands` maps each name to "module:object". Commands added with `add_command` are listed too.
     """
 
-    command_class = Verb
+    command_class = StoreCommand
 
-    def __init__(self, *args: Any, verbs: Mapping[str, str] | None = None, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, lazy_commands: Mapping[str, str] | None = None, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.verbs = dict(verbs or {})
+        self.lazy_commands = dict(lazy_commands or {})
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """All verbs, sorted by name."""
-        return sorted({*self.verbs, *super().list_commands(ctx)})
+        """Return the names of all commands, sorted."""
+        return sorted({*self.lazy_commands, *super().list_commands(ctx)})
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """A verb, imported on first use; `None` if there is none of this name."""
-        if cmd_name in self.verbs and cmd_name not in self.commands:
-            module, _, name = self.verbs[cmd_name].partition(":")
+        """Return a command, importing it on first use, or None if it does not exist."""
+        if cmd_name in self.lazy_commands and cmd_name not in self.commands:
+            module, _, name = self.lazy_commands[cmd_name].partition(":")
             self.add_command(getattr(import_module(module), name), cmd_name)
         return super().get_command(ctx, cmd_name)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """The verb that the first argument names. If there is none, a usage error suggests a similar name."""
-        verb = args[0]
-        if not verb.startswith("-") and self.get_command(ctx, verb) is None and not ctx.resilient_parsing:
+        """Resolve the first argument. For an unknown command, the usage error suggests a similar name."""
+        name = args[0]
+        if not name.startswith("-") and self.get_command(ctx, name) is None and not ctx.resilient_parsing:
             names = self.list_commands(ctx)
-            near = get_close_matches(verb, names, n=1)
+            near = get_close_matches(name, names, n=1)
             hint = f"did you mean {near[0]!r}?" if near else f"there are: {', '.join(names)}"
-            if looks_like_store(verb):
-                hint = f"a verb comes before the store; {hint}"
-            ctx.fail(f"There is no verb {verb!r}; {hint}")
+            if looks_like_store(name):
+                hint = f"the command comes before the store; {hint}"
+            ctx.fail(f"There is no command {name!r}; {hint}")
         return super().resolve_command(ctx, args)
 
 
-class Commands(LazyGroup):
-    """The root command. It turns the exceptions of all verbs into error lines and exit statuses."""
+class RootCommand(LazyGroup):
+    """The root command. It turns the exceptions of all commands into error lines and exit statuses."""
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the verb, and flush its output."""
+        """Run the command, and flush its output."""
         try:
             result = super().invoke(ctx)
-            sys.stdout.flush()  # notices a closed pipe before the interpreter ends
+            sys.stdout.flush()  # notices a closed pipe before the interpreter exits
         except BrokenPipeError:
-            _let_go_of_output()
-            ctx.exit(READER_GONE)
+            _close_broken_output()
+            ctx.exit(BROKEN_PIPE)
         except (KafkaliteError, CommandFailedError) as error:
             show_error(error)
             ctx.exit(FAILED)
         except KeyboardInterrupt:
             ctx.exit(INTERRUPTED)
-        except OSError as error:  # such as a full disk under the output, or a file without read permission
-            _let_go_of_output()
+        except OSError as error:  # such as a full disk, or a file without read permission
+            _close_broken_output()
             is_taken = error.errno == errno.EADDRINUSE
             show_error(CommandFailedError(f"{error}: choose another port") if is_taken else error)
             ctx.exit(FAILED)
         return result
 
 
-def _let_go_of_output() -> None:
+def _close_broken_output() -> None:
     """Close output streams that cannot be written, so that the interpreter's last flush does not fail."""
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(OSError):
@@ -108,12 +108,12 @@ def _let_go_of_output() -> None:
 
 
 def fail() -> NoReturn:
-    """End the verb with status 1, after the failures were printed."""
+    """Exit with status 1. The caller has already printed the errors."""
     raise Exit(FAILED)
 
 
 def examples(*commands: str) -> str:
-    """An epilog for a verb's help: commands to copy, one a line."""
+    """Return a help epilog with one example per line."""
     return "\n\n".join(["Examples:", *(f"$ {command}" for command in commands)])
 
 
@@ -123,9 +123,9 @@ def show_error(error: Exception) -> None:
     Console(stderr=True, soft_wrap=True).print(Text.assemble(("kafkalite: ", "bold red"), line))
 
 
-VERBS = {
-    verb: f"kafkalite.cli.{verb}:{verb}"
-    for verb in (
+COMMANDS = {
+    name: f"kafkalite.cli.{name}:{name}"
+    for name in (
         "acl",
         "backup",
         "bench",
@@ -153,12 +153,12 @@ VERBS = {
         "work",
     )
 }
-"""Every verb and noun. The module of its name has the object of its name."""
+"""Each top-level command is the object of the same name in the module of the same name."""
 
 
 @click.group(
-    cls=Commands,
-    verbs=VERBS,
+    cls=RootCommand,
+    lazy_commands=COMMANDS,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog=examples("kafkalite info shop.klite", "kafkalite consume shop.klite orders -o -10"),
 )
@@ -166,9 +166,9 @@ VERBS = {
 def cli() -> None:
     """The SQLite of Kafka: topics in one file, for any number of processes.
 
-    `kafkalite VERB --help` shows a verb's options and examples.
+    `kafkalite COMMAND --help` shows a command's options and examples.
 
-    The store is the first argument of every verb, as in `kafkalite consume shop.klite orders`. You can also name it
+    The store is the first argument of every command, as in `kafkalite consume shop.klite orders`. You can also pass it
     with `--store PATH`, or set KAFKALITE_STORE once. Before topics or groups, the first argument is the store if it has
     a `/`, ends in `.klite`, or, without KAFKALITE_STORE, exists.
     """

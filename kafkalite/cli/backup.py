@@ -1,16 +1,16 @@
-"""`kafkalite backup`: a copy of the whole store, while others write."""
+"""`kafkalite backup`: copy a whole store while it is in use."""
 
 import rich_click as click
 
 from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import CommandFailedError, examples
+from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, open_store, store_argument
 from kafkalite.cli.output import print_facts, print_json, size
-from kafkalite.cli.verb import Verb
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "kafkalite backup shop.klite shop-monday.klite",
         "kafkalite backup shop.klite backups/shop/",
@@ -22,14 +22,14 @@ from kafkalite.cli.verb import Verb
 @click.option("--check", "is_checked", is_flag=True, help="Then verify all records of the backup.")
 @json_option
 def backup(store: str, target: str, *, is_checked: bool, as_json: bool) -> None:
-    """Copy the store STORE, as it is at one moment, to TARGET, which must not exist. Others may continue to write.
+    """Copy a consistent snapshot of STORE to TARGET, which must not exist. Other processes may keep writing.
 
-    A TARGET without a suffix, or with a separator at its end, is a directory; any other is a single file, whatever
-    STORE is. A backup is a store: open it, or copy it to where you want to restore it. An interrupted backup leaves
-    TARGET-unfinished, never half a TARGET.
+    A TARGET without a suffix, or with a trailing separator, is a directory; any other is a single file, regardless of
+    the layout of STORE. A backup is a store: open it, or copy it to where you want to restore it. An interrupted backup
+    leaves TARGET-unfinished, never a partial TARGET.
     """
-    with open_store(store) as opened, advancing(f"copying {store}", "bytes") as tell:
-        made = opened.backup(target, progress=tell)
+    with open_store(store) as opened, advancing(f"copying {store}", "bytes") as on_progress:
+        made = opened.backup(target, progress=on_progress)
     records = _checked(target) if is_checked else None
     if as_json:
         facts: dict[str, object] = {"path": str(made.path), "segments": made.segments, "bytes": made.bytes}
@@ -44,5 +44,5 @@ def _checked(target: str) -> int:
     with open_store(target) as made:
         report = made.check()
     if not report.ok:
-        raise CommandFailedError(f"the backup {target} was made, but has the same damage as the store: {report}")
+        raise CommandFailedError(f"the backup {target} was created, but has the same damage as the store: {report}")
     return report.records

@@ -4,9 +4,9 @@
     append    commits of a few records each, one after another; latency of a commit
     consume   reading back; latency of a batch
 
-Values are random bytes, made before the clock starts. At most 10,000 latencies are measured, evenly spread, so that
-measuring does not lower the rate. Without --store, a temporary store in the system's temporary folder is used. That
-folder may be in memory, where a flush costs nothing, so the output names it.
+Values are random bytes, generated before the clock starts. At most 10,000 latencies are measured, evenly spread, so
+that measuring does not lower the rate. Without --store, a temporary store in the system's temporary directory is used.
+That directory may be in memory, where a flush costs nothing, so the output names it.
 """
 
 import random
@@ -23,8 +23,8 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli import counts, output
 from kafkalite.cli.app import LazyGroup, examples
+from kafkalite.cli.command import ENVIRONMENT
 from kafkalite.cli.options import command_config_option, connect, json_option, settings_option
-from kafkalite.cli.verb import ENVIRONMENT
 
 MAX_LATENCIES: Final = 10_000
 PERCENTILES: Final = (50.0, 95.0, 99.0, 99.9)
@@ -35,29 +35,29 @@ SEED: Final = 1
 
 
 class Load(NamedTuple):
-    """The work to do: the number of records, their size, and the records a second (-1: as many as possible)."""
+    """The work to do: the number of records, their size, and records per second (-1 for unlimited)."""
 
     num_records: int
     record_size: int
     throughput: float
 
     def values(self) -> list[bytes]:
-        """Values to choose from, the same in each run."""
+        """Return the values to send, the same in each run."""
         source = random.Random(SEED)  # noqa: S311  (for bytes that do not compress, not for secrets)
         return [source.randbytes(self.record_size) for _ in range(min(DISTINCT_VALUES, self.num_records))]
 
-    def pause(self, done: int, begun: float) -> None:
+    def pause(self, done: int, started: float) -> None:
         """Sleep until this many records are due."""
         if self.throughput > 0:
-            early = done / self.throughput - (perf_counter() - begun)
+            early = done / self.throughput - (perf_counter() - started)
             if early > 0:
                 sleep(early)
 
 
 class Result(NamedTuple):
-    """The measurements. `latencies` are seconds, in no order."""
+    """The measurements. `latencies` are in seconds, unsorted."""
 
-    verb: str
+    benchmark: str
     records: int
     size: int
     seconds: float
@@ -65,15 +65,15 @@ class Result(NamedTuple):
     what: str
 
     def percentile(self, share: float) -> float:
-        """The latency in ms of a percentile (0 to 100)."""
+        """Return the latency in ms of a percentile (0 to 100)."""
         ordered = sorted(self.latencies)
         return 1000 * ordered[min(len(ordered) - 1, int(len(ordered) * share / 100))] if ordered else 0.0
 
     def members(self) -> dict[str, Any]:
-        """The result as members of a JSON object."""
+        """Convert the result to a JSON object."""
         rate = self.records / self.seconds
         return {
-            "benchmark": self.verb, "records": self.records, "seconds": self.seconds, "records_per_second": rate,
+            "benchmark": self.benchmark, "records": self.records, "seconds": self.seconds, "records_per_second": rate,
             "mb_per_second": rate * self.size / MB, "latency_of": self.what, "avg_latency_ms": self._average(),
             "max_latency_ms": self.percentile(100),
             **{f"p{share:g}_latency_ms": self.percentile(share) for share in PERCENTILES},
@@ -85,7 +85,7 @@ class Result(NamedTuple):
     def __str__(self) -> str:
         rate = self.records / self.seconds
         parts = ", ".join(f"{self.percentile(share):.2f} ms {share:g}th" for share in PERCENTILES)
-        done = {"produce": "sent", "append": "sent", "consume": "read"}[self.verb]
+        done = {"produce": "sent", "append": "sent", "consume": "read"}[self.benchmark]
         return (
             f"{self.records} records {done}, {rate:.1f} records/sec ({rate * self.size / MB:.2f} MB/sec), "
             f"{self._average():.2f} ms avg latency, {self.percentile(100):.2f} ms max latency, {parts}."
@@ -101,21 +101,21 @@ def bench() -> None:
 
 
 def shared_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """The options of all benchmarks."""
+    """Add the options of all benchmarks."""
     decorators = [
         click.option("--num-records", type=click.IntRange(1), default=200_000, show_default=True, metavar="N",
-                     help="How many records."),
+                     help="The number of records."),
         click.option("--record-size", type=click.IntRange(1), default=100, show_default=True, metavar="BYTES",
-                     help="Bytes of a value."),
+                     help="The size of each value."),
         click.option("--partitions", type=click.IntRange(1), default=1, show_default=True, metavar="N",
                      help="Partitions of the topic, if it is created."),
         click.argument("store", required=False, type=click.Path()),
         click.option("-s", "--store", "store_named", type=click.Path(), metavar="PATH",
-                     help="Use this store, and keep the written records in it. Otherwise: a temporary one. "
+                     help="Use this store, and keep the written records in it. The default is a temporary store. "
                           f"{ENVIRONMENT} is ignored."),
         click.option("--topic", default="bench", show_default=True, metavar="TOPIC", help="The topic."),
         click.option("--durability", type=click.Choice(["commit", "interval", "none"]),
-                     help="The store's durability. A new store has commit."),
+                     help="The store's durability. The default for a new store is commit."),
         command_config_option,
         json_option,
     ]  # fmt: skip
@@ -125,7 +125,12 @@ def shared_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 throughput_option = click.option(
-    "--throughput", type=float, default=-1.0, show_default="unlimited", metavar="N", help="At most N records a second."
+    "--throughput",
+    type=float,
+    default=-1.0,
+    show_default="unlimited",
+    metavar="N",
+    help="At most N records per second.",
 )
 
 
@@ -142,11 +147,11 @@ throughput_option = click.option(
 def produce(*, settings: dict[str, str], throughput: float, as_json: bool, **options: Any) -> None:
     """Send records through a producer; latency is from a send to its acknowledgement.
 
-    -c takes settings of the producer: linger.ms, batch.size, compression.type, acks.
+    -c sets producer settings: linger.ms, batch.size, compression.type, acks.
     """
     load = Load(options["num_records"], options["record_size"], throughput)
     with _store(options) as (store, topic):
-        _tell(_produced(store, topic, load, settings), store, as_json=as_json)
+        _report(_produced(store, topic, load, settings), store, as_json=as_json)
 
 
 def _produced(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load, settings: dict[str, str]) -> Result:
@@ -154,22 +159,22 @@ def _produced(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Lo
     values = load.values()
     every = -(-load.num_records // MAX_LATENCIES)
     with _watched("sending", load.num_records) as watch, store.producer(config=settings) as producer:
-        begun = perf_counter()
+        started = perf_counter()
         for number in range(load.num_records):
             delivery = producer.send(topic, values[number % len(values)])
             if number % every == 0:
                 delivery.add_done_callback(_stopwatch(latencies))
                 watch(number)
-            load.pause(number, begun)
+            load.pause(number, started)
         producer.flush()
-        seconds = perf_counter() - begun
+        seconds = perf_counter() - started
     return Result("produce", load.num_records, load.record_size, seconds, latencies, "a record")
 
 
 def _stopwatch(latencies: "array[float]") -> Callable[[object], None]:
-    """Start a stopwatch. Calling the result notes the time that has passed."""
-    begun = perf_counter()
-    return lambda _: latencies.append(perf_counter() - begun)
+    """Start a stopwatch. Calling the result records the elapsed time."""
+    started = perf_counter()
+    return lambda _: latencies.append(perf_counter() - started)
 
 
 @bench.command(
@@ -179,7 +184,7 @@ def _stopwatch(latencies: "array[float]") -> Callable[[object], None]:
     )
 )
 @shared_options
-@click.option("--batch", type=click.IntRange(1), default=1, show_default=True, metavar="N", help="Records in a commit.")
+@click.option("--batch", type=click.IntRange(1), default=1, show_default=True, metavar="N", help="Records per commit.")
 @throughput_option
 def append(*, batch: int, throughput: float, as_json: bool, **options: Any) -> None:
     """Commit records directly, one commit after another; latency is that of a commit.
@@ -188,22 +193,22 @@ def append(*, batch: int, throughput: float, as_json: bool, **options: Any) -> N
     """
     load = Load(options["num_records"], options["record_size"], throughput)
     with _store(options) as (store, topic):
-        _tell(_appended(topic, load, batch), store, as_json=as_json)
+        _report(_appended(topic, load, batch), store, as_json=as_json)
 
 
 def _appended(topic: kafkalite.Topic[Any, Any], load: Load, batch: int) -> Result:
     latencies = array("d")
     values = load.values()
     with _watched("appending", load.num_records) as watch:
-        begun = perf_counter()
+        started = perf_counter()
         for first in range(0, load.num_records, batch):
             chosen = [values[n % len(values)] for n in range(first, min(first + batch, load.num_records))]
             before = perf_counter()
             topic.append_many(chosen)
             latencies.append(perf_counter() - before)
             watch(first)
-            load.pause(first + batch, begun)
-        seconds = perf_counter() - begun
+            load.pause(first + batch, started)
+        seconds = perf_counter() - started
     return Result("append", load.num_records, load.record_size, seconds, latencies, "a commit")
 
 
@@ -219,10 +224,10 @@ def consume(*, as_json: bool, **options: Any) -> None:
     load = Load(options["num_records"], options["record_size"], -1)
     with _store(options) as (store, topic):
         total = counts.total(counts.partitions_of(store, [topic.name]))
-        there = total.offsets if total.records is None else total.records
-        if there < load.num_records:
-            _fill(store, topic, load._replace(num_records=load.num_records - there))
-        _tell(_consumed(topic, max(there, load.num_records)), store, as_json=as_json)
+        existing = total.offsets if total.records is None else total.records
+        if existing < load.num_records:
+            _fill(store, topic, load._replace(num_records=load.num_records - existing))
+        _report(_consumed(topic, max(existing, load.num_records)), store, as_json=as_json)
 
 
 def _fill(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load) -> None:
@@ -242,7 +247,7 @@ def _consumed(topic: kafkalite.Topic[Any, Any], expected: int) -> Result:
     latencies = array("d")
     records = size = 0
     with _watched("reading", expected) as watch:
-        begun = before = perf_counter()
+        started = before = perf_counter()
         for batch in topic.batches():
             records += len(batch)
             size += sum(len(record.value or b"") + len(record.key or b"") for record in batch)
@@ -250,11 +255,11 @@ def _consumed(topic: kafkalite.Topic[Any, Any], expected: int) -> Result:
             latencies.append(now - before)
             before = now
             watch(records)
-        seconds = perf_counter() - begun
+        seconds = perf_counter() - started
     return Result("consume", records, round(size / max(1, records)), seconds, latencies, "a batch")
 
 
-# What they share
+# Helpers
 
 
 @contextmanager
@@ -263,13 +268,13 @@ def _store(options: dict[str, Any]) -> Iterator[tuple[kafkalite.Store, kafkalite
     with tempfile.TemporaryDirectory(prefix="kafkalite-bench-") as temporary:
         path = options.get("store") or options["store_named"] or Path(temporary) / "bench.klite"
         with connect(str(path), durability=options["durability"]) as store:
-            there = options["topic"] in store.topics()
-            yield store, store.topic(options["topic"], partitions=None if there else options["partitions"])
+            existing = options["topic"] in store.topics()
+            yield store, store.topic(options["topic"], partitions=None if existing else options["partitions"])
 
 
 @contextmanager
 def _watched(what: str, total: int) -> Iterator[Callable[[int], None]]:
-    """A progress line. The block reports how much is done in all."""
+    """Show a progress bar. The block reports the total done so far."""
     with output.progress(what, total) as advance:
         reached = 0
 
@@ -281,7 +286,7 @@ def _watched(what: str, total: int) -> Iterator[Callable[[int], None]]:
         yield watch
 
 
-def _tell(result: Result, store: kafkalite.Store, *, as_json: bool) -> None:
+def _report(result: Result, store: kafkalite.Store, *, as_json: bool) -> None:
     durability = None
     with suppress(kafkalite.UnsupportedError, kafkalite.StorePermissionError):
         durability = store.settings["durability"]

@@ -9,25 +9,25 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import FAILED, examples
+from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
 from kafkalite.cli.output import note, print_facts, print_heading, print_json, print_table, size
-from kafkalite.cli.verb import Verb
 
 LOST_COLUMNS = ("topic", "partition", "log", "first offset", "last offset")
 NUMBERS = LOST_COLUMNS[1:]
 
 
-@click.command(cls=Verb, epilog=examples("kafkalite check shop.klite", "kafkalite check data/ --json"))
+@click.command(cls=StoreCommand, epilog=examples("kafkalite check shop.klite", "kafkalite check data/ --json"))
 @store_argument
 @json_option
 def check(store: str, *, as_json: bool) -> None:
     """Read and verify a whole store: every record, every offset, every row of the index.
 
-    Others may continue to use the store. A store that cannot be opened is read as far as possible, and the output says
-    what `repair` would do. Nothing is changed. Exit status 0: no damage; 1: damage.
+    Other processes may keep using the store. A store that cannot be opened is read as far as possible, and the output
+    says what `repair` would do. Nothing is changed. Exit status 0: no damage; 1: damage.
     """
-    with advancing(f"reading {store}", "bytes") as tell:
-        report = kafkalite.check(store, progress=tell)
+    with advancing(f"reading {store}", "bytes") as on_progress:
+        report = kafkalite.check(store, progress=on_progress)
     if as_json:
         print_json(facts(store, report))
     else:
@@ -37,7 +37,7 @@ def check(store: str, *, as_json: bool) -> None:
 
 
 def facts(store: str, report: kafkalite.Report) -> dict[str, Any]:
-    """A report as members of a JSON object."""
+    """Convert a report to a JSON object."""
     return {
         "store": str(Path(store).absolute()),
         "ok": report.ok,
@@ -56,7 +56,7 @@ def facts(store: str, report: kafkalite.Report) -> dict[str, Any]:
 
 
 def lost_fact(one: Any) -> dict[str, Any]:
-    """A range of lost offsets as members of a JSON object."""
+    """Convert a range of lost offsets to a JSON object."""
     return {
         "topic": one.topic, "partition": one.partition, "log": one.log_id, "first_offset": one.first,
         "last_offset": one.last,
@@ -89,7 +89,7 @@ def _print(store: str, report: kafkalite.Report) -> None:
         print_heading("Cannot be opened" if report.cannot_open else "Problems")
         for problem in report.problems:
             click.echo(problem)
-    print_lost("Lost, and given up by an earlier repair", report.lost)
+    print_lost("Lost in an earlier repair", report.lost)
     for line in report.notes:
         note(line)
     if report.cannot_open:

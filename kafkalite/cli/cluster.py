@@ -1,4 +1,4 @@
-"""`kafkalite cluster`: a store that three hosts or more keep together."""
+"""`kafkalite cluster`: replicate a store across three or more hosts."""
 
 import contextlib
 import logging
@@ -29,15 +29,15 @@ peers_option = click.option(
     "--peers",
     required=True,
     metavar="NAME=ADDRESS,…",
-    help="All hosts of the cluster, the same on each: a name and an address, with a port if it is not 9092.",
+    help="All hosts, listed identically on each: a name and an address, with a port unless it is 9092.",
 )
 etcd_option = click.option(
     "--etcd", multiple=True, metavar="URL",
-    help="An etcd that exists; once for each of its members. Without it, each host runs an etcd of its own.",
+    help="A member of an existing etcd cluster. May be repeated. By default, each host runs its own etcd.",
 )  # fmt: skip
 secret_option = click.option(
     "--secret", type=click.Path(), metavar="FILE", callback=lambda *given: given[2] and Secret(given[2]),
-    help="The cluster's secret, the same file on each host; see `kafkalite cluster secret`.",
+    help="The shared secret, the same file on each host; see `kafkalite cluster secret`.",
 )  # fmt: skip
 
 
@@ -45,9 +45,9 @@ secret_option = click.option(
     cls=LazyGroup, epilog=examples(f"kafkalite cluster run data/ --name a --peers {PEERS} --secret cluster.pem")
 )
 def cluster() -> None:
-    """Keep a store on several hosts, so that it survives the loss of one.
+    """Replicate a store across several hosts, so that it survives the loss of one.
 
-    One host leads: it takes appends, and answers them when another host has them on disk. If it fails, another one
+    The leader accepts appends, and acknowledges them once another host has them on disk. If it fails, another one
     takes over within seconds.
     """
 
@@ -84,22 +84,23 @@ def run(
     registry_port: int | None,
     settings: dict[str, str],
 ) -> None:
-    """Run this host's part of the cluster, until SIGTERM or Ctrl-C.
+    """Run this host's replica until SIGTERM or Ctrl-C.
 
-    The first host of `--peers` creates the store, or brings an existing one. The others start with an empty directory,
-    and receive a copy. Kafka's clients connect to any host. Processes on each host may read the store at its path.
+    The first host of `--peers` creates the store, or starts with an existing one. The others start with an empty
+    directory, and receive a copy. Kafka clients connect to any host. Processes on each host may read the store at its
+    path.
 
-    Settings are those of `kafkalite serve`; give all hosts the same.
+    Settings are those of `kafkalite serve`; use the same on all hosts.
 
-    A host uses four ports, from its own on. Hosts that other machines reach need a secret, and the store needs a user
-    before the cluster begins (`kafkalite user add`).
+    A host uses four consecutive ports, starting with its own. Hosts on non-loopback addresses require a secret, and the
+    store needs a user before the first start (`kafkalite user add`).
     """
     logging.basicConfig(format="%(asctime)s %(message)s")
     raise_open_file_limit()
     host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: host.stop())
-    output.note(f"host {name} keeps {store}, and serves Kafka's clients at {host.members[name].bootstrap}")
+    output.note(f"host {name} replicates {store}, and serves Kafka clients at {host.members[name].bootstrap}")
     if registry_port is None:
         host.run()
         return
@@ -151,13 +152,12 @@ def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]
 @click.argument("file", type=click.Path())
 @peers_option
 def secret(file: str, *, peers: str) -> None:
-    """Make the secret with which the hosts of a cluster know each other, and encrypt what they send.
+    """Create the secret that hosts use to authenticate each other and to encrypt their traffic.
 
-    Copy FILE to each host, and show it to nobody else. Kafka's clients get its certificate alone, which is written
-    beside it.
+    Copy FILE to each host, and keep it private. Kafka clients need only its certificate, which is written next to it.
     """
     certificate = make_secret(file, [member.host for member in parse_peers(peers).values()])
-    output.note(f"{file} is for the hosts, and {certificate} for Kafka's clients")
+    output.note(f"{file} is for the hosts, and {certificate} for Kafka clients")
 
 
 @cluster.command(epilog=examples("kafkalite cluster status 10.0.0.1 --secret cluster.pem"))
@@ -185,12 +185,12 @@ def status(address: str, *, secret: Secret | None, as_json: bool) -> None:
 @secret_option
 @etcd_option
 @click.option(
-    "--force", is_flag=True, help="Go on without hosts that may have acknowledged records which no other has."
+    "--force", is_flag=True, help="Continue without hosts that may have the only copy of acknowledged records."
 )
 def recover(*, peers: str, secret: Secret | None, etcd: tuple[str, ...], force: bool) -> None:
-    """Let a cluster go on whose etcd has lost its data. Start all hosts first.
+    """Recover a replicated store whose etcd has lost its data. Start all hosts first.
 
-    The host leads that has all acknowledged records. The options are those of `kafkalite cluster run`.
+    The host that has all acknowledged records becomes the leader. The options are those of `kafkalite cluster run`.
     """
     members = parse_peers(peers, secret)
     with contextlib.closing(existing_etcd(etcd) if etcd else own_etcd(list(members.values()))) as client:

@@ -1,25 +1,25 @@
-"""`kafkalite compact`: remove old and superseded records now, and give disk space back."""
+"""`kafkalite compact`: remove expired and superseded records now, and free disk space."""
 
 import rich_click as click
 
 from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import examples, fail
+from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, open_store, store_argument
 from kafkalite.cli.output import note, print_facts, print_json, size
-from kafkalite.cli.verb import Verb
 
 
-@click.command(cls=Verb, epilog=examples("kafkalite compact shop.klite"))
+@click.command(cls=StoreCommand, epilog=examples("kafkalite compact shop.klite"))
 @store_argument
 @json_option
 def compact(store: str, *, as_json: bool) -> None:
-    """Clean the store now: remove records as the settings of its topics say, and give disk space back.
+    """Clean the store now: apply retention and compaction, and free disk space.
 
-    Compacted topics keep the latest record of each key, others what is young and small enough. Programs that use such
-    topics do this by themselves, now and then. Others may go on using the store meanwhile.
+    Compacted topics keep the latest record of each key, and other topics what their retention settings allow.
+    Applications that use such topics also do this periodically. Other processes may keep using the store.
     """
-    with open_store(store, write=True) as opened, advancing(f"compacting {store}", "items") as tell:
-        done = opened.compact(progress=tell)
+    with open_store(store, write=True) as opened, advancing(f"compacting {store}", "items") as on_progress:
+        done = opened.compact(progress=on_progress)
     if as_json:
         print_json(done._asdict())
     else:

@@ -1,4 +1,4 @@
-"""`kafkalite completion`: the script with which a shell completes verbs, options and the store's topics."""
+"""`kafkalite completion`: shell completion for commands, options and topics."""
 
 from typing import Final
 
@@ -24,7 +24,7 @@ VARIABLE: Final = "_KAFKALITE_COMPLETE"
 def completion(ctx: click.Context, shell: str) -> None:
     """Print the completion script of a shell.
 
-    Topics complete from the store that --store or KAFKALITE_STORE names.
+    Topic names are completed from the store in --store or KAFKALITE_STORE.
     """
     script = get_completion_class(shell)
     assert script is not None, "click knows these shells"

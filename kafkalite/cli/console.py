@@ -1,4 +1,4 @@
-"""`kafkalite console`: a page in the browser that shows a store or a cluster."""
+"""`kafkalite console`: a web UI for a store or a cluster."""
 
 import signal
 import webbrowser
@@ -7,32 +7,32 @@ import rich_click as click
 
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.options import connection_config, open_store, store_or_cluster_argument
-from kafkalite.cli.verb import Verb
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.options import connection_config, open_store, store_or_url_argument
 from kafkalite.errors import missing_extra
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "kafkalite console shop.klite",
         "kafkalite console shop.klite --write --port 8080",
         "kafkalite console kafka://kafka-1:9092 --command-config login.properties",
     ),
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.option(
     "-p", "--port", type=click.IntRange(0, 65535), default=0, show_default=True,
-    help="The port to listen at; 0 picks a free one.",
+    help="The port to listen on; 0 picks a free one.",
 )  # fmt: skip
 @click.option("--write", is_flag=True, help="Let the page append records, clean, and run INSERT.")
-@click.option("--no-browser", is_flag=True, help="Print the address, and open no browser.")
+@click.option("--no-browser", is_flag=True, help="Print the URL without opening a browser.")
 def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
-    """Look into a store in the browser: topics, messages, groups, the cleaner, and SQL.
+    """Browse a store in a web UI: topics, messages, groups, the cleaner, and SQL.
 
     STORE may also be a cluster: kafka://HOST:PORT.
 
-    Only this machine reaches the page, and only with the token in the address that is printed. Ctrl-C ends it.
+    The page is reachable only from this machine, with the token in the printed URL. Press Ctrl-C to stop.
     """
     try:
         from kafkalite.console.server import serve  # noqa: PLC0415  (it needs the extra)
@@ -40,7 +40,7 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
         raise CommandFailedError(missing_extra("the console", "console", error)) from error
 
     def announce(address: str) -> None:
-        output.note(f"{store} is shown at {address}\nCtrl-C ends it")
+        output.note(f"{store} is shown at {address}\nPress Ctrl-C to stop")
         if not no_browser:
             _open(address)
 
@@ -49,11 +49,11 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
         try:
             serve(opened, store, port, write=write, config=connection_config(store), on_ready=announce)
         except KeyboardInterrupt:
-            output.note("ended")
+            output.note("stopped")
 
 
 def _open(address: str) -> None:
-    """Open a browser with windows, if there is one. One in the terminal would take it over."""
+    """Open a graphical browser, if there is one. A text browser would take over the terminal."""
     try:
         browser = webbrowser.get()
     except webbrowser.Error:

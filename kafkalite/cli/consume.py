@@ -1,4 +1,4 @@
-"""`kafkalite consume`: records to standard output, as lines, in a format, or as JSON.
+"""`kafkalite consume`: print records to standard output as lines, in a custom format, or as JSON.
 
 It writes one batch of records at a time, as bytes, without the terminal's encoding. With --follow, it flushes each
 batch before it waits.
@@ -17,18 +17,18 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
+from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import (
     complete_topic,
     get_topic,
     json_option,
     open_store,
     start_option,
-    store_or_cluster_argument,
+    store_or_url_argument,
     until_option,
 )
-from kafkalite.cli.position import Place, bounds_of
+from kafkalite.cli.position import PositionSpec, bounds_of
 from kafkalite.cli.record_format import FormatError, Printer, RawRecord, printer
-from kafkalite.cli.verb import Verb
 
 PLAIN: Final = r"%v\n"
 
@@ -36,7 +36,7 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "kafkalite consume shop.klite orders",
         "kafkalite consume shop.klite orders -o -10 --follow",
@@ -46,7 +46,7 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
         r"kafkalite consume shop.klite blobs -f '%V{big4}%v' > blobs.bin",
     ),
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("topics", nargs=-1, required=True, metavar="TOPIC...", shell_complete=complete_topic)
 @start_option
 @until_option
@@ -76,14 +76,14 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
     help=r"How to print a record: %t topic, %p partition, %o offset, %d timestamp, %k key, %v value, %h headers, "
     r"%K and %V lengths; \n \t \xNN; modifiers %v{hex}, {base64}, {json}, {int}, %d{iso}, %o{big8}.",
 )
-@click.option("-Z", "--nulls", is_flag=True, help="Print a null key or value as NULL; otherwise as nothing.")
+@click.option("-Z", "--nulls", is_flag=True, help="Print a null key or value as NULL instead of an empty string.")
 @json_option
 def consume(
     store: str,
     topics: Sequence[str],
     *,
-    start: Place,
-    until: Place | None,
+    start: PositionSpec,
+    until: PositionSpec | None,
     follow: bool,
     count: int | None,
     partitions: Sequence[int],
@@ -101,11 +101,11 @@ def consume(
     In JSON, a key or value that is not UTF-8 becomes key_base64 or value_base64; `produce --json` can read it.
     """  # fmt: skip
     if follow and until is not None:
-        raise click.UsageError("--follow never ends, and --until sets an end: leave one out")
+        raise click.UsageError("--follow and --until cannot be combined: omit one")
     if as_json and template != PLAIN:
-        raise click.UsageError("--format and --json both set the format: leave one out")
+        raise click.UsageError("--format and --json both set the format: omit one")
     if latest and (follow or until is not None or partitions or start.kind != "earliest"):
-        raise click.UsageError("--latest is about whole topics: leave out --follow, --offset, --until and --partition")
+        raise click.UsageError("--latest applies to whole topics: omit --follow, --offset, --until and --partition")
     try:
         show = as_json_line if as_json else printer(template, b"NULL" if nulls else b"")
     except FormatError as error:
@@ -116,13 +116,13 @@ def consume(
         if latest:
             batches = _latest(opened, topics, raw)
         else:
-            runs = list(_runs(opened, topics, partitions, start, until, raw, follow=follow))
-            batches = _all(runs, follow=follow)
-        _print(batches, show, count, at_once=follow or output.is_terminal())
+            scans = list(_scans(opened, topics, partitions, start, until, raw, follow=follow))
+            batches = _all(scans, follow=follow)
+        _print(batches, show, count, flush_each=follow or output.is_terminal())
 
 
 def as_json_line(record: kafkalite.Record[Any, Any], _: int) -> bytes:
-    """A record as one line of JSON, which `produce --json` can read."""
+    """Format a record as one line of JSON, which `produce --json` can read."""
     members: dict[str, object] = {
         "topic": record.topic,
         "partition": record.partition,
@@ -136,8 +136,8 @@ def as_json_line(record: kafkalite.Record[Any, Any], _: int) -> bytes:
     return json.dumps(members, ensure_ascii=False).encode() + b"\n"
 
 
-class Run(NamedTuple):
-    """A topic, or a partition or key of it, to read from a start to an end; without an end it is followed."""
+class Scan(NamedTuple):
+    """A range of a topic, a partition or a key to read. Without an end, it is followed."""
 
     topic: kafkalite.Topic[bytes, bytes | None]
     partition: int | None
@@ -146,21 +146,21 @@ class Run(NamedTuple):
     key: bytes | None
 
     def batches(self) -> Iterator[Batch]:
-        """Read the batches; raises as `Topic.batches`."""
+        """Read the batches; raises the errors of `Topic.batches`."""
         return self.topic.batches(self.partition, key=self.key, start=self.start, until=self.until)
 
 
-def _runs(
+def _scans(
     opened: kafkalite.Store,
     names: Sequence[str],
     partitions: Sequence[int],
-    start: Place,
-    until: Place | None,
+    start: PositionSpec,
+    until: PositionSpec | None,
     key: bytes | None,
     *,
     follow: bool,
-) -> Iterator[Run]:
-    """The runs to read, in order. If a place is a time, each requested partition is a run of its own."""
+) -> Iterator[Scan]:
+    """Yield the scans in order. If a position is a time, each requested partition gets its own scan."""
     for name in dict.fromkeys(names):
         topic = get_topic(opened, name)
         known = bounds_of(topic)
@@ -173,17 +173,17 @@ def _runs(
         bounds = {number: known[number] for number in wanted}
         is_whole = follow and not partitions and start.kind in ("earliest", "latest")
         begin = (
-            start.kind if is_whole else start.position(topic, bounds)
+            start.kind if is_whole else start.resolve(topic, bounds)
         )  # a mapping would exclude partitions added later
-        finish = None if follow else "end" if until is None else until.position(topic, bounds)
+        finish = None if follow else "end" if until is None else until.resolve(topic, bounds)
         if partitions and not isinstance(begin, dict):
-            yield from (Run(topic, number, begin, _part(finish, number), key) for number in wanted)
+            yield from (Scan(topic, number, begin, _part(finish, number), key) for number in wanted)
         else:
-            yield Run(topic, None, begin, finish, key)
+            yield Scan(topic, None, begin, finish, key)
 
 
 def _latest(opened: kafkalite.Store, names: Sequence[str], key: bytes | None) -> Iterator[Sequence[RawRecord]]:
-    """The last record of each key, or of one key."""
+    """Yield the latest record of each key, or of one key."""
     for name in dict.fromkeys(names):
         topic = get_topic(opened, name)
         found = topic.items() if key is None else filter(None, [topic.get(key)])
@@ -194,23 +194,21 @@ def _part(finish: Any, partition: int) -> Any:
     return finish[partition] if isinstance(finish, dict) else finish
 
 
-def _all(runs: Sequence[Run], *, follow: bool) -> Iterator[Batch]:
-    """The batches of one run after another. To follow several runs, each has a thread, and batches come as they
-    arrive.
-    """
-    if not follow or len(runs) == 1:
-        return chain.from_iterable(run.batches() for run in runs)
-    arrived: Queue[Batch | BaseException] = Queue(maxsize=2 * len(runs))
-    for run in runs:
-        Thread(target=_follow, args=(run, arrived), daemon=True).start()
+def _all(scans: Sequence[Scan], *, follow: bool) -> Iterator[Batch]:
+    """Return the batches of each scan in turn. Several scans are followed concurrently, one per thread."""
+    if not follow or len(scans) == 1:
+        return chain.from_iterable(scan.batches() for scan in scans)
+    arrived: Queue[Batch | BaseException] = Queue(maxsize=2 * len(scans))
+    for scan in scans:
+        Thread(target=_follow, args=(scan, arrived), daemon=True).start()
     return _arriving(arrived)
 
 
-def _follow(run: Run, arrived: "Queue[Batch | BaseException]") -> None:
+def _follow(scan: Scan, arrived: "Queue[Batch | BaseException]") -> None:
     try:
-        for batch in run.batches():
+        for batch in scan.batches():
             arrived.put(batch)
-    except BaseException as error:  # noqa: BLE001  (raised where it is read)
+    except BaseException as error:  # noqa: BLE001  (the reading thread raises it)
         arrived.put(error)
 
 
@@ -222,17 +220,17 @@ def _arriving(arrived: "Queue[Batch | BaseException]") -> Iterator[Batch]:
         yield found
 
 
-def _print(batches: Iterator[Sequence[RawRecord]], show: Printer, most: int | None, *, at_once: bool) -> None:
-    """Write at most `most` records to standard output. With `at_once`, flush after each batch."""
+def _print(batches: Iterator[Sequence[RawRecord]], show: Printer, limit: int | None, *, flush_each: bool) -> None:
+    """Write at most `limit` records to standard output. With `flush_each`, flush after each batch."""
     stream = sys.stdout.buffer
     write, flush = stream.write, stream.flush
     done = 0
-    for batch in batches if most != 0 else ():
-        found = batch if most is None else batch[: most - done]
+    for batch in batches if limit != 0 else ():
+        found = batch if limit is None else batch[: limit - done]
         write(b"".join([show(record, number) for number, record in enumerate(found, done)]))
         done += len(found)
-        if at_once:
+        if flush_each:
             flush()
-        if done == most:
+        if done == limit:
             break
     flush()

@@ -1,11 +1,11 @@
-"""`kafkalite copy`: topics of one store into another."""
+"""`kafkalite copy`: copy topics from one store to another."""
 
 import rich_click as click
 
 import kafkalite
 from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import examples
-from kafkalite.cli.options import is_cluster, json_option
+from kafkalite.cli.options import is_url, json_option
 from kafkalite.cli.output import note, plural, print_json, print_table, size
 
 
@@ -25,9 +25,9 @@ from kafkalite.cli.output import note, plural, print_json, print_table, size
     "topics",
     multiple=True,
     metavar="PATTERN",
-    help="Topics to copy: a name, or a shell pattern in quotes. May be repeated; all topics when left out.",
+    help="Topics to copy: a name, or a shell pattern in quotes. May be repeated; the default is all topics.",
 )
-@click.option("-x", "--exclude", multiple=True, metavar="PATTERN", help="Topics to leave out. May be repeated.")
+@click.option("-x", "--exclude", multiple=True, metavar="PATTERN", help="Topics to exclude. May be repeated.")
 @click.option("--regex", is_flag=True, help="Patterns are regular expressions for whole names.")
 @click.option(
     "--append",
@@ -49,16 +49,16 @@ def copy(
     """Copy topics of the store SOURCE into the store TARGET, which is created if it is missing. Both may be in use.
 
     Records keep their bytes, headers, timestamps and offsets; topics keep their settings. All topics appear in TARGET
-    at the end, at once. An interrupted copy shows none of them, and the same command continues it. A topic that TARGET
-    already has is refused, unless --append is given. Internal topics are left out; `kafkalite backup` copies
+    atomically at the end. An interrupted copy shows none of them, and the same command resumes it. A topic that TARGET
+    already has is refused, unless you pass --append. Internal topics are skipped; `kafkalite backup` copies
     everything.
     """  # fmt: skip
-    if is_cluster(source) or is_cluster(target):
+    if is_url(source) or is_url(target):
         raise click.UsageError("this command works on a store's files: use `kafkalite mirror` for kafka://HOST:PORT")
     patterns = topics or (".*" if regex else "*",)
-    with advancing(f"copying {source}", "items") as tell:
+    with advancing(f"copying {source}", "items") as on_progress:
         copied = kafkalite.copy_topics(
-            source, target, patterns, exclude=exclude, regex=regex, append=append, progress=tell
+            source, target, patterns, exclude=exclude, regex=regex, append=append, progress=on_progress
         )
     if as_json:
         for topic in copied:

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import kafkalite
 from kafkalite.cli import output
-from kafkalite.cli.options import is_cluster
+from kafkalite.cli.options import is_url
 from kafkalite.cli.position import bounds_of
 
 MAX_BATCHES: Final = 300_000
@@ -40,7 +40,7 @@ def partitions_of(opened: kafkalite.Store, names: Sequence[str]) -> list[kafkali
     """Return the partitions of these topics, with record counts where they are affordable."""
     if not names:
         return []
-    if not is_cluster(opened.location) and opened.stats().index_bytes > MAX_BATCHES * INDEX_BYTES_PER_BATCH:
+    if not is_url(opened.location) and opened.stats().index_bytes > MAX_BATCHES * INDEX_BYTES_PER_BATCH:
         found = [
             kafkalite.PartitionStats(name, number, *bounds)
             for name in names

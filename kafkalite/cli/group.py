@@ -9,23 +9,23 @@ from click.shell_completion import CompletionItem
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
+from kafkalite.cli.command import store_of
 from kafkalite.cli.options import (
     complete_topic,
     get_topic,
-    is_cluster,
+    is_url,
     json_option,
     open_store,
-    store_or_cluster_argument,
+    store_or_url_argument,
 )
-from kafkalite.cli.position import Place, PlaceType, offsets_at
-from kafkalite.cli.topic import is_asked
-from kafkalite.cli.verb import store_of
+from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
+from kafkalite.cli.topic import is_interactive
 
 
 def complete_group(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:
-    """Names of the store's groups, for shell completion; none if there is no readable store."""
+    """Return group ids for shell completion, if there is a readable local store."""
     store = store_of(ctx)
-    if not store or is_cluster(store):
+    if not store or is_url(store):
         return []
     try:
         with open_store(store) as opened:
@@ -44,10 +44,10 @@ def group() -> None:
 
 
 @group.command("list", epilog=examples("kafkalite group list shop.klite", "kafkalite group list shop.klite --json"))
-@store_or_cluster_argument
+@store_or_url_argument
 @json_option
 def list_(store: str, *, as_json: bool) -> None:
-    """List the groups of a store: type, state, members, and the number of unfinished records."""
+    """List the groups of a store: type, state, members and lag."""
     with open_store(store) as opened:
         found = opened.groups()
     if as_json:
@@ -66,14 +66,14 @@ def list_(store: str, *, as_json: bool) -> None:
         "kafkalite group describe -s shop.klite billing", "kafkalite group describe -s shop.klite billing --json"
     )
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("names", nargs=-1, metavar="[GROUP]...", shell_complete=complete_group)
 @json_option
 def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
-    """Show groups, or all: their members, and their progress in each partition.
+    """Show the members and the progress of the specified groups, or of all groups.
 
     A consumer group has a committed offset in each partition, and a member that owns it. A share group has a start
-    offset, before which all records are finished, and records in flight, which members have in hand.
+    offset, before which all records are finished, and in-flight records, which members have acquired.
     """
     failed = 0
     with open_store(store) as opened:
@@ -144,11 +144,11 @@ def _print(found: kafkalite.GroupInfo) -> None:
         "kafkalite group seek -s shop.klite billing -t orders -p 2 -o 1500 --dry-run",
     )
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("name", metavar="GROUP", shell_complete=complete_group)
 @click.option(
-    "-o", "--offset", "place", type=PlaceType(), required=True, metavar="WHERE",
-    help="Where the group continues: earliest, latest, an offset (42), the last ten (-10), a time (@2013-01-01T05:00, "
+    "-o", "--offset", "position", type=PositionType(), required=True, metavar="WHERE",
+    help="Where the group resumes: earliest, latest, an offset (42), the last ten (-10), a time (@2013-01-01T05:00, "
     "UTC), or a time before now (@-1h).",
 )  # fmt: skip
 @click.option(
@@ -159,13 +159,13 @@ def _print(found: kafkalite.GroupInfo) -> None:
     "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, metavar="N",
     help="Only this partition. May be repeated.",
 )  # fmt: skip
-@click.option("--dry-run", is_flag=True, help="Print what would change, and change nothing.")
+@click.option("--dry-run", is_flag=True, help="Print the changes without applying them.")
 @json_option
 def seek(
     store: str,
     name: str,
     *,
-    place: Place,
+    position: PositionSpec,
     topics: Sequence[str],
     partitions: Sequence[int],
     dry_run: bool,
@@ -173,13 +173,13 @@ def seek(
 ) -> None:
     """Set the offsets of a group that has no members. With --topic, create a consumer group if it is missing.
 
-    A share group starts again at these offsets: it delivers all later records, also those that were finished.
+    A share group restarts at these offsets: it delivers all later records, even those that were already processed.
     """
     with open_store(store, write=not dry_run) as opened:
         known = _known_offsets(opened, name, must_exist=not topics)
         found: dict[kafkalite.TopicPartition, int] = {}
         for topic in topics or sorted({one.topic for one in known}):
-            offsets = offsets_at(get_topic(opened, topic), place, partitions)
+            offsets = offsets_at(get_topic(opened, topic), position, partitions)
             found |= {kafkalite.TopicPartition(topic, number): offset for number, offset in offsets.items()}
         if not dry_run:
             opened.alter_offsets(name, found)
@@ -209,19 +209,19 @@ def _known_offsets(
         "kafkalite group delete -s shop.klite billing", "kafkalite group delete -s shop.klite old-1 old-2 --yes"
     )
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @groups_argument
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> None:
-    """Delete groups that have no members, and their offsets. On a terminal, ask first."""
+    """Delete groups that have no members, and their offsets. On a terminal, this asks for confirmation."""
     failed = 0
     with open_store(store, write=True) as opened:
         for name in dict.fromkeys(names):
             question = f"Delete group {name!r} and its offsets?"
             done = "deleted"
             try:
-                if yes or not is_asked() or click.confirm(question, err=True):
+                if yes or not is_interactive() or click.confirm(question, err=True):
                     opened.delete_group(name)
                 else:
                     done = "kept"

@@ -10,9 +10,9 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli import counts, output
 from kafkalite.cli.app import examples
+from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.journal_walk import OpenJournal, open_journal
-from kafkalite.cli.options import is_cluster, json_option, open_store, store_or_cluster_argument
-from kafkalite.cli.verb import Verb
+from kafkalite.cli.options import is_url, json_option, open_store, store_or_url_argument
 from kafkalite.storage import segment, superblock
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.index import Positions
@@ -28,18 +28,18 @@ STATES: Final = {
 }
 
 
-@click.command(cls=Verb, epilog=examples("kafkalite info shop.klite", "kafkalite info data/ --json"))
-@store_or_cluster_argument
+@click.command(cls=StoreCommand, epilog=examples("kafkalite info shop.klite", "kafkalite info data/ --json"))
+@store_or_url_argument
 @json_option
 def info(store: str, *, as_json: bool) -> None:
     """Show a store: its files, settings, topics, journal, and the processes that have it open.
 
-    `disk` is the space that its files take. `unflushed` is what a power cut could remove now; with durability "commit",
-    readers do not see it. Only root sees the processes of other users.
+    `disk` is the space that its files use. `unflushed` is the data that a power failure could lose now; with durability
+    "commit", readers do not see it. Only root can see the processes of other users.
 
     For kafka://HOST:PORT, it shows what the server reports, without the details of files and processes.
     """
-    if is_cluster(store):
+    if is_url(store):
         _show_remote(store, as_json=as_json)
         return
     with open_journal(store) as journal:
@@ -113,7 +113,7 @@ def _facts(
 
 
 def _files(place: Place) -> dict[str, list[Path]]:
-    """The files of a store, by purpose."""
+    """Return the files of a store, by purpose."""
     segments = sorted(place.path.glob("*.segment")) if place.is_directory else []
     return {
         "journal": [place.file, *segments],
@@ -123,7 +123,7 @@ def _files(place: Place) -> dict[str, list[Path]]:
 
 
 def disk_bytes(path: Path) -> int:
-    """The disk space of a file; 0 if it is missing."""
+    """Return the disk space of a file; 0 if it is missing."""
     try:
         return path.stat().st_blocks * 512
     except OSError:
@@ -131,7 +131,7 @@ def disk_bytes(path: Path) -> int:
 
 
 def position(value: int) -> str:
-    """A position as SEGMENT:BYTE."""
+    """Return a position as SEGMENT:BYTE."""
     return f"{segment.number_of(value)}:{segment.byte_of(value)}"
 
 
@@ -175,10 +175,10 @@ def _print_topics(partitions: Partitions) -> None:
 def _names(processes: Sequence[dict[str, Any]]) -> str:
     if not disk.PROCESSES.is_dir():
         return "unknown on this system"
-    return "\n".join(f"{each['pid']} {each['command']}" for each in processes) or "nobody else"
+    return "\n".join(f"{each['pid']} {each['command']}" for each in processes) or "no other process"
 
 
 def _unflushed(where: dict[str, Any]) -> str:
     if where["flush_failed"]:
-        return "the last flush failed: what follows is written again by the next commit"
+        return "the last flush failed: the next commit rewrites the unflushed data"
     return f"from {where['durable']} on" if where["unflushed"] else "nothing"

@@ -1,9 +1,9 @@
-"""A store's journal, read directly from its files, for verbs that must not depend on anything else.
+"""A store's journal, read directly from its files, for commands that must not depend on anything else.
 
-Frames come in the order of the journal. Where a frame fails its check, the next valid one is searched; the bytes
-between are a `Damage`. A segment ends where its successor says so. Frames behind that end were not accepted by
-recovery, and are not read. Behind the last frame of the last segment there is free space, and perhaps an unfinished
-write.
+Frames are read in journal order. After a frame that fails verification, the walk searches for the next valid one, and
+reports the bytes in between as `Damage`. A segment ends where its successor says. Frames after that end were not
+accepted by recovery, and are not read. The last frame of the last segment is followed by free space, and possibly by an
+unfinished write.
 """
 
 import contextlib
@@ -50,7 +50,7 @@ class OpenJournal:
         self.size = sum(header.size for header in self.headers)
 
     def _with_frames(self, headers: Sequence[Header]) -> Iterator[Header]:
-        """Segments whose frames were not removed."""
+        """Yield the segments whose frames were not removed."""
         marks = [
             self.journal.mark(header, follower.predecessor, follower.predecessor_chain)
             for header, follower in pairwise(headers)
@@ -61,13 +61,13 @@ class OpenJournal:
                 yield header
 
     def walk(self, wanted: Collection[int] = ()) -> Iterator[Frame | Damage]:
-        """Frames and damages in order, of these segments or of all. Raises `CorruptRecordError` or `StoreVersionError`
-        for a file that cannot be read at all.
+        """Yield the frames and damage of these segments, or of all, in order. Raises `CorruptRecordError` or
+        `StoreVersionError` for a file that cannot be read at all.
         """
         for number in wanted:
             if number not in {header.number for header in self.headers}:
-                there = ", ".join(str(header.number) for header in self.headers)
-                raise CorruptRecordError(f"there is no segment {number} with a valid header: there are {there}")
+                existing = ", ".join(str(header.number) for header in self.headers)
+                raise CorruptRecordError(f"there is no segment {number} with a valid header: there are {existing}")
         for header in self.headers:
             if not wanted or header.number in wanted:
                 yield from self._segment(header, self._followers.get(header))
@@ -86,13 +86,13 @@ class OpenJournal:
             beyond = next((each for each in self.journal.search(at) if stop is None or each.position < stop), None)
             if beyond is None or (beyond.position == at and stop is None):
                 break
-            yield Damage(at, beyond.position, _what_is_wrong(at, beyond))
+            yield Damage(at, beyond.position, _describe_damage(at, beyond))
             yield beyond
             at, chain = beyond.end, beyond.chain
         yield from self._ending(at, chain, stop, follower)
 
     def _end_of(self, header: Header, follower: Header | None) -> int | None:
-        """Where a segment's frames end, if its successor or the superblock says so."""
+        """Return where a segment's frames end, if its successor or the superblock says so."""
         if follower is not None:
             is_next = segment.number_of(follower.predecessor) == header.number
             return follower.predecessor if is_next else None
@@ -112,7 +112,7 @@ class OpenJournal:
             yield Damage(at, at, f"its chain ends in {chain:016x}, {witness} says {expected:016x}")
 
     def _without_header(self) -> Iterator[Damage]:
-        """Segments that have frames, but a damaged header. A prepared segment has no frames."""
+        """Report segments that have frames, but a damaged header. A prepared segment has no frames."""
         for extent in self._headless:
             first = next(self.journal.search_headless(extent), None)
             if first is not None:
@@ -120,19 +120,19 @@ class OpenJournal:
                 yield Damage(at, at + extent.size, f"its header is damaged, frames begin at byte {first.position - at}")
 
 
-def _what_is_wrong(at: int, beyond: Frame) -> str:
+def _describe_damage(at: int, beyond: Frame) -> str:
     if beyond.position == at:
-        return "the frame here does not follow the one before it"
+        return "the frame here does not follow the previous one"
     return "no frame passes its check up to the next one that does"
 
 
 @contextlib.contextmanager
 def open_journal(store: str) -> Iterator[OpenJournal]:
-    """The journal of the store at a path; raises `StoreNotFoundError`, `NotAStoreError`, `CorruptRecordError`."""
+    """Open the journal of a store; raises `StoreNotFoundError`, `NotAStoreError`, `CorruptRecordError`."""
     place = resolve(store)
     if not place.file.is_file():
         if place.path.exists() and not place.is_directory:
-            raise NotAStoreError(f"{place.path} is not a regular file: name a store")
+            raise NotAStoreError(f"{place.path} is not a regular file: pass a store's path")
         raise StoreNotFoundError(f"there is no store at {place.path}: check the path")
     fd = disk.open_file(place.file, write=False)
     try:
@@ -149,13 +149,13 @@ def open_journal(store: str) -> Iterator[OpenJournal]:
 
 
 class Logs:
-    """The names of logs, from the catalogue's records in the frames read so far."""
+    """The names of logs, from the catalog's records in the frames read so far."""
 
     def __init__(self) -> None:
         self._names: dict[int, tuple[str, int]] = {}
 
     def learn(self, found: Frame) -> None:
-        """Remember the topics in a frame, if it belongs to the catalogue."""
+        """Remember the topics in a frame, if it belongs to the catalog."""
         if found.log_id != catalogue.CATALOGUE_LOG or not found.length:
             return
         with contextlib.suppress(CorruptRecordError):  # reported when the frame is printed
@@ -163,13 +163,13 @@ class Logs:
                 self._names |= {log: (topic.name, number) for number, log in enumerate(topic.log_ids)}
 
     def name(self, log_id: int) -> str:
-        """TOPIC-PARTITION as in Kafka's folders; "log N" while the topic is unknown."""
+        """Return TOPIC-PARTITION, like Kafka's directory names, or "log N" while the topic is unknown."""
         if log_id < len(INTERNAL_TOPICS):
             return INTERNAL_TOPICS[log_id]
         name, partition = self._names.get(log_id, ("", 0))
         return f"{name}-{partition}" if name else f"log {log_id}"
 
     def is_of(self, log_id: int, topics: Sequence[str]) -> bool:
-        """Whether a log belongs to one of these topics."""
+        """Return whether a log belongs to one of these topics."""
         name = INTERNAL_TOPICS[log_id] if log_id < len(INTERNAL_TOPICS) else self._names.get(log_id, ("", 0))[0]
         return name in topics

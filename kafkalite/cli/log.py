@@ -1,7 +1,7 @@
 """`kafkalite log`: the contents of a store's journal, frame by frame, as kafka-dump-log shows segments.
 
 It reads only the journal's files, without the index and without locks. So it works on a store that is in use, and on
-one that no longer opens. `dump` prints frames, `verify` only checks them. Both report damage and continue behind it.
+one that no longer opens. `dump` prints frames, `verify` only checks them. Both report damage and continue after it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -31,7 +31,7 @@ NUMBERS: Final = ("COUNT", "SIZE")
 
 @click.group(cls=LazyGroup, epilog=examples("kafkalite log dump shop.klite", "kafkalite log verify shop.klite"))
 def log() -> None:
-    """Look into the journal of a store, frame by frame."""
+    """Inspect the journal of a store, frame by frame."""
 
 
 @log.command(
@@ -53,7 +53,7 @@ def dump(
     """Print the frames of the journal: position, kind, log, offsets, sizes, times, codec, chain.
 
     A position is SEGMENT:BYTE. A kind with a + is part of a commit that continues in the next frame. This works on a
-    store that is in use or damaged: it reports damage on standard error, prints the frames behind it, and fails at the
+    store that is in use or damaged: it reports damage on standard error, prints the frames after it, and fails at the
     end.
     """
     with open_journal(store) as opened:
@@ -87,7 +87,7 @@ def _show(found: Frame, logs: Logs, *, records: bool, as_json: bool) -> None:
 
 
 def place(position: int) -> str:
-    """A position as SEGMENT:BYTE."""
+    """Return a position as SEGMENT:BYTE."""
     return f"{segment.number_of(position)}:{segment.byte_of(position)}"
 
 
@@ -100,7 +100,7 @@ def _line(cells: Sequence[str]) -> str:
 
 
 def kind_of(found: Frame) -> str:
-    """A frame's kind, with its flags."""
+    """Return a frame's kind, with its flags."""
     kind = {frame.BATCH: "batch", frame.END: "end"}.get(found.kind, str(found.kind))
     kind += "" if found.is_commit else "+"  # its commit continues in the next frame
     return kind + (" moved" if found.flags & frame.RELOCATED else "")
@@ -124,7 +124,7 @@ def _cells(found: Frame, logs: Logs) -> list[str]:
 
 
 def codec_of(envelope: Envelope) -> str:
-    """The name of a batch's compression."""
+    """Return the name of a batch's compression."""
     return CODEC_NAMES.get(envelope.codec, str(envelope.codec))
 
 
@@ -202,7 +202,7 @@ def _count(found: Frame, counts: dict[str, int]) -> list[str]:
     try:
         envelope, columns = batch.decode(found.batch)
         if len(columns.values) != envelope.count:
-            raise CorruptRecordError(f"{len(columns.values)} records where its header says {envelope.count}")
+            raise CorruptRecordError(f"{len(columns.values)} records, but its header says {envelope.count}")
     except CorruptRecordError as error:
         return [f"the batch at {place(found.position)} cannot be read: {error}"]
     counts["records"] += envelope.count
@@ -215,7 +215,7 @@ def _report(opened: OpenJournal, counts: dict[str, int], damages: Sequence[str],
         return
     for text in damages:
         show_error(CommandFailedError(text))
-    looked_at = f"{output.plural(counts['segments'], 'segment')}, {output.plural(counts['frames'], 'frame')}, "
-    looked_at += f"{output.plural(counts['records'], 'record')}, {output.size(counts['bytes'])}"
+    summary = f"{output.plural(counts['segments'], 'segment')}, {output.plural(counts['frames'], 'frame')}, "
+    summary += f"{output.plural(counts['records'], 'record')}, {output.size(counts['bytes'])}"
     verdict = "ok" if not damages else output.plural(len(damages), "damage")
-    output.console().print(f"{verdict}: {looked_at}", markup=False)
+    output.console().print(f"{verdict}: {summary}", markup=False)

@@ -7,29 +7,29 @@ import rich_click as click
 
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.options import open_store, store_or_cluster_argument
-from kafkalite.cli.verb import Verb
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.options import open_store, store_or_url_argument
 from kafkalite.errors import missing_extra
 
 PORT: Final = 9308
 """The port of kafka_exporter, so that existing scrape configurations work."""
-A_DAY: Final = 86400
+SLEEP_SECONDS: Final = 86400
 
 
-@click.command(cls=Verb, epilog=examples("kafkalite metrics shop.klite", "kafkalite metrics data/ --port 9309"))
-@store_or_cluster_argument
-@click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="Where to listen.")
-@click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 takes a free one.")
-@click.option("--tls-cert", type=click.Path(), metavar="FILE", help="Encrypt, with the certificate in this PEM file.")
-@click.option("--tls-key", type=click.Path(), metavar="FILE", help="The certificate's key, if it is in another file.")
+@click.command(cls=StoreCommand, epilog=examples("kafkalite metrics shop.klite", "kafkalite metrics data/ --port 9309"))
+@store_or_url_argument
+@click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="The address to listen on.")
+@click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 picks a free port.")
+@click.option("--tls-cert", type=click.Path(), metavar="FILE", help="Enable TLS with the certificate in this PEM file.")
+@click.option("--tls-key", type=click.Path(), metavar="FILE", help="The private key, if it is in a separate file.")
 def metrics(store: str, *, host: str, port: int, tls_cert: str | None, tls_key: str | None) -> None:
     """Serve the metrics of a store to Prometheus, until Ctrl-C.
 
     They have the names that kafka_exporter and the JMX exporter use for Kafka. Each scrape reads the store. Other
     processes may continue to use it.
 
-    The metrics name all topics and groups. So if the store has users, a scrape needs a name and a password (HTTP Basic
-    authentication), and with ACLs the right to describe the cluster. Other machines then need TLS.
+    The metrics reveal all topic and group names. If the store has users, a scrape therefore requires HTTP Basic
+    authentication and, with ACLs, permission to describe the cluster. Remote clients then need TLS.
     """
     try:
         from prometheus_client import CollectorRegistry  # noqa: PLC0415  (it needs the extra)
@@ -48,6 +48,6 @@ def metrics(store: str, *, host: str, port: int, tls_cert: str | None, tls_key: 
         try:
             output.note(f"{server.url}/metrics")
             while True:
-                sleep(A_DAY)
+                sleep(SLEEP_SECONDS)
         finally:
             server.close()

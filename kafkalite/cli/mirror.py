@@ -1,4 +1,4 @@
-"""`kafkalite mirror`: topics and groups' offsets of one store into another, continuously."""
+"""`kafkalite mirror`: continuously copy topics and group offsets from one store to another."""
 
 import contextlib
 import logging
@@ -29,22 +29,22 @@ DRAW_SECONDS: Final = 0.5
 )
 @click.argument("source", metavar="FROM", type=click.Path())
 @click.argument("target", metavar="TO", type=click.Path())
-@click.option("--once", is_flag=True, help="End when everything is copied that is there now.")
+@click.option("--once", is_flag=True, help="Exit once all existing records are copied.")
 @click.option(
     "-t",
     "--topic",
     "topics",
     multiple=True,
     metavar="PATTERN",
-    help="Topics to copy: a name, or a shell pattern in quotes. May be repeated; all topics when left out.",
+    help="Topics to copy: a name, or a shell pattern in quotes. May be repeated; the default is all topics.",
 )
-@click.option("-x", "--exclude", multiple=True, metavar="PATTERN", help="Topics to leave out. May be repeated.")
+@click.option("-x", "--exclude", multiple=True, metavar="PATTERN", help="Topics to exclude. May be repeated.")
 @click.option(
     "--from-config", "source_config", type=click.File(), callback=read_settings, metavar="FILE",
-    help="Settings for the connection to the cluster FROM, such as a login: a line NAME=VALUE for each.",
+    help="Connection settings for FROM, such as a login, one NAME=VALUE per line.",
 )  # fmt: skip
 @click.option(
-    "--to-config", "target_config", type=click.File(), callback=read_settings, metavar="FILE", help="Those for TO."
+    "--to-config", "target_config", type=click.File(), callback=read_settings, metavar="FILE", help="The same for TO."
 )
 def mirror(
     source: str,
@@ -56,25 +56,25 @@ def mirror(
     source_config: dict[str, str] | None,
     target_config: dict[str, str] | None,
 ) -> None:
-    """Copy topics from FROM to TO, each record once, and continue with new records until Ctrl-C.
+    """Copy topics from FROM to TO, each record exactly once, and follow new records until Ctrl-C.
 
     FROM and TO are a file, a directory, or a cluster: kafka://HOST:PORT.
 
-    Consumer groups continue in TO where they are in FROM. New topics, added partitions and changed settings follow too.
-    Programs may use both stores. After an interruption, the same command continues where it stopped.
+    Consumer groups resume in TO where they are in FROM. New topics, added partitions and changed settings are mirrored
+    too. Applications may use both stores. After an interruption, the same command resumes where it stopped.
     """  # fmt: skip
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     last = Status(0, 0)
     with _shown(f"{source} to {target}") as draw:
 
-        def tell(status: Status) -> None:
+        def on_progress(status: Status) -> None:
             nonlocal last
             last = status
             draw(status)
 
         running = Mirror(
             source, target, topics or ("*",), exclude=exclude,
-            source_config=source_config, target_config=target_config, progress=tell,
+            source_config=source_config, target_config=target_config, progress=on_progress,
         )  # fmt: skip
         with contextlib.nullcontext() if once else contextlib.suppress(KeyboardInterrupt):
             running.run(until="end" if once else None)
@@ -102,12 +102,12 @@ class _Notes(logging.Handler):
     """Prints log records as notes."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Print one."""
+        """Print a log record."""
         output.note(record.getMessage())
 
 
 class _Line:
-    """The line on a terminal, drawn again twice a second."""
+    """The status line on a terminal, redrawn twice a second."""
 
     def __init__(self, what: str, live: Live) -> None:
         self._what = what

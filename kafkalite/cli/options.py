@@ -1,14 +1,14 @@
-"""Options that several verbs share, as decorators, and functions that open the store and its topics.
+"""Options that several commands share, as decorators, and functions that open the store and its topics.
 
-    @click.command(cls=Verb, epilog=examples("kafkalite consume shop.klite orders"))
+    @click.command(cls=StoreCommand, epilog=examples("kafkalite consume shop.klite orders"))
     @store_argument
     @click.argument("topic", shell_complete=complete_topic)
     @start_option
-    def consume(store: str, topic: str, *, start: Place) -> None: ...
+    def consume(store: str, topic: str, *, start: PositionSpec) -> None: ...
 
     with open_store(store, write=True) as opened: ...
 
-The store is passed on as the given text, because a separator at its end means a directory. Verbs create a store only if
+The store is passed on as a string, because a trailing separator means a directory. Commands create a store only if
 their help says so.
 """
 
@@ -24,26 +24,26 @@ from click.shell_completion import CompletionItem
 
 import kafkalite
 from kafkalite.cli.app import CommandFailedError
-from kafkalite.cli.position import PlaceType
-from kafkalite.cli.verb import ARGUMENT, ENVIRONMENT, OPTION, store_of
+from kafkalite.cli.command import ARGUMENT, ENVIRONMENT, OPTION, store_of
+from kafkalite.cli.position import PositionType
 
-SHOWN_TOPICS: Final = 10
+MAX_SHOWN_TOPICS: Final = 10
 _CONNECTION: Final = f"{__name__}.connection"
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def store_argument(command: F, *, may_be_cluster: bool = False) -> F:
-    """Give a verb `store: str`: its first argument, `--store`, or the environment's; see `kafkalite.cli.verb`.
+def store_argument(command: F, *, allows_url: bool = False) -> F:
+    """Add `store: str`, from the first argument, `--store` or the environment; see `kafkalite.cli.command`.
 
-    The command must be a `Verb`. Declare its other arguments below this decorator.
+    The command must be a `StoreCommand`. Declare its other arguments below this decorator.
     """
 
     @functools.wraps(command)
     def with_store(*args: Any, store_named: str | None, store: str | None = None, **kwargs: Any) -> Any:
         source = get_current_context().get_parameter_source(OPTION)
         if store and store_named and store != store_named and source is ParameterSource.COMMANDLINE:
-            raise click.UsageError(f"two stores are given, {store!r} and --store {store_named!r}: leave one out")
-        return command(*args, store=_given(store or store_named, may_be_cluster=may_be_cluster), **kwargs)
+            raise click.UsageError(f"two stores were specified, {store!r} and --store {store_named!r}: omit one")
+        return command(*args, store=_given(store or store_named, allows_url=allows_url), **kwargs)
 
     argument = click.argument(ARGUMENT, required=False, type=click.Path())
     option = click.option(
@@ -53,9 +53,9 @@ def store_argument(command: F, *, may_be_cluster: bool = False) -> F:
     return argument(option(with_store))  # type: ignore[return-value]
 
 
-def store_or_cluster_argument(command: F) -> F:
-    """As `store_argument`, for a verb that works on `kafka://HOST:PORT` too. `connect` uses its `--command-config`."""
-    return command_config_option(store_argument(command, may_be_cluster=True))
+def store_or_url_argument(command: F) -> F:
+    """Like `store_argument`, but also accept `kafka://HOST:PORT`, and add `--command-config`."""
+    return command_config_option(store_argument(command, allows_url=True))
 
 
 def command_config_option(command: F) -> F:
@@ -71,21 +71,19 @@ def _keep_connection(ctx: click.Context, parameter: click.Parameter, file: TextI
     ctx.meta[_CONNECTION] = read_settings(ctx, parameter, file)
 
 
-def is_cluster(store: str) -> bool:
-    """Whether this is the address of a Kafka cluster."""
+def is_url(store: str) -> bool:
+    """Return whether this is a kafka:// URL."""
     return store.startswith("kafka://")
 
 
-def _given(store: str | None, *, may_be_cluster: bool) -> str:
+def _given(store: str | None, *, allows_url: bool) -> str:
     if not store:
         raise click.UsageError(
-            f"no store is named: give its path as the first argument, such as shop.klite or shop/, or set {ENVIRONMENT}"
+            f"no store was specified: pass its path as the first argument, such as shop.klite, or set {ENVIRONMENT}"
         )
     if store == ":memory:":
-        raise click.UsageError(
-            "':memory:' is a store inside one process: name a file; below /dev/shm it is in memory too"
-        )
-    if is_cluster(store) and not may_be_cluster:
+        raise click.UsageError("':memory:' is a store inside one process: pass a file, for example in /dev/shm")
+    if is_url(store) and not allows_url:
         raise click.UsageError(
             f"{store!r} is a network address, and this command works on a store's files: run it on the server's host, "
             "with the store's path"
@@ -94,28 +92,28 @@ def _given(store: str | None, *, may_be_cluster: bool) -> str:
 
 
 def json_option(command: F) -> F:
-    """Give a verb `as_json: bool` from `--json`: one JSON object a line instead of tables."""
-    return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object a line.")(command)
+    """Add `as_json: bool` from `--json`: one JSON object per line instead of tables."""
+    return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")(command)
 
 
 def start_option(command: F) -> F:
-    """Give a verb `start: Place` from `-o/--offset`; "earliest" when it is left out."""
+    """Add `start: PositionSpec` from `-o/--offset`. The default is "earliest"."""
     return click.option(
-        "-o", "--offset", "start", type=PlaceType(), default="earliest", show_default=True, metavar="WHERE",
+        "-o", "--offset", "start", type=PositionType(), default="earliest", show_default=True, metavar="WHERE",
         help="Where to start: earliest, latest, an offset (42), the last ten (-10), after the first ten (+10), "
         "a time (@2013-01-01T05:00, UTC), or a time before now (@-1h).",
     )(command)  # fmt: skip
 
 
 def until_option(command: F) -> F:
-    """Give a verb `until: Place | None` from `--until`, exclusive; None when it is left out."""
+    """Add `until: PositionSpec | None` from `--until`, which is exclusive."""
     return click.option(
-        "--until", type=PlaceType(), metavar="WHERE", help="Where to end, exclusive; written like --offset."
+        "--until", type=PositionType(), metavar="WHERE", help="Where to stop (exclusive), in the format of --offset."
     )(command)
 
 
 def settings_option(command: F) -> F:
-    """Give a verb `settings: dict[str, str]` from repeated `-c/--config NAME=VALUE`, dotted names as in Kafka."""
+    """Add `settings: dict[str, str]` from repeated `-c/--config NAME=VALUE`, with Kafka's dotted names."""
     return click.option(
         "-c", "--config", "settings", multiple=True, callback=_pairs, metavar="NAME=VALUE",
         help="A setting, by Kafka's dotted name. May be repeated.",
@@ -123,7 +121,7 @@ def settings_option(command: F) -> F:
 
 
 def read_settings(_: click.Context, __: click.Parameter, file: TextIO | None) -> dict[str, str] | None:
-    """The settings in a file of lines NAME=VALUE, as Kafka's tools take them; `#` begins a comment line."""
+    """Parse a file of NAME=VALUE lines, as Kafka's tools do. `#` starts a comment line."""
     if file is None:
         return None
     with file:
@@ -149,24 +147,22 @@ def _pairs(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> di
 
 
 def connect(store: str, **options: Any) -> kafkalite.Store:
-    """`kafkalite.connect`; a cluster gets the settings of `--command-config`."""
+    """Call `kafkalite.connect`, with the settings of `--command-config` for a URL."""
     return kafkalite.connect(store, config=connection_config(store), **options)
 
 
 def connection_config(store: str) -> dict[str, str] | None:
     """Return the settings of `--command-config` for a cluster, and None for a local store."""
-    return get_current_context().meta.get(_CONNECTION) if is_cluster(store) else None
+    return get_current_context().meta.get(_CONNECTION) if is_url(store) else None
 
 
 def open_store(store: str, *, write: bool = False) -> kafkalite.Store:
-    """Open an existing store, read-only unless `write`. Raises what `kafkalite.connect` does, with advice for the
-    shell.
-    """
+    """Open an existing store, read-only unless `write`. Raises the errors of `kafkalite.connect`."""
     try:
         return connect(store, create=False, read_only=not write)
     except kafkalite.StoreNotFoundError as error:
         raise CommandFailedError(
-            f"there is no store at {store}: check the path, or make one with `kafkalite topic create {store} TOPIC`"
+            f"there is no store at {store}: check the path, or create one with `kafkalite topic create {store} TOPIC`"
         ) from error
 
 
@@ -177,16 +173,16 @@ def get_topic(opened: kafkalite.Store, name: str) -> kafkalite.Topic[bytes, byte
     except kafkalite.UnknownTopicError as error:
         store, names = opened.location, opened.topics()
         near = get_close_matches(name, names, n=1)
-        hint = f"did you mean {near[0]!r}?" if near else f"there are {', '.join(names[:SHOWN_TOPICS])}"
-        hint = hint if names else f"it has none; `kafkalite topic create {store} {name}` makes one"
-        hint += " …" if not near and len(names) > SHOWN_TOPICS else ""
+        hint = f"did you mean {near[0]!r}?" if near else f"there are {', '.join(names[:MAX_SHOWN_TOPICS])}"
+        hint = hint if names else f"it has none; `kafkalite topic create {store} {name}` creates one"
+        hint += " …" if not near and len(names) > MAX_SHOWN_TOPICS else ""
         raise CommandFailedError(f"there is no topic {name!r} in {store}: {hint}") from error
 
 
 def complete_topic(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:
-    """Names of the store's topics, for shell completion; none if there is no readable store."""
+    """Return topic names for shell completion, if there is a readable local store."""
     store = store_of(ctx)
-    if not store or is_cluster(store):  # a key press must not wait for a network
+    if not store or is_url(store):  # a key press must not wait for a network
         return []
     try:
         with open_store(store) as opened:

@@ -1,15 +1,15 @@
-"""How verbs print: for people on a terminal, for programs in a pipe.
+"""Output for all commands: formatted on a terminal, plain in a pipe.
 
 Results go to standard output, everything else (notes, progress) to standard error.
 
     print_table(columns, rows)      a table; in a pipe aligned columns of plain text, never cut off
-    print_facts(pairs)              names and values, one a line
+    print_facts(pairs)              names and values, one per line
     print_json(value)               one JSON value on one line; bytes as text, see `plain`
-    note(text)                      a line for people
+    note(text)                      a message on standard error
     progress(what, total, unit)     a bar that appears after a second, only on a terminal
-    count  size  moment  span       numbers for people
+    count  size  moment  span       human-readable numbers
 
-rich adds colour on a terminal unless NO_COLOR is set. If the reader of a pipe has gone, printing raises
+rich adds color on a terminal unless NO_COLOR is set. If the output pipe is closed, printing raises
 BrokenPipeError, which the root command handles quietly.
 """
 
@@ -46,12 +46,12 @@ _SIZES: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 
 
 def console() -> Console:
-    """A console for the current standard output."""
+    """Return a console for the current standard output."""
     return Console(highlight=False, soft_wrap=True)
 
 
 def is_terminal() -> bool:
-    """Whether standard output is a terminal."""
+    """Return whether standard output is a terminal."""
     return console().is_terminal
 
 
@@ -59,7 +59,7 @@ def is_terminal() -> bool:
 
 
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right: Sequence[str] = ()) -> None:
-    """A table: on a terminal rich's, in a pipe aligned plain columns. Columns named in `right` are numbers."""
+    """Print a table with rich on a terminal, or as plain columns in a pipe. Columns in `right` are right-aligned."""
     if is_terminal():
         Console(highlight=False).print(table_of(columns, rows, right=right))
     else:
@@ -67,7 +67,7 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, rig
 
 
 def table_of(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right: Sequence[str] = ()) -> Table:
-    """The table that `print_table` shows on a terminal."""
+    """Return the table that `print_table` shows on a terminal."""
     table = Table(box=None, pad_edge=False, header_style="bold", padding=(0, 2, 0, 0))
     for column in columns:
         table.add_column(column, justify="right" if column in right else "left", overflow="fold")
@@ -95,7 +95,7 @@ def _print_plain(columns: Sequence[str], rows: Sequence[Sequence[str]], right: S
 
 
 def print_facts(pairs: Mapping[str, object]) -> None:
-    """Names and values, one a line, the values below each other."""
+    """Print names and aligned values, one pair per line."""
     width = max(map(len, pairs), default=0)
     screen = console()
     for name, value in pairs.items():
@@ -128,7 +128,7 @@ def _as_json(value: object) -> object:
 
 
 def plain(name: str, value: bytes | None) -> dict[str, str | None]:
-    """Bytes as a member of a JSON object, without loss: `name` as text, or `name_base64` where they are not UTF-8."""
+    """Return bytes as a JSON member, without loss: `name` as text, or `name_base64` if they are not UTF-8."""
     if value is None:
         return {name: None}
     try:
@@ -138,7 +138,7 @@ def plain(name: str, value: bytes | None) -> dict[str, str | None]:
 
 
 def note(text: str) -> None:
-    """A line for people, on standard error."""
+    """Print a message on standard error."""
     Console(stderr=True, highlight=False, soft_wrap=True).print(Text(text))
 
 
@@ -170,18 +170,18 @@ class _Step:
     def __init__(self, bar: Progress, advance: Callable[[int], None]) -> None:
         self._bar = bar
         self._advance = advance
-        self._owed = 0
+        self._pending = 0
         self._due = bar.get_time() + SILENT_SECONDS
         self._is_shown = False
 
     def __call__(self, done: int) -> None:
-        self._owed += done
+        self._pending += done
         now = self._bar.get_time()
         if now < self._due:
             return
         self._due = now + STEP_SECONDS
-        self._advance(self._owed)
-        self._owed = 0
+        self._advance(self._pending)
+        self._pending = 0
         if not self._is_shown:
             self._is_shown = True
             self._bar.start()
@@ -201,10 +201,10 @@ def _columns(total: int | None, unit: Unit) -> list[Any]:
 
 
 class _Rate(ProgressColumn):
-    """How many a second."""
+    """The rate per second."""
 
     def render(self, task: Task) -> Text:
-        """The rate, once it is known."""
+        """Return the rate, once it is known."""
         return Text(f"{count(round(task.speed))}/s" if task.speed else "", style="progress.data.speed")
 
 
@@ -212,12 +212,12 @@ class _Rate(ProgressColumn):
 
 
 def count(number: int) -> str:
-    """A number with commas."""
+    """Format a number with thousands separators."""
     return f"{number:,}"
 
 
 def size(number: float) -> str:
-    """Bytes: 512 B, 1.5 KiB, 12.3 MiB."""
+    """Format bytes: 512 B, 1.5 KiB, 12.3 MiB."""
     value, unit = float(number), 0
     while abs(value) >= 1023.95 and unit < len(_SIZES) - 1:  # would be printed as 1024.0
         value, unit = value / 1024, unit + 1
@@ -225,7 +225,7 @@ def size(number: float) -> str:
 
 
 def moment(timestamp_ms: int) -> str:
-    """A timestamp (ms since 1970) as UTC with milliseconds; the bare number outside of the years 1 to 9999."""
+    """Format a timestamp (ms since 1970) in UTC, or as a number outside the years 1 to 9999."""
     try:
         found = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
     except (OverflowError, ValueError, OSError):
@@ -234,7 +234,7 @@ def moment(timestamp_ms: int) -> str:
 
 
 def span(seconds: float) -> str:
-    """A duration: 12 ms, 3.4 s, 2 min 05 s."""
+    """Format a duration: 12 ms, 3.4 s, 2 min 05 s."""
     if seconds < 1:
         return f"{seconds * 1000:.0f} ms"
     if seconds < 60:
@@ -243,7 +243,7 @@ def span(seconds: float) -> str:
 
 
 def plural(number: int, noun: str) -> str:
-    """1 record, 2 records, 1 index row."""
+    """Format a count with its noun: 1 record, 2 records."""
     return f"{count(number)} {noun}{'' if number == 1 else 's'}"
 
 

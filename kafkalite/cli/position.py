@@ -1,13 +1,13 @@
-"""Places in a topic, as users write them: where `consume -o` starts, where `--until` ends.
+"""Positions in a topic, as written for `consume -o` and `--until`.
 
-    earliest start beginning    latest end      the first record; behind the last one
+    earliest start beginning    latest end      the first record; after the last one
     42                                          an offset
-    -10  +10                                    the last ten of each partition; behind its first ten
+    -10  +10                                    the last ten of each partition; after its first ten
     @1357016400000  @1357016400                 ms, or seconds, since 1970 UTC (13 digits, or 10)
-    @2013-01-01T05:00  @2013-01-01              a time in UTC, unless it names another zone (…T05:00+01:00)
+    @2013-01-01T05:00  @2013-01-01              a time in UTC, unless it has a time zone (…T05:00+01:00)
     @-1h  @-1d12h                               a time before now: ms, s, m, h, d, w
 
-rpk uses the same spelling. A number applies to each partition that is read, limited to the partition's offsets.
+rpk uses the same syntax. A number applies to each partition that is read, and is clamped to its offsets.
 """
 
 import re
@@ -25,20 +25,20 @@ LATEST: Final = ("latest", "end")
 MS_DIGITS: Final = 12
 _UNITS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 7 * 86_400_000}
 _SPAN: Final = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d|w)")
-OFFSET_MAX: Final = 2**63 - 1
+MAX_OFFSET: Final = 2**63 - 1
 
 Bounds = Mapping[int, tuple[int, int]]
-"""For each partition the first offset, and the one after the last."""
+"""The log start offset and the end offset of each partition."""
 
 
-class Place(NamedTuple):
-    """A place, not yet applied to a topic."""
+class PositionSpec(NamedTuple):
+    """A position that has not been applied to a topic yet."""
 
     text: str
     kind: Literal["earliest", "latest", "offset", "after_first", "before_last", "time", "ago"]
     value: Any = None
 
-    def position(self, topic: kafkalite.Topic[Any, Any], bounds: Bounds) -> Any:
+    def resolve(self, topic: kafkalite.Topic[Any, Any], bounds: Bounds) -> Any:
         """Return the position for `Topic.read`: a time, or an offset for each partition in `bounds`."""
         if self.kind in ("time", "ago"):
             return self.value
@@ -76,53 +76,53 @@ def _after_first(topic: kafkalite.Topic[Any, Any], partition: int, start: int, e
     return end
 
 
-def parse(text: str) -> Place:
-    """Parse a place; raises ValueError, which says what is valid."""
+def parse(text: str) -> PositionSpec:
+    """Parse a position. Raises `ValueError`, which lists the valid forms."""
     word = text.strip()
     if word in EARLIEST:
-        return Place(text, "earliest")
+        return PositionSpec(text, "earliest")
     if word in LATEST:
-        return Place(text, "latest")
+        return PositionSpec(text, "latest")
     if word.startswith("@"):
         return _moment(text, word[1:])
     digits = word.lstrip("+-")
-    if not digits.isdecimal() or not digits.isascii() or len(word) - len(digits) > 1 or int(digits) > OFFSET_MAX:
-        raise ValueError(f"{text!r} is not a place: give earliest, latest, 42, -10, +10, @2013-01-01T05:00 or @-1h")
+    if not digits.isdecimal() or not digits.isascii() or len(word) - len(digits) > 1 or int(digits) > MAX_OFFSET:
+        raise ValueError(f"{text!r} is not a position: use earliest, latest, 42, -10, +10, @2013-01-01T05:00 or @-1h")
     kind: dict[str, Any] = {"-": "before_last", "+": "after_first"}
-    return Place(text, kind.get(word[0], "offset"), int(digits))
+    return PositionSpec(text, kind.get(word[0], "offset"), int(digits))
 
 
-def _moment(text: str, word: str) -> Place:
+def _moment(text: str, word: str) -> PositionSpec:
     if word.startswith("-"):
-        return Place(text, "ago", timedelta(milliseconds=span_ms(word[1:])))
+        return PositionSpec(text, "ago", timedelta(milliseconds=span_ms(word[1:])))
     try:
         if word.isdecimal() and len(word) != len("20130101"):
             stamp = int(word) if len(word) > MS_DIGITS else 1000 * int(word)
-            return Place(text, "time", datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=stamp))
+            return PositionSpec(text, "time", datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=stamp))
         found = datetime.fromisoformat(word)
     except (ValueError, OverflowError):
         raise ValueError(
-            f"{text!r} is not a time: give @2013-01-01T05:00 (UTC), @1357016400000 (ms), or @-1h (before now)"
+            f"{text!r} is not a time: use @2013-01-01T05:00 (UTC), @1357016400000 (ms), or @-1h (before now)"
         ) from None
-    return Place(text, "time", found.replace(tzinfo=found.tzinfo or UTC))
+    return PositionSpec(text, "time", found.replace(tzinfo=found.tzinfo or UTC))
 
 
 def span_ms(word: str) -> float:
-    """Milliseconds in a span such as 1h30m; raises ValueError."""
+    """Return the milliseconds in a duration such as 1h30m; raises ValueError."""
     parts = _SPAN.findall(word)
     if not parts or "".join(map("".join, parts)) != word:
-        raise ValueError(f"{word!r} is not a span of time: give 500ms, 30s, 5m, 1h30m, 7d or 2w")
+        raise ValueError(f"{word!r} is not a duration: use 500ms, 30s, 5m, 1h30m, 7d or 2w")
     return sum(float(number) * _UNITS[unit] for number, unit in parts)
 
 
-class PlaceType(click.ParamType):  # type: ignore[type-arg]  # generic in some versions only
-    """A place on the command line."""
+class PositionType(click.ParamType):  # type: ignore[type-arg]  # generic in some versions only
+    """A position on the command line."""
 
     name = "where"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Place:
-        """Parse the text; a usage error if it is not a place."""
-        if isinstance(value, Place):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> PositionSpec:
+        """Parse the text, or fail with a usage error."""
+        if isinstance(value, PositionSpec):
             return value
         try:
             return parse(str(value))
@@ -131,25 +131,27 @@ class PlaceType(click.ParamType):  # type: ignore[type-arg]  # generic in some v
 
 
 def bounds_of(topic: kafkalite.Topic[Any, Any]) -> dict[int, tuple[int, int]]:
-    """The first and end offset of each partition; one that is added meanwhile is left out."""
+    """Return the first and end offset of each partition; one that is added concurrently is omitted."""
     beginnings, ends = topic.beginning_offsets(), topic.end_offsets()
     return {partition: (first, ends[partition]) for partition, first in beginnings.items()}
 
 
-def offsets_at(topic: kafkalite.Topic[Any, Any], place: Place, partitions: Sequence[int] = ()) -> dict[int, int]:
-    """The offset of a place in each partition, or in those given."""
+def offsets_at(
+    topic: kafkalite.Topic[Any, Any], position: PositionSpec, partitions: Sequence[int] = ()
+) -> dict[int, int]:
+    """Return the offset of a position in each partition, or in the specified ones."""
     known = bounds_of(topic)
     for number in partitions:
         if number not in known:
             raise CommandFailedError(f"topic {topic.name!r} has no partition {number}: it has {len(known)}")
     bounds = {number: known[number] for number in partitions or sorted(known)}
-    position = place.position(topic, bounds)
-    if isinstance(position, Mapping):
-        return dict(position)
-    return {number: _at(topic, number, position, end) for number, (_, end) in bounds.items()}
+    resolved = position.resolve(topic, bounds)
+    if isinstance(resolved, Mapping):
+        return dict(resolved)
+    return {number: _at(topic, number, resolved, end) for number, (_, end) in bounds.items()}
 
 
 def _at(topic: kafkalite.Topic[Any, Any], partition: int, moment: Any, end: int) -> int:
-    """The offset of the first record at or after a moment; the end if there is none."""
+    """Return the offset of the first record at or after a time, or else the end offset."""
     record = next(topic.read(partition, start=moment), None)
     return end if record is None else record.offset

@@ -1,8 +1,8 @@
-r"""`kafkalite produce`: records from standard input or files, one for each line.
+r"""`kafkalite produce`: send one record per line of standard input or of files.
 
-A line that cannot be sent is reported with its file and number. The other lines are sent, and the verb fails at the
-end. A `Producer` sends the lines. It commits batches within `linger_ms` of their first line, so typed lines appear at
-once.
+A line that cannot be sent is reported with its file and number. The other lines are sent, and the command fails at the
+end. A `Producer` sends the lines. It commits batches within `linger_ms` of their first line, so typed lines appear
+immediately.
 """
 
 import sys
@@ -18,18 +18,18 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples, fail, show_error
+from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import (
     complete_topic,
     connect,
     get_topic,
     open_store,
     settings_option,
-    store_or_cluster_argument,
+    store_or_url_argument,
 )
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, read_json
-from kafkalite.cli.verb import Verb
 
-SHOWN_FAILURES: Final = 10
+MAX_SHOWN_FAILURES: Final = 10
 CHUNK_BYTES: Final = 1 << 18
 STANDARD_INPUT: Final = "-"
 
@@ -37,7 +37,7 @@ Read = Callable[[bytes], Line]
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "echo hello | kafkalite produce shop.klite greetings --create",
         "kafkalite produce shop.klite orders -K , orders.csv",
@@ -46,7 +46,7 @@ Read = Callable[[bytes], Line]
         "echo | kafkalite produce shop.klite orders -k alice -Z",
     ),
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("topic", shell_complete=complete_topic)
 @click.argument("files", nargs=-1, type=click.Path(exists=True, dir_okay=False, allow_dash=True))
 @click.option(
@@ -54,20 +54,20 @@ Read = Callable[[bytes], Line]
     "--format",
     "template",
     metavar="FORMAT",
-    help=r"A line's format: %v value, %k key, %p partition, %d timestamp in ms, %t topic, %h headers (a=1,b=2), with "
-    r"something between them; %v{hex}, %v{base64}. The default is %v\n.",
+    help=r"The line format: %v value, %k key, %p partition, %d timestamp in ms, %t topic, %h headers (a=1,b=2), with "
+    r"separators between them; %v{hex}, %v{base64}. The default is %v\n.",
 )
-@click.option("-K", "--key-delimiter", metavar="TEXT", help="A line has a key, this text and a value; or only a value.")
+@click.option("-K", "--key-delimiter", metavar="TEXT", help="Split each line into key and value at this text.")
 @click.option("--json", "is_json", is_flag=True, help="A line is a JSON object, as `consume --json` prints it.")
-@click.option("-k", "--key", metavar="TEXT", help="The key of records whose line has none.")
+@click.option("-k", "--key", metavar="TEXT", help="The key for lines that have none.")
 @click.option(
     "-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="A header for each record. May be repeated."
 )
 @click.option("-p", "--partition", type=click.IntRange(min=0), metavar="N", help="The partition of all records.")
-@click.option("-z", "--compression", type=click.Choice(["none", "zstd"]), help="How batches are compressed.")
+@click.option("-z", "--compression", type=click.Choice(["none", "zstd"]), help="The compression codec.")
 @click.option("-Z", "--nulls", is_flag=True, help="Send empty values and keys as nulls (tombstones).")
 @click.option("--create", is_flag=True, help="Create the store and the topic if they are missing.")
-@click.option("-q", "--quiet", is_flag=True, help="No summary.")
+@click.option("-q", "--quiet", is_flag=True, help="Do not print a summary.")
 @settings_option
 def produce(
     store: str,
@@ -88,10 +88,10 @@ def produce(
 ) -> None:
     r"""Send the lines of FILES, or of standard input, to a topic.
 
-    Each line is a value, unless --format, --key-delimiter or --json describe it. The key chooses the partition, as in
-    Kafka. From JSON lines, key, value, headers and timestamp_ms are used; topic, partition and offset are ignored.
+    Each line is a value, unless --format, --key-delimiter or --json describe it. The key determines the partition, as
+    in Kafka. From JSON lines, key, value, headers and timestamp_ms are used; topic, partition and offset are ignored.
 
-    -c takes settings of the producer, such as -c linger.ms=100.
+    -c sets producer settings, such as -c linger.ms=100.
     """  # fmt: skip
     try:
         read, end = _reader(template, key_delimiter, is_json=is_json)
@@ -104,24 +104,24 @@ def produce(
         try:
             opened.topic(topic) if create else get_topic(opened, topic)
         except CommandFailedError as error:
-            raise CommandFailedError(f"{error}; --create makes it") from error
-        begun = perf_counter()
+            raise CommandFailedError(f"{error}; pass --create to create it") from error
+        started = perf_counter()
         with opened.producer(config=settings) as producer:
             sender = _Sender(producer, topic, common._replace(partition=partition), read, nulls=nulls)
             if not files and not quiet and sys.stdin.isatty():
-                output.note("Type records, one a line. Ctrl-D ends.")
+                output.note("Type records, one per line. Press Ctrl-D to finish.")
             for name in files or [STANDARD_INPUT]:
                 sender.send_all(name, end)
         if not quiet:
-            output.note(sender.summary(perf_counter() - begun))
+            output.note(sender.summary(perf_counter() - started))
     if sender.failed:
         fail()
 
 
 def _reader(template: str | None, key_delimiter: str | None, *, is_json: bool) -> tuple[Read, bytes]:
-    """The function that reads a line, and the bytes that end one."""
+    """Return the function that parses a line, and the line terminator."""
     if sum([template is not None, key_delimiter is not None, is_json]) > 1:
-        raise click.UsageError("--format, --key-delimiter and --json each describe a line: give one of them")
+        raise click.UsageError("--format, --key-delimiter and --json each describe a line: use only one")
     if is_json:
         return read_json, b"\n"
     if key_delimiter is not None:
@@ -167,7 +167,7 @@ class _Sender:
             raise
         except (FormatError, kafkalite.KafkaliteError) as error:
             self.failed += 1
-            if self.failed <= SHOWN_FAILURES:
+            if self.failed <= MAX_SHOWN_FAILURES:
                 show_error(CommandFailedError(f"{name}, line {number}: {error}"))
         else:
             self.sent += 1
@@ -188,7 +188,7 @@ class _Sender:
         )
 
     def summary(self, seconds: float) -> str:
-        """The result, for people."""
+        """Return a human-readable summary."""
         rate = output.count(round(self.sent / max(seconds, 1e-9)))
         text = f"{output.plural(self.sent, 'record')} ({output.size(self.bytes)}) to {self._topic}"
         text += f" in {output.span(seconds)}, {rate} records/s"
@@ -196,12 +196,12 @@ class _Sender:
 
 
 def _watched(stream: IO[Any], name: str, total: int | None) -> AbstractContextManager[Callable[[int], None]]:
-    """A progress bar, unless the input is typed."""
+    """Return a progress bar, unless the input is typed."""
     return nullcontext(lambda _: None) if stream.isatty() else output.progress(name, total, "bytes")
 
 
 def pieces(stream: BufferedIOBase, end: bytes) -> Iterator[bytes]:
-    """Split a stream at `end`. The rest after the last `end` counts unless it is empty."""
+    """Split a stream at `end`. A nonempty remainder is the last piece."""
     if end == b"\n":
         for line in stream:
             yield line[:-1] if line.endswith(b"\n") else line

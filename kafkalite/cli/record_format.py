@@ -5,10 +5,10 @@ r"""Formats of records, as in rpk: what `consume -f` prints, and what `produce -
     %i         how many records were printed before      %%  %{  %}  these characters
     \t \n \r \\ \xNN                                      characters that are hard to type
 
-Modifiers stand in braces behind the letter:
+Modifiers follow the letter in braces:
 
     %v{hex} %v{base64} %v{json}       text of keys and values; {json} is a JSON string
-    %v{int}                           a whole number, stored as `int` and Kafka's LongSerializer do
+    %v{int}                           an integer, stored as `int` and Kafka's LongSerializer do
     %o{big8} %K{big4} {big2} {byte}   a number as big-endian bytes; {hex} as hexadecimal digits
     %d{iso}  %d{strftime[%F %T]}      a timestamp as text, in UTC; without, ms since 1970
     %h{%k=%v;}                        a format for each header; without, k=v,k=v
@@ -16,7 +16,7 @@ Modifiers stand in braces behind the letter:
 Values are printed as bytes, unchanged unless there is a modifier. A null is printed as `nulls`, by default nothing.
 
 For reading, a format is a line of fields with text between them: `%k\t%v` splits each line at its first tab. The text
-behind the last field ends a record; without such text, a newline does.
+after the last field ends a record; without such text, a newline does.
 """
 
 import base64
@@ -86,7 +86,7 @@ def _literal(found: re.Match[str]) -> bytes:
 
 
 def printer(text: str, nulls: bytes = b"") -> Printer:
-    """A function that prints records in a format; raises `FormatError`."""
+    """Return a function that prints records in a format; raises `FormatError`."""
     steps = [_step(part, nulls) for part in parse(text)]
     return lambda record, number: b"".join([step(record, number) for step in steps])
 
@@ -117,7 +117,7 @@ def _step(part: Part, nulls: bytes) -> Printer:
         "v": lambda record: record.value,
     }
     if part.letter not in texts:
-        raise FormatError(f"%{part.letter} is not a field: there are %t %p %o %d %k %v %h, %T %K %V %H and %i")
+        raise FormatError(f"%{part.letter} is not a field: use %t %p %o %d %k %v %h, %T %K %V %H and %i")
     value, shown = texts[part.letter], _text(part)
     return lambda record, _: nulls if (data := value(record)) is None else shown(data)
 
@@ -125,8 +125,8 @@ def _step(part: Part, nulls: bytes) -> Printer:
 def _number(part: Field) -> Callable[[int], bytes]:
     size = _NUMBER_SIZES.get(part.modifier or "")
     if size:
-        most = 1 << (8 * size)
-        return lambda number: (number % most).to_bytes(size, "big")
+        modulus = 1 << (8 * size)
+        return lambda number: (number % modulus).to_bytes(size, "big")
     if part.modifier in (None, "ascii"):
         return lambda number: str(number).encode()
     if part.modifier == "hex":
@@ -155,7 +155,7 @@ def _text(part: Field) -> Callable[[bytes], bytes]:
         "int": lambda data: str(int.from_bytes(data, "big", signed=True)).encode(),
     }
     if part.modifier not in shapes:
-        raise FormatError(f"%{part.letter}{{{part.modifier}}}: text can be hex, base64, json, int, or as it is")
+        raise FormatError(f"%{part.letter}{{{part.modifier}}}: text can be hex, base64, json, int, or have no modifier")
     return shapes[part.modifier]
 
 
@@ -204,16 +204,16 @@ class LineFormat:
                 literal = part
                 continue
             if self._fields and not literal:
-                raise FormatError(f"format {text!r}: two fields with nothing between them cannot be told apart")
+                raise FormatError(f"format {text!r}: two fields with nothing between them are ambiguous")
             self._before.append(literal)
             self._fields.append((_NAMES.get(part.letter, ""), _decoder(part)))
             literal = b""
         names = [name for name, _ in self._fields]
         if not names or len(set(names)) < len(names):
-            raise FormatError(f"format {text!r}: name each of %v %k %p %t %d %h at most once, and one at least")
+            raise FormatError(f"format {text!r}: use at least one of %v %k %p %t %d %h, each at most once")
 
     def read(self, line: bytes) -> Line:
-        """Read a line, without its end; raises `FormatError`."""
+        """Parse a line without its terminator; raises `FormatError`."""
         return Line(**{name: decode(text) for (name, decode), text in zip(self._fields, self._cut(line), strict=True)})
 
     def _cut(self, line: bytes) -> Iterator[bytes]:
@@ -239,7 +239,7 @@ def _decoder(part: Field) -> Callable[[bytes], Any]:
     if part.letter in plain and part.modifier is None:
         return plain[part.letter]
     shown = f"%{part.letter}" + (f"{{{part.modifier}}}" if part.modifier is not None else "")
-    raise FormatError(f"{shown} cannot be read: there are %k %v (and {{hex}}, {{base64}}), %t %p %d %h")
+    raise FormatError(f"{shown} cannot be read: use %k %v (and {{hex}}, {{base64}}), %t %p %d %h")
 
 
 def _unhex(text: bytes) -> bytes:
@@ -250,7 +250,7 @@ def _unhex(text: bytes) -> bytes:
 
 
 def unbase64(text: bytes | str) -> bytes:
-    """Bytes from base64; raises `FormatError`."""
+    """Decode base64; raises `FormatError`."""
     try:
         return base64.b64decode(text, validate=True)
     except (TypeError, ValueError):  # binascii's is a ValueError
@@ -264,7 +264,7 @@ def _whole_number(text: bytes) -> int:
     try:
         return int(text)
     except ValueError:
-        raise FormatError(f"{_shown(text)} is not a whole number") from None
+        raise FormatError(f"{_shown(text)} is not an integer") from None
 
 
 def _utf8(text: bytes) -> str:
@@ -343,7 +343,7 @@ def _json_header(member: Any) -> tuple[str, bytes | None]:
 
 
 def delimited(text: str) -> bytes:
-    r"""A delimiter as written on the command line, where \t and the like are one character; raises `FormatError`."""
+    r"""Parse a delimiter from the command line, where \t and the like are one character; raises `FormatError`."""
     parts = parse(text.replace("%", "%%"))
     if len(parts) != 1 or not isinstance(parts[0], bytes):
         raise FormatError(f"{text!r} is not a delimiter")

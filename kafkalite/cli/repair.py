@@ -8,9 +8,9 @@ import kafkalite
 from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import FAILED, examples
 from kafkalite.cli.check import lost_fact, print_lost
+from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
 from kafkalite.cli.output import note, print_facts, print_heading, print_json, print_table, size
-from kafkalite.cli.verb import Verb
 
 OUTCOMES = {
     "healthy": "no damage: nothing was changed",
@@ -20,7 +20,7 @@ OUTCOMES = {
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "kafkalite repair --dry-run shop.klite", "kafkalite repair shop.klite", "kafkalite repair data/ --json"
     ),
@@ -31,12 +31,12 @@ OUTCOMES = {
 def repair(store: str, *, dry_run: bool, as_json: bool) -> None:
     """Repair a store that no process has open.
 
-    A wrong index is rebuilt. A damaged journal is copied, without the damaged parts, into a new store in its place. The
-    original is kept beside it, as STORE.damaged-1. The output lists what is lost: topic, partition, offsets, bytes. An
-    undamaged store is not changed.
+    A wrong index is rebuilt. A damaged journal is copied, without the damaged parts, into a new store that replaces it.
+    The original is kept next to it, as STORE.damaged-1. The output lists what is lost: topic, partition, offsets,
+    bytes. An undamaged store is not changed.
     """
-    with advancing(f"reading {store}", "bytes") as tell:
-        report = kafkalite.repair(store, dry_run=dry_run, progress=tell)
+    with advancing(f"reading {store}", "bytes") as on_progress:
+        report = kafkalite.repair(store, dry_run=dry_run, progress=on_progress)
     if as_json:
         print_json(_facts(report))
     else:
@@ -90,7 +90,7 @@ def _print(report: kafkalite.RepairReport) -> None:
         print_table(("segment", "byte", "bytes", "what"), rows, right=("segment", "byte", "bytes"))
     print_lost("Lost", report.lost)
     if report.torn:
-        print_heading("Commits of which a part is lost")
+        print_heading("Partially lost commits")
         for torn in report.torn:
             click.echo(str(torn))
     for line in report.warnings():

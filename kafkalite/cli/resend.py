@@ -1,4 +1,4 @@
-"""`kafkalite resend`: dead letters, back to where they came from."""
+"""`kafkalite resend`: send dead letters back to their source topics."""
 
 from collections import Counter
 from functools import cache, partial
@@ -9,33 +9,33 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.options import complete_topic, get_topic, json_option, open_store, store_or_cluster_argument
-from kafkalite.cli.verb import Verb
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.options import complete_topic, get_topic, json_option, open_store, store_or_url_argument
 
 PREFIX: Final = "_dlq.errors."
-"""Begins the names of the headers that a dead letter has more than its record."""
-MOST_BYTES: Final = 1 << 20
-"""Of values in one transaction."""
+"""The prefix of the headers that are added to a dead letter."""
+MAX_BYTES: Final = 1 << 20
+"""The maximum size of the values in one transaction."""
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "kafkalite resend shop.klite orders.failed", "kafkalite resend shop.klite orders.failed --to orders"
     ),
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("name", metavar="TOPIC", shell_complete=complete_topic)
 @click.option(
     "--to", "target", metavar="TOPIC", shell_complete=complete_topic,
-    help="Send all of them to this topic, instead of those that they came from.",
+    help="Send all records to this topic instead of their source topics.",
 )  # fmt: skip
 @json_option
 def resend(store: str, name: str, *, target: str | None, as_json: bool) -> None:
-    """Send the records of a dead letter topic again, once the cause of their failure is mended.
+    """Resend the records of a dead letter topic, once you have fixed the cause of the failure.
 
     Each goes back to its topic as a new record, with its key and its own headers. The consumer group `resend-TOPIC`
-    remembers which ones were sent: the next call sends only what has come since.
+    tracks the progress, so the next run sends only new dead letters.
     """
     with open_store(store, write=True) as opened:
         letters = get_topic(opened, name)
@@ -57,7 +57,7 @@ def resend(store: str, name: str, *, target: str | None, as_json: bool) -> None:
                         transaction.send(topic_named(topic), letter.value, key=letter.key, headers=headers)
                         found[topic] += 1
                         size += len(letter.value or b"")
-                        if size > MOST_BYTES:
+                        if size > MAX_BYTES:
                             break
                     else:
                         is_over = True
@@ -68,15 +68,14 @@ def resend(store: str, name: str, *, target: str | None, as_json: bool) -> None:
     elif sent:
         output.print_table(["TOPIC", "RECORDS"], sorted(sent.items()), right=["RECORDS"])
     else:
-        output.note(f"{name} has no dead letter that was not sent again")
+        output.note(f"{name} has no new dead letters")
 
 
 def _source(letter: kafkalite.Record[bytes, bytes | None]) -> str:
-    """The topic that a dead letter came from."""
+    """Return the topic that a dead letter came from."""
     for header, value in reversed(letter.headers):
         if header == f"{PREFIX}topic" and value:
             return value.decode()
     raise CommandFailedError(
-        f"{letter.topic!r}, partition {letter.partition}, offset {letter.offset} does not say where it came from: give "
-        "--to TOPIC"
+        f"{letter.topic!r}, partition {letter.partition}, offset {letter.offset} has no source topic: pass --to TOPIC"
     )

@@ -1,4 +1,4 @@
-"""`kafkalite serve`: a server for Kafka's clients, and a schema registry, until SIGTERM or Ctrl-C."""
+"""`kafkalite serve`: run a Kafka protocol server and a schema registry until SIGTERM or Ctrl-C."""
 
 import contextlib
 import logging
@@ -17,18 +17,18 @@ from rich.text import Text
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.options import connect, is_cluster, settings_option, store_or_cluster_argument
-from kafkalite.cli.verb import Verb
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.options import connect, is_url, settings_option, store_or_url_argument
 
 if TYPE_CHECKING:
     from kafkalite.registry import Registry
 
 SECONDS: Final = 1.0
-"""How often the status line is drawn."""
+"""The refresh interval of the status line."""
 
 
 class Access(TypedDict):
-    """Who may connect, for the server and the registry alike."""
+    """The security options of both the server and the registry."""
 
     tls_cert: str | None
     tls_key: str | None
@@ -36,7 +36,7 @@ class Access(TypedDict):
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "kafkalite serve shop.klite",
         "kafkalite serve shop.klite --port 19092 -c num.partitions=3",
@@ -45,24 +45,24 @@ class Access(TypedDict):
         "-c advertised.listeners=example.com:9092",
     ),
 )
-@store_or_cluster_argument
-@click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="The address to listen at.")
+@store_or_url_argument
+@click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="The address to listen on.")
 @click.option(
     "-p", "--port", type=click.IntRange(0, 65535), default=9092, show_default=True,
-    help="The port to listen at; 0 picks a free one.",
+    help="The port to listen on; 0 picks a free one.",
 )  # fmt: skip
 @click.option(
     "--tls-cert", type=click.Path(), metavar="FILE",
-    help="Encrypt, with the certificate in this PEM file, and those that lead to its authority.",
+    help="Enable TLS with the certificate chain in this PEM file.",
 )  # fmt: skip
-@click.option("--tls-key", type=click.Path(), metavar="FILE", help="The certificate's key, if it is in another file.")
+@click.option("--tls-key", type=click.Path(), metavar="FILE", help="The private key, if it is in a separate file.")
 @click.option(
     "--insecure", is_flag=True,
-    help="Let other machines reach a server without TLS or users. Without users, all may read and write everything.",
+    help="Allow remote clients without TLS or users. Without users, anyone may read and write everything.",
 )  # fmt: skip
 @click.option(
     "--registry-port", type=click.IntRange(0, 65535), metavar="PORT",
-    help="Also serve a schema registry at this port; Confluent's is 8081.",
+    help="Also serve a schema registry on this port; Confluent's is 8081.",
 )  # fmt: skip
 @settings_option
 def serve(
@@ -76,17 +76,17 @@ def serve(
     registry_port: int | None,
     settings: dict[str, str],
 ) -> None:
-    """Let Kafka's clients work on a store, as on a cluster of one broker.
+    """Serve a store to Kafka clients, as a single-broker cluster.
 
-    A store that is not there is created. Other processes may use the store directly meanwhile. SIGTERM and Ctrl-C end
-    the server once it has answered what was asked.
+    The store is created if it is missing. Other processes may keep using it directly. SIGTERM and Ctrl-C stop the
+    server after it has answered in-flight requests.
 
-    If the store has users, clients log in with SASL: see `kafkalite user`, and `kafkalite acl` for what each may do. An
-    address that other machines reach needs users and TLS.
+    If the store has users, clients log in with SASL: see `kafkalite user`, and `kafkalite acl` for what each may do.
+    Listening on a non-loopback address requires users and TLS.
 
     With kafka://HOST:PORT of a kafkalite server or replicated store, only the schema registry runs.
     """
-    if is_cluster(store) and registry_port is None:
+    if is_url(store) and registry_port is None:
         raise click.UsageError(f"{store} is already served: pass a path, or add --registry-port to run only a registry")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     raise_open_file_limit()
@@ -94,7 +94,7 @@ def serve(
     _show_log(screen)
     with contextlib.ExitStack() as stack:
         access = Access(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
-        server = None if is_cluster(store) else kafkalite.serve(store, host, port, config=settings, **access)
+        server = None if is_url(store) else kafkalite.serve(store, host, port, config=settings, **access)
         if server is not None:
             stack.enter_context(server)
         if registry_port is not None:
@@ -102,11 +102,11 @@ def serve(
             registry = stack.enter_context(start_registry(opened, host, registry_port, access, settings))
             output.note(f"the schema registry is at {registry.url}")
         if server is not None:
-            output.note(f"{store} is served at {server.bootstrap}; Ctrl-C ends it")
+            output.note(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop")
         try:
             _watch(server, screen)
         except KeyboardInterrupt:
-            output.note("ending")
+            output.note("stopping")
 
 
 def raise_open_file_limit() -> None:
@@ -140,7 +140,7 @@ def _show_log(screen: Console) -> None:
 
 
 def _watch(server: kafkalite.Server | None, screen: Console) -> None:
-    """Show what the server does, as long as it runs."""
+    """Show the server's activity until interrupted."""
     if server is None or not screen.is_terminal:
         while True:
             sleep(3600)

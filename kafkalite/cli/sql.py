@@ -17,22 +17,22 @@ import rich_click as click
 from kafkalite import KafkaliteError
 from kafkalite.cli import output
 from kafkalite.cli.app import examples, show_error
-from kafkalite.cli.options import json_option, open_store, store_or_cluster_argument
-from kafkalite.cli.verb import Verb
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.console.display import for_json
 
 if TYPE_CHECKING:
     from kafkalite import QueryResult
 
-LEAST_WIDTH: Final = 10
-"""Characters of a column whose rows are printed as they come."""
+MIN_WIDTH: Final = 10
+"""The minimum width of a column in streaming output."""
 PROMPT: Final = "sql> "
 NOTHING: Final = re.compile(r"(?:\s|;|--.*|/\*(?:.|\n)*?\*/)*+")
 """Text without a query."""
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "kafkalite sql shop.klite 'SELECT * FROM orders LIMIT 10'",
         "kafkalite sql shop.klite 'SELECT item, sum(amount) FROM orders GROUP BY item'",
@@ -43,18 +43,18 @@ NOTHING: Final = re.compile(r"(?:\s|;|--.*|/\*(?:.|\n)*?\*/)*+")
         "kafkalite sql shop.klite < report.sql",
     ),
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("query", required=False)
-@click.option("--once", is_flag=True, help="End an INSERT when all records that are there have been read.")
+@click.option("--once", is_flag=True, help="Stop an INSERT once it has read all existing records.")
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV with a header.")
 @json_option
 def sql(store: str, query: str | None, *, once: bool, as_csv: bool, as_json: bool) -> None:
     """Run an SQL query over topics.
 
-    Without QUERY, it asks for queries until Ctrl-D, or reads them from standard input. Each ends with a semicolon.
+    Without QUERY, it prompts for queries until Ctrl-D, or reads them from standard input. Each ends with a semicolon.
 
     Each topic is a table. Its columns are the fields of its JSON values, and _key, _partition, _offset, _timestamp,
-    _headers and _error. The SQL is DuckDB's. A name with other characters than letters, digits and _ needs double
+    _headers and _error. The SQL is DuckDB's. A name with characters other than letters, digits and _ needs double
     quotes: "order-events".
 
     A query that ends in EMIT CHANGES prints each match as it arrives, until Ctrl-C. INSERT INTO topic SELECT … EMIT
@@ -62,12 +62,12 @@ def sql(store: str, query: str | None, *, once: bool, as_csv: bool, as_json: boo
     read.
     """
     if as_csv and as_json:
-        raise click.UsageError("--csv and --json both set the format: leave one out")
+        raise click.UsageError("--csv and --json both set the format: omit one")
     run = partial(_run, store, once=once, as_csv=as_csv, as_json=as_json)
     if query is not None:
         run(query)
         return
-    open_store(store).close()  # says at once what is wrong with it
+    open_store(store).close()  # fail early if it cannot be opened
     is_asking = sys.stdin.isatty()
     for one in _queries():
         try:
@@ -76,19 +76,19 @@ def sql(store: str, query: str | None, *, once: bool, as_csv: bool, as_json: boo
             if not is_asking:
                 raise
             show_error(error)
-        except KeyboardInterrupt:  # ends the query, which may have no end of its own
+        except KeyboardInterrupt:  # stops the query, which may be endless
             if not is_asking:
                 raise
 
 
 def _queries() -> Iterator[str]:
-    """The queries in standard input, each up to its `;`. The last one needs none."""
+    """Yield the queries in standard input. The last one needs no semicolon."""
     text = ""
     for line in _lines():
         *parts, rest = line.split(";")
         for part in parts:
             text += f"{part};"
-            if sqlite3.complete_statement(text):  # the `;` is in no string or comment
+            if sqlite3.complete_statement(text):  # the `;` is not in a string or comment
                 if not NOTHING.fullmatch(text):
                     yield text
                 text = ""
@@ -101,9 +101,9 @@ def _lines() -> Iterator[str]:
     if not sys.stdin.isatty():
         yield from sys.stdin
         return
-    output.note("a query ends with a semicolon; SHOW TABLES; lists the topics; Ctrl-D or exit ends")
+    output.note("a query ends with a semicolon; SHOW TABLES; lists the topics; Ctrl-D or exit quits")
     with contextlib.suppress(ImportError):
-        import readline  # noqa: F401, PLC0415  (gives `input` keys to edit with, and a history)
+        import readline  # noqa: F401, PLC0415  (adds line editing and history to `input`)
     while True:
         try:
             line = input(PROMPT)
@@ -131,7 +131,7 @@ def _run(store: str, query: str, *, once: bool, as_csv: bool, as_json: bool) -> 
 
 
 def _to_the_end(progress: "QueryResult") -> Iterator[Any]:
-    """The progress of an INSERT, until it has read everything."""
+    """Yield the progress of an INSERT until it has read everything."""
     for row in progress:
         yield row
         if row["lag"] == 0:
@@ -159,12 +159,12 @@ def _print_table(result: "QueryResult") -> None:
 
 
 def _print_rows(rows: Iterator[Any]) -> None:
-    """Print each row as it comes. A column becomes wider when a value needs it."""
+    """Print each row as it arrives. A column becomes wider when a value needs it."""
     widths: list[int] = []
     for row in rows:
         cells = [_text(value) or "-" for value in row]
         if not widths:
-            widths = [max(LEAST_WIDTH, len(name)) for name in row.columns]
+            widths = [max(MIN_WIDTH, len(name)) for name in row.columns]
             _print_cells(row.columns, widths)
         widths = [max(width, len(cell)) for width, cell in zip(widths, cells, strict=True)]
         _print_cells(cells, widths)
@@ -179,7 +179,7 @@ def _are_numbers(column: Sequence[Any]) -> bool:
 
 
 def _text(value: Any) -> str | None:
-    """A value as text; None for a null. Nested values are JSON."""
+    """Format a value as text, or return None for a null. Nested values are JSON."""
     if isinstance(value, datetime):
         return value.isoformat(sep=" ")
     if isinstance(value, dict | list):

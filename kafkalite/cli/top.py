@@ -1,6 +1,6 @@
 """`kafkalite top`: the activity of a store, as `top` shows it for a machine.
 
-It looks at the store at intervals and compares each look with the one before. So it shows the rates of all processes,
+It samples the store periodically and compares each sample with the previous one. This shows the rates of all processes,
 at no cost to them.
 """
 
@@ -17,8 +17,8 @@ from rich.text import Text
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
-from kafkalite.cli.options import json_option, open_store, store_or_cluster_argument
-from kafkalite.cli.verb import Verb
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.console.activity import Sampler, compare
 
 OTHER_LINES: Final = 10
@@ -30,22 +30,22 @@ GROUPS: Final = ("GROUP", "STATE", "MEMBERS", "LAG", "RECORDS/S")
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "kafkalite top shop.klite", "kafkalite top shop.klite --once", "kafkalite top shop.klite --json --interval 10"
     ),
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.option(
     "-i", "--interval", type=click.FloatRange(min=0.1), default=1.0, show_default=True, metavar="SECONDS",
-    help="The time between two views.",
+    help="The refresh interval.",
 )  # fmt: skip
-@click.option("--once", is_flag=True, help="Show one view, then end.")
+@click.option("--once", is_flag=True, help="Print one view and exit.")
 @json_option
 def top(store: str, *, interval: float, once: bool, as_json: bool) -> None:
-    """Watch a store: appends, flushes, the cleaner, topics, groups and their lag. Ctrl-C ends it.
+    """Monitor a store until Ctrl-C: appends, flushes, the cleaner, topics, groups and their lag.
 
-    The busiest topics and the groups with the greatest lag come first. In a pipe, the views follow one another.
+    The busiest topics and the groups with the highest lag come first. In a pipe, each view is appended to the output.
     """
     with open_store(store) as opened:
         views = _views(opened, interval)
@@ -60,7 +60,7 @@ def top(store: str, *, interval: float, once: bool, as_json: bool) -> None:
 
 
 def _views(opened: kafkalite.Store, interval: float) -> Iterator[dict[str, Any]]:
-    """A view of each interval, without end."""
+    """Yield a view for each interval, forever."""
     sampler = Sampler(opened)
     before = sampler.sample(monotonic())
     while True:
@@ -70,7 +70,7 @@ def _views(opened: kafkalite.Store, interval: float) -> Iterator[dict[str, Any]]
         before = now
 
 
-# Showing
+# Rendering
 
 
 def _facts(view: Mapping[str, Any]) -> dict[str, str]:
@@ -82,7 +82,7 @@ def _facts(view: Mapping[str, Any]) -> dict[str, str]:
         return {"store": store, "appends": appends}
     flushes = f"{view['flushes_per_s']:,.0f} flushes/s"
     flushes += f" of {view['flush_ms']:.1f} ms" if view["flush_ms"] is not None else ""
-    cleaner = "at work (or a check, or a backup)" if view["cleaning"] else "idle"
+    cleaner = "running (or a check or backup is)" if view["cleaning"] else "idle"
     size = output.size
     return {
         "store": store,

@@ -18,9 +18,9 @@ from kafkalite.cli.options import (
     json_option,
     open_store,
     settings_option,
-    store_or_cluster_argument,
+    store_or_url_argument,
 )
-from kafkalite.cli.position import Place, PlaceType, offsets_at
+from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
 
 topics_argument = click.argument(
     "names", nargs=-1, required=True, metavar="TOPIC...", shell_complete=complete_topic
@@ -39,14 +39,14 @@ def topic() -> None:
         "kafkalite topic create shop.klite prices -c max.message.bytes=65536 -c compression.type=zstd",
     )
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @topics_argument
 @click.option(
     "-p", "--partitions", type=click.IntRange(1), metavar="N",
-    help="Partitions of each topic. Without it one, until a program asks for more while the topic is empty.",
+    help="Partitions per topic. The default is one, until an application requests more while the topic is empty.",
 )  # fmt: skip
 @settings_option
-@click.option("--if-not-exists", is_flag=True, help="Keep existing topics as they are; otherwise they are an error.")
+@click.option("--if-not-exists", is_flag=True, help="Skip existing topics instead of failing.")
 @click.option(
     "--durability", type=click.Choice(["commit", "interval", "none"]),
     help="The store's durability, if this command creates it. The default is commit.",
@@ -64,15 +64,15 @@ def create(
 ) -> None:
     """Create topics, and the store if it is missing.
 
-    Records are kept without limit unless retention.ms or retention.bytes are set.
+    Records are retained forever unless retention.ms or retention.bytes is set.
     """
     with connect(store, durability=durability) as opened:
-        there = set(opened.topics())
+        existing = set(opened.topics())
 
         def one(name: str) -> str:
-            if name in there and not if_not_exists:
+            if name in existing and not if_not_exists:
                 raise CommandFailedError(f"topic {name!r} exists: choose another name, or add --if-not-exists")
-            if name in there:
+            if name in existing:
                 return "exists"
             opened.topic(name, partitions=partitions, config=settings)
             return "created"
@@ -81,7 +81,7 @@ def create(
 
 
 @topic.command("list", epilog=examples("kafkalite topic list shop.klite", "kafkalite topic list shop.klite --json"))
-@store_or_cluster_argument
+@store_or_url_argument
 @click.option("--match", metavar="PATTERN", default="*", help="Only names that match, such as 'order*'.")
 @json_option
 def list_(store: str, *, match: str, as_json: bool) -> None:
@@ -104,11 +104,11 @@ def list_(store: str, *, match: str, as_json: bool) -> None:
 @topic.command(
     epilog=examples("kafkalite topic describe shop.klite orders", "kafkalite topic describe shop.klite orders --json")
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("names", nargs=-1, metavar="[TOPIC]...", shell_complete=complete_topic)
 @json_option
 def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
-    """Show topics, or all, with their settings, and each partition's offsets."""
+    """Show the settings and partition offsets of the specified topics, or of all topics."""
     failed = 0
     with open_store(store) as opened:
         for name in dict.fromkeys(names or opened.topics()):
@@ -139,7 +139,7 @@ def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalite.
     }
 
 
-def _in_kafkas_words(value: object) -> str:
+def _setting_text(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
@@ -149,7 +149,7 @@ def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalit
     output.print_facts({"topic": found.name, "partitions": total.partitions, unit: getattr(total, unit)})
     output.print_heading("settings")
     settings = sorted(found.settings.items())
-    output.print_facts({name.replace("_", "."): _in_kafkas_words(value) for name, value in settings})
+    output.print_facts({name.replace("_", "."): _setting_text(value) for name, value in settings})
     output.print_heading("partitions")
     columns = ["PARTITION", "BEGINNING OFFSET", "END OFFSET", unit.upper()]
     rows = [
@@ -165,18 +165,18 @@ def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalit
         "kafkalite topic alter shop.klite orders --partitions 6",
     )
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @topics_argument
 @click.option(
-    "-p", "--partitions", type=click.IntRange(1), metavar="N", help="The new number of partitions, more than there are."
+    "-p", "--partitions", type=click.IntRange(1), metavar="N", help="The new, larger number of partitions."
 )  # fmt: skip
 @settings_option
 @json_option
 def alter(store: str, names: Sequence[str], *, partitions: int | None, settings: dict[str, str], as_json: bool) -> None:
-    """Change settings of topics, or add partitions, for everybody who has the store open.
+    """Change topic settings or add partitions. The change applies to all clients.
 
-    Partitions are only ever added. Keys are then spread over all of them: later records of a key may go to another
-    partition than its earlier ones. `kafkalite topic repartition` keeps them together.
+    Partitions can only be added. Keys are then spread over all of them, so new records of a key may go to a different
+    partition than its old ones. `kafkalite topic repartition` keeps them together.
     """
     if not settings and partitions is None:
         raise click.UsageError(
@@ -192,25 +192,26 @@ def alter(store: str, names: Sequence[str], *, partitions: int | None, settings:
 
 
 @topic.command(epilog=examples("kafkalite topic repartition shop.klite orders --partitions 12"))
-@store_or_cluster_argument
+@store_or_url_argument
 @topics_argument
 @click.option(
     "-p", "--partitions", type=click.IntRange(1), metavar="N", required=True,
-    help="Have so many in all: more than there are.",
+    help="The new, larger number of partitions.",
 )  # fmt: skip
 @json_option
 def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: bool) -> None:
-    """Give topics more partitions, and keep the order of each key, unlike `alter --partitions`.
+    """Add partitions to topics and preserve the order of each key, unlike `alter --partitions`.
 
-    Copies the records while programs go on writing and reading, and changes over at the end. Offsets are others then.
-    Consumer groups go on where they were. The copy takes as much disk space as the topic. Interrupted, it has changed
-    nothing, and the same command goes on. Stop the Kafka clients of a served store before.
+    Copies the records while applications keep reading and writing, and switches to the copy at the end. Records get new
+    offsets, and consumer groups resume where they were. The copy needs as much disk space as the topic. If it is
+    interrupted, nothing has changed, and the same command resumes it. Stop any other Kafka clients of a served store
+    first.
     """
     with open_store(store, write=True) as opened:
 
         def one(name: str) -> str:
-            with advancing(f"repartitioning {name}", "items") as tell:
-                get_topic(opened, name).repartition(partitions, progress=tell)
+            with advancing(f"repartitioning {name}", "items") as on_progress:
+                get_topic(opened, name).repartition(partitions, progress=on_progress)
             return output.plural(partitions, "partition")
 
         _each(names, one, as_json=as_json)
@@ -222,33 +223,33 @@ def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: b
         "kafkalite topic trim shop.klite orders --before 1000 -p 0 --yes",
     )
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @topics_argument
 @click.option(
-    "--before", "place", type=PlaceType(), required=True, metavar="WHERE",
+    "--before", "position", type=PositionType(), required=True, metavar="WHERE",
     help="The first record to keep: earliest, latest, an offset, -N (the last N), a time such as @-7d.",
 )  # fmt: skip
 @click.option(
     "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, metavar="N",
     help="Only this partition. May be repeated.",
 )  # fmt: skip
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 def trim(
-    store: str, names: Sequence[str], *, place: Place, partitions: Sequence[int], yes: bool, as_json: bool
+    store: str, names: Sequence[str], *, position: PositionSpec, partitions: Sequence[int], yes: bool, as_json: bool
 ) -> None:
-    """Delete the oldest records of topics, and free their disk space. On a terminal, ask first."""
+    """Delete the oldest records of topics, and free their disk space. On a terminal, this asks for confirmation."""
     with open_store(store, write=True) as opened:
 
         def one(name: str) -> str:
             found = get_topic(opened, name)
-            before = offsets_at(found, place, partitions)
+            before = offsets_at(found, position, partitions)
             trimmed = [each for each in counts.partitions_of(opened, [name]) if each.partition in before]
             offsets = sum(max(0, before[each.partition] - each.start_offset) for each in trimmed)
             total = counts.total(trimmed)
             amount = output.plural(offsets, "record" if total.records == total.offsets else "offset")
             question = f"Delete the oldest {amount} of topic {name!r}?"
-            if not yes and is_asked() and not click.confirm(question, err=True):
+            if not yes and is_interactive() and not click.confirm(question, err=True):
                 return "kept"
             found.delete_records(before)
             return f"{amount} deleted"
@@ -259,17 +260,17 @@ def trim(
 @topic.command(
     epilog=examples("kafkalite topic delete shop.klite refunds", "kafkalite topic delete shop.klite old-1 --yes")
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @topics_argument
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> None:
-    """Delete topics and all their records. On a terminal, ask first."""
+    """Delete topics and all their records. On a terminal, this asks for confirmation."""
     with open_store(store, write=True) as opened:
 
         def one(name: str) -> str:
             get_topic(opened, name)
-            if not yes and is_asked():
+            if not yes and is_interactive():
                 total = counts.total(counts.partitions_of(opened, [name]))
                 if not click.confirm(f"Delete topic {name!r} and its {total}?", err=True):
                     return "kept"
@@ -279,8 +280,8 @@ def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> Non
         _each(names, one, as_json=as_json)
 
 
-def is_asked() -> bool:
-    """Whether a person can answer a question."""
+def is_interactive() -> bool:
+    """Return whether a user can answer a prompt."""
     return sys.stdin.isatty()
 
 

@@ -1,4 +1,4 @@
-"""`kafkalite user`: who may log in at a server of the store."""
+"""`kafkalite user`: manage the users who may log in to the store's server."""
 
 import os
 import sys
@@ -8,17 +8,16 @@ import rich_click as click
 
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
-from kafkalite.cli.options import connect, is_cluster, json_option, open_store, store_or_cluster_argument
+from kafkalite.cli.options import connect, is_url, json_option, open_store, store_or_url_argument
 
 PASSWORD: Final = "KAFKALITE_PASSWORD"  # noqa: S105  (the variable's name)
 
 
 @click.group(cls=LazyGroup, epilog=examples("kafkalite user add shop.klite alice"))
 def user() -> None:
-    """Add, list and delete users, who log in at a server of the store (`kafkalite serve`).
+    """Add, list and delete the users who may log in to the store's server (`kafkalite serve`).
 
-    A store without users is open to everybody who reaches its server. What each user may do: see
-    `kafkalite acl`.
+    A store without users is open to anyone who can reach its server. `kafkalite acl` controls what each user may do.
     """
 
 
@@ -27,13 +26,13 @@ def user() -> None:
         "kafkalite user add shop.klite alice", "kafkalite user add shop.klite alice < /run/secrets/alice-password"
     )
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("name")
 def add(store: str, name: str) -> None:
     """Add a user, or change a user's password. Creates the store if it is missing.
 
-    The password is asked for. Without a terminal it is the first line of standard input. KAFKALITE_PASSWORD is used
-    instead if it is set.
+    Uses KAFKALITE_PASSWORD if it is set. Otherwise it prompts for the password or, without a terminal, reads the first
+    line of standard input.
     """
     with connect(store) as opened:
         is_new = name not in opened.users()
@@ -42,7 +41,7 @@ def add(store: str, name: str) -> None:
 
 
 def _password(name: str) -> str:
-    """The password that is given. It is no argument, which other users of the machine could see."""
+    """Read the password. It is not an argument, because other users of the machine could see that."""
     given = os.environ.get(PASSWORD)
     if given is not None:
         return given
@@ -55,7 +54,7 @@ def _password(name: str) -> str:
 
 
 @user.command("list", epilog=examples("kafkalite user list shop.klite", "kafkalite user list shop.klite --json"))
-@store_or_cluster_argument
+@store_or_url_argument
 @json_option
 def list_(store: str, *, as_json: bool) -> None:
     """List the names of users."""
@@ -66,15 +65,15 @@ def list_(store: str, *, as_json: bool) -> None:
             output.print_json({"user": name})
         else:
             output.console().print(name, markup=False)
-    if not names and output.is_terminal() and not is_cluster(store):
-        output.note("there are no users: everybody who reaches the store's server may use it")
+    if not names and output.is_terminal() and not is_url(store):
+        output.note("there are no users: anyone who can reach the store's server may use it")
 
 
 @user.command(epilog=examples("kafkalite user delete shop.klite alice"))
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("name")
 def delete(store: str, name: str) -> None:
-    """Delete a user. Clients that have logged in with this name stay until they disconnect."""
+    """Delete a user. Clients that are already logged in stay connected."""
     with open_store(store, write=True) as opened:
         opened.delete_user(name)
     output.note(f"user {name} deleted")

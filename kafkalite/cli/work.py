@@ -2,8 +2,8 @@
 function.
 
 The command line follows those of dramatiq and celery: MODULE:FUNCTION, found from the working directory; `--processes`;
-log lines on standard error. The first SIGTERM or Ctrl-C lets workers finish the records in hand, the second ends them
-at once. On a terminal, a table shows the workers and the lag.
+log lines on standard error. The first SIGTERM or Ctrl-C lets workers finish their in-flight records; the second kills
+them. On a terminal, a table shows the workers and the lag.
 """
 
 import importlib
@@ -29,16 +29,16 @@ import kafkalite
 from kafkalite.api.workers import pool
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
+from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.group import complete_group
-from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_or_cluster_argument
-from kafkalite.cli.verb import Verb
+from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_or_url_argument
 
 FORMAT: Final = "[%(asctime)s] [PID %(process)d] [%(name)s] [%(levelname)s] %(message)s"
 TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSON, "msgpack": kafkalite.MSGPACK}
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "kafkalite work shop.klite billing:bill --group billing --topic orders --workers 4",
         "kafkalite work shop.klite billing:bill -g billing -t orders --retries 5 --dead-letter orders.failed",
@@ -46,7 +46,7 @@ TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSO
         "kafkalite work shop.klite mails:send --share -g senders -t mails --workers 8",
     ),
 )
-@store_or_cluster_argument
+@store_or_url_argument
 @click.argument("handler", metavar="MODULE:FUNCTION")
 @click.option(
     "-g", "--group", required=True, metavar="GROUP", shell_complete=complete_group, help="The group of the workers."
@@ -57,7 +57,7 @@ TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSO
 )  # fmt: skip
 @click.option(
     "--share", "is_share_group", is_flag=True,
-    help="The group is a share group, a job queue: workers take records from the same partitions, in no order.",
+    help="The group is a share group, a job queue: workers share partitions, without ordering.",
 )  # fmt: skip
 @click.option(
     "-w", "--workers", "--processes", "-p", "workers", type=click.IntRange(1, pool.MOST_WORKERS), default=1,
@@ -65,31 +65,31 @@ TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSO
 )  # fmt: skip
 @click.option(
     "--retries", type=click.IntRange(min=0), default=3, show_default=True, metavar="N",
-    help="How often a failed record is retried, with back-off.",
+    help="How many times to retry a failed record, with backoff.",
 )  # fmt: skip
 @click.option(
     "--job-timeout", type=click.FloatRange(min=0, min_open=True), metavar="SECONDS",
-    help="Kill a worker whose function takes longer for one record; that counts as a failed try. [default: no limit]",
+    help="Kill a worker whose function takes longer for one record; that counts as a failed attempt. [default: no limit]",
 )  # fmt: skip
 @click.option(
     "--on-error", type=click.Choice(["raise", "skip", "dead_letter"]),
-    help="What happens to records that failed every time, killed three workers, or cannot be decoded: the first ends "
-    "the command (raise, the default), they are only logged, or they go to --dead-letter.",
+    help="What happens to records that failed every time, killed three workers, or cannot be decoded: exit "
+    "with the error (raise, the default), log and skip them, or send them to --dead-letter.",
 )  # fmt: skip
 @click.option(
     "--dead-letter", metavar="TOPIC", shell_complete=complete_topic,
     help="The topic for such records; sets --on-error to dead_letter.",
 )  # fmt: skip
-@click.option("--burst", is_flag=True, help="End when all records that existed at the start are handled.")
+@click.option("--burst", is_flag=True, help="Exit once all records that existed at startup are processed.")
 @click.option(
     "--value", default="bytes", show_default=True, metavar="TYPE",
     help=f"The type of a record's value for the function: {', '.join(TYPES)}, or a class or serde of a module, such as "
     "shop:Order.",
 )  # fmt: skip
-@click.option("--key", default="bytes", show_default=True, metavar="TYPE", help="The type of its key, likewise.")
+@click.option("--key", default="bytes", show_default=True, metavar="TYPE", help="The type of its key, as for --value.")
 @click.option(
     "--path", "path", type=click.Path(exists=True, file_okay=False), default=".", show_default=True,
-    help="The first folder in which to look for the module.",
+    help="The first directory to search for the module.",
 )  # fmt: skip
 @click.option("-v", "--verbose", is_flag=True, help="Also print log lines of level DEBUG.")
 @settings_option
@@ -114,13 +114,13 @@ def work(
 ) -> None:
     """Pass the records of topics to a Python function, in worker processes that share the partitions.
 
-    The function takes a record; when it returns, the record is finished. After SIGTERM or Ctrl-C, workers finish the
-    records in hand. -c takes settings of the group's members, such as -c auto.offset.reset=latest; with --share only -c
-    acquire.timeout.ms=30000, after which the records of a stopped pool are delivered again.
+    The function takes a record; when it returns, the record is finished. After SIGTERM or Ctrl-C, workers finish their
+    in-flight records. -c sets consumer settings, such as -c auto.offset.reset=latest. With --share, the only setting is
+    -c acquire.timeout.ms=30000, after which the records of a stopped pool are redelivered.
     """
     found = load_handler(handler, path)
     level = logging.DEBUG if verbose else logging.INFO
-    begun = monotonic()
+    started = monotonic()
     with open_store(store, write=True) as opened:
         types = {"key": _load_type(key, path), "value": _load_type(value, path)}
         handles = [opened.topic(get_topic(opened, name).name, create=False, **types) for name in topics]
@@ -130,7 +130,7 @@ def work(
         if is_share_group:
             if on_error is not None:
                 raise click.UsageError(
-                    "--on-error cannot be used with --share: give --dead-letter, or failed records are skipped"
+                    "--on-error cannot be used with --share: pass --dead-letter, or failed records are skipped"
                 )
             queue = opened.share_group(
                 group, handles, max_delivery_count=retries + 1, dead_letter=dead_letter, **_share_settings(settings)
@@ -149,16 +149,16 @@ def work(
                 begin=begin,
                 watch=watch,
             )
-    output.note(_summary(status, monotonic() - begun))
+    output.note(_summary(status, monotonic() - started))
 
 
 def _share_settings(given: dict[str, str]) -> dict[str, int]:
-    """The settings of a share group's members, from -c."""
+    """Return the settings of a share group's members, from -c."""
     known = {name.replace(".", "_"): text for name, text in given.items()}
     for name, text in known.items():
         if name != "acquire_timeout_ms" or not text.isdecimal():
             raise click.UsageError(
-                f"-c {name}={text} cannot be used with --share: give -c acquire.timeout.ms=MILLISECONDS"
+                f"-c {name}={text} cannot be used with --share: use -c acquire.timeout.ms=MILLISECONDS"
             )
     return {name: int(text) for name, text in known.items()}
 
@@ -167,12 +167,12 @@ def _load_type(name: str, path: str) -> Any:
     if name in TYPES:
         return TYPES[name]
     if ":" not in name:
-        raise click.UsageError(f"{name!r} is no type: give {', '.join(TYPES)}, or MODULE:CLASS, such as shop:Order")
+        raise click.UsageError(f"{name!r} is not a type: use {', '.join(TYPES)}, or MODULE:CLASS, such as shop:Order")
     return load_handler(name, path)
 
 
 def load_handler(name: str, path: str) -> Callable[[Any], object]:
-    """The function that MODULE:FUNCTION names; raises `CommandFailedError`."""
+    """Return the function that MODULE:FUNCTION names; raises `CommandFailedError`."""
     module_name, separator, function_name = name.partition(":")
     if not separator or not module_name or not function_name:
         raise click.UsageError(f"{name!r} is not MODULE:FUNCTION, such as billing:bill")
@@ -184,13 +184,13 @@ def load_handler(name: str, path: str) -> Callable[[Any], object]:
             raise
         raise CommandFailedError(
             f"there is no module {module_name!r}: the search covers {Path(path).absolute()} (--path), then the "
-            "folders in sys.path"
+            "directories in sys.path"
         ) from error
     found: Any = module
     for part in function_name.split("."):
         if not hasattr(found, part):
             near = get_close_matches(part, dir(found), n=1)
-            hint = f"did you mean {near[0]!r}?" if near else "name a function at its top"
+            hint = f"did you mean {near[0]!r}?" if near else "specify a top-level function"
             raise CommandFailedError(f"module {module_name!r} has no {part!r}: {hint}")
         found = getattr(found, part)
     return found  # type: ignore[no-any-return]  # `run` checks that it can be called
@@ -243,7 +243,7 @@ class _View:
     def drawn(self, status: pool.Status) -> Group:
         """Draw the current state of the pool."""
         table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
-        for column in ("worker", "process", "state", "handled", "in hand"):
+        for column in ("worker", "process", "state", "handled", "in flight"):
             table.add_column(column, justify="right" if column == "handled" else "left")
         for one in status.workers:
             held = "" if one.in_hand is None else "{}-{} @{}".format(*one.in_hand)

@@ -266,5 +266,5 @@ def topic_id_of(description: Any) -> bytes:
 
 
 def _is_refusal(error: KafkaError) -> bool:
-    """librdkafka also reports a failed login if a broker restarts during the SASL exchange, as it does in a failover."""
+    """Return whether a login was refused. librdkafka uses the same code if a broker restarts during the exchange."""
     return error.code() in _HOPELESS and "Broker transport failure" not in error.str()

@@ -298,7 +298,7 @@ partition that holds nothing takes no row of the index; [sizing](../how-to/sizin
 """
 
 
-# Commands
+# RootCommand
 
 
 def clients_page() -> str:
@@ -345,7 +345,7 @@ def commands_page() -> str:
     """Every command from click's tree."""
     found = list(_commands(cli, ("kafkalite",)))
     parts = [
-        f"""# Commands
+        f"""# RootCommand
 
 {MADE}
 The command line requires the [`cli` extra](../installation.md#extras). `kafkalite` is `python -m kafkalite`. Every

@@ -66,7 +66,7 @@ def test_no_right_comes_from_deleting_one(run: Run, orders: Path) -> None:
     run("acl", "add", orders, "*", "-t", "*")
     run("acl", "add", orders, "bob", "-t", "orders", "-o", "read", "-o", "write")
     run("acl", "add", orders, "bob", "-t", "orders", "-o", "write", "--deny")
-    assert run("acl", "delete", orders, "bob").stderr == "2 ACLs deleted; bans left: 1 (--deny deletes them)\n"
+    assert run("acl", "delete", orders, "bob").stderr == "2 ACLs deleted; DENY rules left: 1 (--deny deletes them)\n"
     assert "--deny deletes them" in run("acl", "delete", orders, "bob").stderr
     assert run("acl", "delete", orders, "bob", "--deny").stderr == "1 ACL deleted\n"
 

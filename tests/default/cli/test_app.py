@@ -10,14 +10,14 @@ from click.testing import CliRunner, Result
 
 import kafkalite
 from kafkalite.cli import cli
-from kafkalite.cli.app import VERBS, CommandFailedError, Commands, examples, fail
+from kafkalite.cli.app import COMMANDS, CommandFailedError, RootCommand, examples, fail
 from tests.kit.table import for_each
 
 
 def run(fail: Callable[[], object], *arguments: str) -> Result:
     """Run a root command with one nested verb that does `fail`."""
 
-    @click.group(cls=Commands)
+    @click.group(cls=RootCommand)
     def root() -> None:
         """Root."""
 
@@ -92,8 +92,8 @@ def test_help_lists_every_verb_with_its_sentence(flag: str) -> None:
     assert result.exit_code == 0
     listed = [line.strip("│ ").split(maxsplit=1) for line in result.output.splitlines()]
     words = {line[0]: line[1] for line in listed if len(line) > 1}
-    assert set(VERBS) <= set(words)
-    assert all(words[verb][0].isupper() for verb in VERBS)
+    assert set(COMMANDS) <= set(words)
+    assert all(words[verb][0].isupper() for verb in COMMANDS)
 
 
 def verbs(group: click.Group, *names: str) -> Iterator[tuple[tuple[str, ...], click.Command]]:
@@ -141,7 +141,7 @@ def test_examples_are_commands_that_exist_with_their_options(names: tuple[str, .
     ("arguments", "hint"),
     [
         (("consme",), "did you mean 'consume'?"),
-        (("shop.klite", "info"), "a verb comes before the store; there are: acl, backup, "),
+        (("shop.klite", "info"), "the command comes before the store; there are: acl, backup, "),
         (("topic", "lst"), "did you mean 'list'?"),
         (("xyzzy",), "there are: acl, backup, "),
         (("consume", "--ofset", "1"), "--offset"),

@@ -19,7 +19,7 @@ def test_the_store_may_come_from_the_option_or_the_environment(run: Run, orders:
     assert run("check", env={"KAFKALITE_STORE": str(orders)}).exit_code == 0
     result = run("check")
     assert result.exit_code == 2
-    assert "no store is named" in result.stderr
+    assert "no store was specified" in result.stderr
 
 
 def test_json_has_all_that_was_looked_at(run: Run, orders: Path) -> None:

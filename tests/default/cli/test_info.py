@@ -27,7 +27,7 @@ def test_info_says_what_there_is_in_either_layout(run: Run, layout_path: Path) -
     assert found["positions"]["tail"] == found["positions"]["durable"]
     assert found["disk_bytes"]["journal"] >= 512 * 1024
     shown = run("info", layout_path).stdout
-    for expected in ("2 topics, 4 partitions, 10 records", "closed cleanly", "1 segment, era 0", "nobody else"):
+    for expected in ("2 topics, 4 partitions, 10 records", "closed cleanly", "1 segment, era 0", "no other process"):
         assert expected in shown
 
 

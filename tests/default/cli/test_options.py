@@ -45,11 +45,11 @@ def test_store_before_topics_is_told_from_them(run: Run, orders: Path, monkeypat
 @pytest.mark.parametrize(
     ("arguments", "environment", "complaint"),
     [
-        (("consume", "orders"), {}, "no store is named"),
+        (("consume", "orders"), {}, "no store was specified"),
         (("consume", "shop.klite"), {}, "Missing argument 'TOPIC...'"),
-        (("topic", "create", "orders", "refunds"), {}, "no store is named"),
+        (("topic", "create", "orders", "refunds"), {}, "no store was specified"),
         (("backup", "shop.klite"), {}, "Missing argument 'TARGET'"),
-        (("group", "seek", "billing", "-o", "0"), {}, "no store is named"),
+        (("group", "seek", "billing", "-o", "0"), {}, "no store was specified"),
         (("consume", "shop", "orders"), {"KAFKALITE_STORE": "shop.klite"}, "there is no topic 'shop'"),
     ],
 )
@@ -70,16 +70,16 @@ def test_verb_with_one_argument_counts_what_it_is_given(run: Run, orders: Path, 
     assert run("backup", tmp_path / "b.klite", env={"KAFKALITE_STORE": str(orders)}).exit_code == 0
     assert run("backup", "-s", orders, tmp_path / "c.klite").exit_code == 0
     result = run("backup", "-s", orders, tmp_path / "a.klite", tmp_path / "d.klite")
-    assert (result.exit_code, "two stores are given" in result.stderr) == (2, True)
+    assert (result.exit_code, "two stores were specified" in result.stderr) == (2, True)
 
 
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        ((), "no store is named"),
-        (("a.klite", "--store", "b.klite"), "two stores are given"),
+        ((), "no store was specified"),
+        (("a.klite", "--store", "b.klite"), "two stores were specified"),
         ((":memory:",), "inside one process"),
-        (("--store", ""), "no store is named"),
+        (("--store", ""), "no store was specified"),
     ],
 )
 def test_store_that_cannot_be_meant_is_wrong_usage(run: Run, arguments: tuple[str, ...], complaint: str) -> None:
@@ -88,14 +88,14 @@ def test_store_that_cannot_be_meant_is_wrong_usage(run: Run, arguments: tuple[st
     assert complaint in " ".join(result.stderr.split())
 
 
-VERBS = [
+COMMANDS = [
     ("info",), ("topic", "list"), ("log", "dump"), ("log", "verify"), ("consume", "orders"), ("produce", "orders"),
     ("topic", "describe", "orders"), ("topic", "delete", "orders"),
     ("topic", "alter", "orders", "-c", "retention.ms=1"),
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("verb", VERBS, ids=" ".join)
+@pytest.mark.parametrize("verb", COMMANDS, ids=" ".join)
 def test_no_verb_creates_a_store_that_is_not_there(run: Run, tmp_path: Path, verb: tuple[str, ...]) -> None:
     result = run(*verb, "--store", tmp_path / "absent.klite")
     assert result.exit_code == 1
@@ -104,7 +104,7 @@ def test_no_verb_creates_a_store_that_is_not_there(run: Run, tmp_path: Path, ver
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("verb", VERBS, ids=" ".join)
+@pytest.mark.parametrize("verb", COMMANDS, ids=" ".join)
 def test_what_is_no_store_is_refused_and_untouched(run: Run, tmp_path: Path, verb: tuple[str, ...]) -> None:
     path = tmp_path / "mine.txt"
     path.write_bytes(b"precious" * 2000)

@@ -39,11 +39,11 @@ def topic(open_store: Callable[..., kafkalite.Store]) -> Topic:
     ],
 )
 def test_numbers_count_within_each_partition(topic: Topic, text: str, offsets: dict[int, int]) -> None:
-    assert parse(text).position(topic, BOUNDS) == offsets
+    assert parse(text).resolve(topic, BOUNDS) == offsets
 
 
 def test_offset_of_a_single_partition_is_not_clamped(topic: Topic) -> None:
-    assert parse("99").position(topic, {0: (5, 20)}) == {0: 99}
+    assert parse("99").resolve(topic, {0: (5, 20)}) == {0: 99}
 
 
 FIVE = datetime(2013, 1, 1, 5, tzinfo=UTC)
@@ -67,7 +67,7 @@ FIVE = datetime(2013, 1, 1, 5, tzinfo=UTC)
     ],
 )
 def test_times_are_utc_and_spans_are_before_now(topic: Topic, text: str, moment: datetime | timedelta) -> None:
-    assert parse(text).position(topic, BOUNDS) == moment
+    assert parse(text).resolve(topic, BOUNDS) == moment
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_times_are_utc_and_spans_are_before_now(topic: Topic, text: str, moment:
              "@99999999999999999999"]
 )  # fmt: skip
 def test_what_is_no_place_is_told_with_examples(text: str) -> None:
-    with pytest.raises(ValueError, match="give "):
+    with pytest.raises(ValueError, match="use "):
         parse(text)
 
 

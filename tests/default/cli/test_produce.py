@@ -105,7 +105,7 @@ def test_header_name_that_is_no_text_is_a_failed_line(run: Run, orders: Path) ->
 def test_topic_that_is_not_there_fails_unless_it_may_be_created(run: Run, orders: Path) -> None:
     result = run("produce", "-s", orders, "order", input="x\n")
     assert result.exit_code == 1
-    assert "did you mean 'orders'?; --create makes it" in result.stderr
+    assert "did you mean 'orders'?; pass --create to create it" in result.stderr
 
 
 @pytest.mark.parametrize(

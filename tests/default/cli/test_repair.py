@@ -48,7 +48,7 @@ def test_a_repair_keeps_the_original_and_lists_what_is_lost(run: Run, orders: Pa
         assert values(store, "orders") == [b"d", b"e"]
     checked = run("check", orders)
     assert checked.exit_code == 0
-    assert "Lost, and given up by an earlier repair" in checked.stdout
+    assert "Lost in an earlier repair" in checked.stdout
 
 
 def test_names_of_logs_without_a_topic_are_told(run: Run, orders: Path) -> None:

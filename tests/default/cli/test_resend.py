@@ -39,7 +39,7 @@ def test_each_dead_letter_is_sent_again_once(run: Run, failed: Path) -> None:
     assert after.count((None, b"e", ())) == 2
     again = run("resend", failed, "failed")
     assert (again.exit_code, again.stdout) == (0, "")
-    assert "no dead letter" in again.stderr
+    assert "no new dead letters" in again.stderr
     assert last(failed) == after
 
 
@@ -60,14 +60,14 @@ def test_a_record_without_a_source_needs_a_target(run: Run, path: Path) -> None:
         store.topic("failed").append(b"y")
     result = run("resend", path, "failed")
     assert result.exit_code == 1
-    assert "offset 1 does not say where it came from: give --to" in result.stderr
+    assert "offset 1 has no source topic: pass --to" in result.stderr
     assert last(path) == []
     assert run("resend", path, "failed", "--to", "orders").exit_code == 0
     assert [value for _, value, _ in last(path)] == [b"x", b"y"]
 
 
 def test_more_letters_than_a_transaction_takes(run: Run, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kafkalite.cli.resend.MOST_BYTES", 10)
+    monkeypatch.setattr("kafkalite.cli.resend.MAX_BYTES", 10)
     values = [b"%02d" % number for number in range(30)]
     with kafkalite.connect(path) as store:
         store.topic("orders")

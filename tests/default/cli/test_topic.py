@@ -120,7 +120,7 @@ def test_delete_does_not_ask_where_nobody_is(run: Run, orders: Path) -> None:
 def test_delete_asks_and_keeps_unless_told_yes(
     run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch, answer: str, left: list[str]
 ) -> None:
-    monkeypatch.setattr(module, "is_asked", lambda: True)
+    monkeypatch.setattr(module, "is_interactive", lambda: True)
     result = run("topic", "delete", "-s", orders, "orders", input=answer)
     assert result.exit_code == 0
     assert "Delete topic 'orders' and its 5 records?" in result.stderr
@@ -129,7 +129,7 @@ def test_delete_asks_and_keeps_unless_told_yes(
 
 
 def test_delete_with_yes_asks_nobody(run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "is_asked", lambda: True)
+    monkeypatch.setattr(module, "is_interactive", lambda: True)
     assert run("topic", "delete", "-s", orders, "orders", "--yes").stderr == ""
 
 

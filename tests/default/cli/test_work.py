@@ -50,7 +50,7 @@ def test_setting_that_no_share_group_has_is_told(run: Run, directory: Path, orde
         ("handlers", 2, "is not MODULE:FUNCTION"),
         ("nowhere:handle", 1, "there is no module 'nowhere'"),
         ("handlers:handel", 1, "did you mean 'handle'?"),
-        ("handlers:HANDLE", 1, "name a function at its top"),
+        ("handlers:HANDLE", 1, "specify a top-level function"),
         ("handlers:os", 1, "give a function that takes a record"),
     ],
 )

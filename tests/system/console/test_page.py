@@ -112,7 +112,7 @@ def console(target: Path | str, *options: str) -> Iterator[str]:
         finally:
             child.terminate()
             said = child.stderr.read()
-    assert (child.returncode, said.splitlines()[-1]) == (0, "ended"), said
+    assert (child.returncode, said.splitlines()[-1]) == (0, "stopped"), said
     assert "Traceback" not in said
 
 

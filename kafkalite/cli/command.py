@@ -1,6 +1,6 @@
-"""Verbs whose first argument may be the store.
+"""Commands whose first argument may be the store.
 
-The store is the first argument, `--store PATH`, or the value of KAFKALITE_STORE. Some verbs take any number of
+The store is the first argument, `--store PATH`, or the value of KAFKALITE_STORE. Some commands take any number of
 arguments, such as topics. Their first argument is the store only if it looks like a path: it has a `/`, or ends in
 `.klite`. Without KAFKALITE_STORE, any existing path is the store.
 """
@@ -17,8 +17,8 @@ SUFFIX: Final = ".klite"
 _IS_GIVEN: Final = f"{__name__}.is_given"
 
 
-class Verb(click.RichCommand):
-    """A command that has the argument `store` only if the command line names the store there."""
+class StoreCommand(click.RichCommand):
+    """A command that has the `store` argument only if the command line passes the store there."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Determine whether the first argument is the store, and parse accordingly."""
@@ -26,7 +26,7 @@ class Verb(click.RichCommand):
         return super().parse_args(ctx, args)
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
-        """The parameters, without the argument `store` if the first argument is something else."""
+        """Return the parameters, without the argument `store` if the first argument is something else."""
         found = super().get_params(ctx)
         return found if ctx.meta.get(_IS_GIVEN, True) else [each for each in found if each.name != ARGUMENT]
 
@@ -44,10 +44,10 @@ class Verb(click.RichCommand):
 
 
 def looks_like_store(word: str) -> bool:
-    """Whether a word can only be a path, not a topic or a group."""
+    """Return whether a word can only be a path, not a topic or a group."""
     return "/" in word or word.endswith(SUFFIX)
 
 
 def store_of(ctx: click.Context) -> str | None:
-    """The store that the command line names so far, for completion."""
+    """Return the store on the command line so far, for shell completion."""
     return ctx.params.get(ARGUMENT) or ctx.params.get(OPTION)
