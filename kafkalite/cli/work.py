@@ -69,7 +69,7 @@ TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSO
 )  # fmt: skip
 @click.option(
     "--job-timeout", type=click.FloatRange(min=0, min_open=True), metavar="SECONDS",
-    help="Kill a worker whose function takes longer for one record; that counts as a failed attempt. [default: no limit]",
+    help="Kill a worker whose function takes longer for one record; the attempt then fails. [default: no limit]",
 )  # fmt: skip
 @click.option(
     "--on-error", type=click.Choice(["raise", "skip", "dead_letter"]),

@@ -152,7 +152,7 @@ def test_terminal_shows_the_workers_and_the_lag(directory: Path, orders: Path) -
         while chunk := read_terminal(leader):
             shown += chunk
     os.close(leader)
-    assert b"in hand" in shown
+    assert b"in flight" in shown
     assert re.search(rb"5 handled, [\d,]+/s, lag 0", shown)
 
 
