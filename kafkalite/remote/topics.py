@@ -21,7 +21,13 @@ from confluent_kafka.admin import (
 from kafkalite import config
 from kafkalite.backend import Progress
 from kafkalite.config import SETTINGS
-from kafkalite.errors import ConfigError, KafkaTimeoutError, StorePermissionError, UnknownTopicError
+from kafkalite.errors import (
+    ConfigError,
+    KafkaTimeoutError,
+    StorePermissionError,
+    UnknownPartitionError,
+    UnknownTopicError,
+)
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.remote.cluster import CALL_SECONDS, Cluster, topic_id_of
 from kafkalite.remote.failure import failure, unsupported
@@ -179,7 +185,11 @@ class KafkaTopics:
         if not asked:
             return {}
         what = f"offsets of topic {topic.name!r}"
-        found = self._cluster.ask(what, "list_offsets", asked, isolation_level=isolation)
+        try:
+            found = self._cluster.ask(what, "list_offsets", asked, isolation_level=isolation)
+        except UnknownPartitionError:  # librdkafka's cached metadata may predate partitions that were added
+            self._cluster.ask(what, "describe_topics", TopicCollection([topic.name]))
+            found = self._cluster.ask(what, "list_offsets", asked, isolation_level=isolation)
         return {place.partition: one.offset for place, one in found.items()}
 
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:

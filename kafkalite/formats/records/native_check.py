@@ -10,7 +10,7 @@ import msgpack
 from kafkalite.errors import InvalidRecordError, RecordTooLargeError
 from kafkalite.formats.records import compression, envelope
 from kafkalite.formats.records.envelope import HEADER_SIZE, LOG_APPEND_TIME, MAGIC_NATIVE, MAX_BATCH_RECORDS, Envelope
-from kafkalite.formats.records.kafka_v2 import Budget
+from kafkalite.formats.records.kafka_v2 import LATEST_TIMESTAMP, Budget
 
 MAX_TIMESTAMP: Final = 2**63 - 1
 ITEMS_PER_ENTRY: Final = 4
@@ -50,7 +50,8 @@ def check(batch: bytes | memoryview, max_record_bytes: int, budget: Budget) -> C
     if not {*map(type, deltas or ())} <= {int}:
         _refuse("has timestamps that are not integers")
     first, last = (header.base_timestamp + bound(deltas or (0,)) for bound in (min, max))
-    if not 0 <= first <= last <= MAX_TIMESTAMP or header.base_timestamp < 0:
+    lowest = min(first, header.base_timestamp)  # a mirror copies the negative timestamps that Produce accepts
+    if lowest < -LATEST_TIMESTAMP or last > (LATEST_TIMESTAMP if lowest < 0 else MAX_TIMESTAMP):
         _refuse(f"has timestamps from {first} to {last}")
     largest = 0
     if len(data) > max_record_bytes:
