@@ -235,7 +235,7 @@ def payload(*columns: Any, count: int = 1, attributes: int = 0) -> SealedBatch:
         payload(["text"], None, None, None, None),
         payload([b""], [1], None, None, None),
         payload([b""], None, [1.5], None, None),
-        payload([b""], None, [-6], None, None),
+        payload([b""], None, [-(2**61) - 6], None, None),
         payload([b""], None, [2**63], None, None),
         payload([b""], None, None, [[[b"name", b""]]], None),
         payload([b""], None, None, [[["name", {}]]], None),

@@ -22,7 +22,7 @@ def environment() -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": str(Path(kafkalite.__file__).parent.parent)}
 
 
-@pytest.mark.parametrize("stopping", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGINT])
 @pytest.mark.matrix
 def test_it_serves_until_a_signal_comes(path: Path, ending: signal.Signals) -> None:
     command = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", "0", "-c", "num.partitions=2"]

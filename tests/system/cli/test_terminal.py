@@ -225,7 +225,7 @@ def test_store_that_may_only_be_read_is_shown_and_not_written(orders: Path, open
     assert "ermission" in written.stderr or "may not be" in written.stderr
 
 
-@pytest.mark.parametrize("stopping", [b"\x04", b"exit\n"])
+@pytest.mark.parametrize("ending", [b"\x04", b"exit\n"])
 def test_sql_asks_for_queries_and_goes_on_after_a_wrong_one(orders: Path, ending: bytes) -> None:
     pytest.importorskip("duckdb")
     status, shown = in_terminal(
