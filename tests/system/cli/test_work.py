@@ -64,7 +64,7 @@ def test_records_have_the_types_of_a_module(run: Run, directory: Path, path: Pat
         _, log = process.communicate(timeout=PATIENCE_S)
     assert (process.returncode, "bill alice for tea" in log) == (0, True)
     refused = run("work", path, "handlers:bill", "-g", "g", "-t", "orders", "--path", directory, "--value", "order")
-    assert (refused.exit_code, "'order' is no type" in refused.stderr) == (2, True)
+    assert (refused.exit_code, "'order' is not a type" in refused.stderr) == (2, True)
 
 
 def test_share_group_gives_up_failed_records_and_goes_on(directory: Path, orders: Path) -> None:
