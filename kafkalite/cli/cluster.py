@@ -1,16 +1,19 @@
-"""`kafkalite cluster`: a store that three hosts or more keep together."""
+"""`kafkalite cluster`: replicate a store across three or more hosts."""
 
 import contextlib
 import logging
 import signal
 import sys
+import threading
+from collections.abc import Callable
 
 import rich_click as click
 
+import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import FAILED, LazyGroup, examples
-from kafkalite.cli.options import json_option, settings_option, store_argument
-from kafkalite.cli.serve import raise_open_file_limit
+from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
+from kafkalite.cli.serve import Access, raise_open_file_limit, start_registry
 from kafkalite.replication.etcd import existing_etcd
 from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.host import Host
@@ -19,21 +22,22 @@ from kafkalite.replication.recovery import recover as recover_cluster
 from kafkalite.replication.secret import Secret, make_secret
 from kafkalite.replication.status import ask, summarize
 
+RETRY_SECONDS = 0.5
 PEERS = "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
 
 peers_option = click.option(
     "--peers",
     required=True,
     metavar="NAME=ADDRESS,…",
-    help="All hosts of the cluster, the same on each: a name and an address, with a port if it is not 9092.",
+    help="All hosts, listed identically on each: a name and an address, with a port unless it is 9092.",
 )
 etcd_option = click.option(
     "--etcd", multiple=True, metavar="URL",
-    help="An etcd that exists; once for each of its members. Without it, each host runs an etcd of its own.",
+    help="A member of an existing etcd cluster. May be repeated. By default, each host runs its own etcd.",
 )  # fmt: skip
 secret_option = click.option(
     "--secret", type=click.Path(), metavar="FILE", callback=lambda *given: given[2] and Secret(given[2]),
-    help="The cluster's secret, the same file on each host; see `kafkalite cluster secret`.",
+    help="The shared secret, the same file on each host; see `kafkalite cluster secret`.",
 )  # fmt: skip
 
 
@@ -41,9 +45,9 @@ secret_option = click.option(
     cls=LazyGroup, epilog=examples(f"kafkalite cluster run data/ --name a --peers {PEERS} --secret cluster.pem")
 )
 def cluster() -> None:
-    """Keep a store on several hosts, so that it survives the loss of one.
+    """Replicate a store across several hosts, so that it survives the loss of one.
 
-    One host leads: it takes appends, and answers them when another host has them on disk. If it fails, another one
+    The leader accepts appends, and acknowledges them once another host has them on disk. If it fails, another one
     takes over within seconds.
     """
 
@@ -63,6 +67,11 @@ def cluster() -> None:
     "--insecure", is_flag=True,
     help="Run without users, in a trusted network. With `--etcd`, also without a secret.",
 )  # fmt: skip
+@click.option(
+    "--registry-port", type=click.IntRange(0, 65535), metavar="PORT",
+    help="Also serve a schema registry on this port. It is a client of the hosts: --command-config has its login.",
+)  # fmt: skip
+@command_config_option
 @settings_option
 def run(
     store: str,
@@ -72,38 +81,83 @@ def run(
     secret: Secret | None,
     etcd: tuple[str, ...],
     insecure: bool,
+    registry_port: int | None,
     settings: dict[str, str],
 ) -> None:
-    """Run this host's part of the cluster, until SIGTERM or Ctrl-C.
+    """Run this host's replica until SIGTERM or Ctrl-C.
 
-    The first host of `--peers` creates the store, or brings an existing one. The others start with an empty directory,
-    and receive a copy. Kafka's clients connect to any host. Processes on each host may read the store at its path.
+    The first host of `--peers` creates the store, or starts with an existing one. The others start with an empty
+    directory, and receive a copy. Kafka clients connect to any host. Processes on each host may read the store at its
+    path.
 
-    Settings are those of `kafkalite serve`; give all hosts the same.
+    Settings are those of `kafkalite serve`; use the same on all hosts.
 
-    A host uses four ports, from its own on. Hosts that other machines reach need a secret, and the store needs a user
-    before the cluster begins (`kafkalite user add`).
+    A host uses four consecutive ports, starting with its own. Hosts on non-loopback addresses require a secret, and the
+    store needs a user before the first start (`kafkalite user add`).
     """
     logging.basicConfig(format="%(asctime)s %(message)s")
     raise_open_file_limit()
     host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: host.stop())
-    output.note(f"host {name} keeps {store}, and serves Kafka's clients at {host.members[name].bootstrap}")
-    host.run()
+    output.note(f"host {name} replicates {store}, and serves Kafka clients at {host.members[name].bootstrap}")
+    if registry_port is None:
+        host.run()
+        return
+    url = "kafka://" + ",".join(member.bootstrap for member in host.members.values())
+    config, certificate = connection_config(url) or {}, None if secret is None else str(secret.path)
+    if certificate is not None:
+        protocol = "SASL_SSL" if "sasl.username" in config else "SSL"
+        config = {"security.protocol": protocol, "ssl.ca.location": certificate} | config
+    access = Access(tls_cert=certificate, tls_key=None, insecure=insecure)
+
+    def start(stack: contextlib.ExitStack) -> None:
+        opened = stack.enter_context(kafkalite.connect(url, config=config))
+        registry = start_registry(opened, host.members[name].host, registry_port, access, settings)
+        output.note(f"the schema registry is at {stack.enter_context(registry).url}")
+
+    _run_with_registry(host, start)
+
+
+def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]) -> None:
+    """Run a host, and start its registry once there is a leader. If the registry cannot start, stop the host."""
+    is_stopping = threading.Event()
+    errors: list[Exception] = []
+
+    def serve() -> None:
+        while not is_stopping.wait(RETRY_SECONDS):
+            with contextlib.ExitStack() as stack:
+                try:
+                    start(stack)
+                except Exception as error:  # noqa: BLE001  (the main thread raises it)
+                    if isinstance(error, kafkalite.KafkaliteError) and error.retriable:
+                        output.note(f"the schema registry is waiting for the hosts: {error}")
+                        continue
+                    errors.append(error)
+                    host.stop()
+                is_stopping.wait()
+
+    thread = threading.Thread(target=serve, name="kafkalite-registry", daemon=True)
+    thread.start()
+    try:
+        host.run()
+    finally:
+        is_stopping.set()
+        thread.join(RETRY_SECONDS)  # it may be waiting for hosts that never start
+    if errors:
+        raise errors[0]
 
 
 @cluster.command(epilog=examples(f"kafkalite cluster secret cluster.pem --peers {PEERS}"))
 @click.argument("file", type=click.Path())
 @peers_option
 def secret(file: str, *, peers: str) -> None:
-    """Make the secret with which the hosts of a cluster know each other, and encrypt what they send.
+    """Create the secret that hosts use to authenticate each other and to encrypt their traffic.
 
-    Copy FILE to each host, and show it to nobody else. Kafka's clients get its certificate alone, which is written
-    beside it.
+    Copy FILE to each host, and keep it private. Kafka clients need only its certificate, which is written next to it.
     """
     certificate = make_secret(file, [member.host for member in parse_peers(peers).values()])
-    output.note(f"{file} is for the hosts, and {certificate} for Kafka's clients")
+    output.note(f"{file} is for the hosts, and {certificate} for Kafka clients")
 
 
 @cluster.command(epilog=examples("kafkalite cluster status 10.0.0.1 --secret cluster.pem"))
@@ -131,12 +185,12 @@ def status(address: str, *, secret: Secret | None, as_json: bool) -> None:
 @secret_option
 @etcd_option
 @click.option(
-    "--force", is_flag=True, help="Go on without hosts that may have acknowledged records which no other has."
+    "--force", is_flag=True, help="Continue without hosts that may have the only copy of acknowledged records."
 )
 def recover(*, peers: str, secret: Secret | None, etcd: tuple[str, ...], force: bool) -> None:
-    """Let a cluster go on whose etcd has lost its data. Start all hosts first.
+    """Recover a replicated store whose etcd has lost its data. Start all hosts first.
 
-    The host leads that has all acknowledged records. The options are those of `kafkalite cluster run`.
+    The host that has all acknowledged records becomes the leader. The options are those of `kafkalite cluster run`.
     """
     members = parse_peers(peers, secret)
     with contextlib.closing(existing_etcd(etcd) if etcd else own_etcd(list(members.values()))) as client:

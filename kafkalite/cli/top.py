@@ -1,6 +1,6 @@
 """`kafkalite top`: the activity of a store, as `top` shows it for a machine.
 
-It looks at the store at intervals and compares each look with the one before. So it shows the rates of all processes,
+It samples the store periodically and compares each sample with the previous one. This shows the rates of all processes,
 at no cost to them.
 """
 
@@ -17,33 +17,35 @@ from rich.text import Text
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
-from kafkalite.cli.options import json_option, open_store, store_argument
-from kafkalite.cli.verb import Verb
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.console.activity import Sampler, compare
 
 OTHER_LINES: Final = 10
 """Lines of a screen that do not belong to the two tables."""
 TOPICS: Final = ("TOPIC", "PARTITIONS", "RECORDS", "SIZE", "RECORDS/S", "BYTES/S")
+KAFKA_TOPICS: Final = ("TOPIC", "PARTITIONS", "OFFSETS", "OFFSETS/S")
+"""Apache Kafka reports neither sizes nor record counts."""
 GROUPS: Final = ("GROUP", "STATE", "MEMBERS", "LAG", "RECORDS/S")
 
 
 @click.command(
-    cls=Verb,
+    cls=StoreCommand,
     epilog=examples(
         "kafkalite top shop.klite", "kafkalite top shop.klite --once", "kafkalite top shop.klite --json --interval 10"
     ),
 )
-@store_argument
+@store_or_url_argument
 @click.option(
     "-i", "--interval", type=click.FloatRange(min=0.1), default=1.0, show_default=True, metavar="SECONDS",
-    help="The time between two views.",
+    help="The refresh interval.",
 )  # fmt: skip
-@click.option("--once", is_flag=True, help="Show one view, then end.")
+@click.option("--once", is_flag=True, help="Print one view and exit.")
 @json_option
 def top(store: str, *, interval: float, once: bool, as_json: bool) -> None:
-    """Watch a store: appends, flushes, the cleaner, topics, groups and their lag. Ctrl-C ends it.
+    """Monitor a store until Ctrl-C: appends, flushes, the cleaner, topics, groups and their lag.
 
-    The busiest topics and the groups with the greatest lag come first. In a pipe, the views follow one another.
+    The busiest topics and the groups with the highest lag come first. In a pipe, each view is appended to the output.
     """
     with open_store(store) as opened:
         views = _views(opened, interval)
@@ -58,27 +60,33 @@ def top(store: str, *, interval: float, once: bool, as_json: bool) -> None:
 
 
 def _views(opened: kafkalite.Store, interval: float) -> Iterator[dict[str, Any]]:
-    """A view of each interval, without end."""
+    """Yield a view for each interval, forever."""
     sampler = Sampler(opened)
     before = sampler.sample(monotonic())
     while True:
         sleep(interval)
         now = sampler.sample(monotonic())
-        yield {"store": str(opened.path), "time": datetime.now(UTC)} | compare(before, now)
+        yield {"store": opened.location, "time": datetime.now(UTC)} | compare(before, now)
         before = now
 
 
-# Showing
+# Rendering
 
 
 def _facts(view: Mapping[str, Any]) -> dict[str, str]:
+    store = f"{view['store']}, {view['time']:%H:%M:%S} UTC"
+    appends = f"{view['records_per_s']:,.0f} offsets/s"
+    if view["bytes_per_s"] is not None:
+        appends = f"{view['records_per_s']:,.0f} records/s, {output.size(view['bytes_per_s'])}/s"
+    if "journal_bytes" not in view:
+        return {"store": store, "appends": appends}
     flushes = f"{view['flushes_per_s']:,.0f} flushes/s"
     flushes += f" of {view['flush_ms']:.1f} ms" if view["flush_ms"] is not None else ""
-    cleaner = "at work (or a check, or a backup)" if view["cleaning"] else "idle"
+    cleaner = "running (or a check or backup is)" if view["cleaning"] else "idle"
     size = output.size
     return {
-        "store": f"{view['store']}, {view['time']:%H:%M:%S} UTC",
-        "appends": f"{view['records_per_s']:,.0f} records/s, {size(view['bytes_per_s'])}/s",
+        "store": store,
+        "appends": appends,
         "commits": f"{view['commits_per_s']:,.0f} commits/s, {flushes}, {size(view['unpublished_bytes'])} unflushed",
         "disk": f"journal {size(view['journal_bytes'])} in {output.plural(view['segments'], 'segment')}, "
         f"index {size(view['index_bytes'])}",
@@ -86,7 +94,16 @@ def _facts(view: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
+def _topic_columns(view: Mapping[str, Any]) -> tuple[str, ...]:
+    return KAFKA_TOPICS if view["bytes_per_s"] is None else TOPICS
+
+
 def _topic_rows(view: Mapping[str, Any]) -> list[tuple[object, ...]]:
+    if view["bytes_per_s"] is None:
+        return [
+            (one["topic"], one["partitions"], one.get("offsets", 0), f"{one['records_per_s']:,.0f}")
+            for one in view["topics"]
+        ]
     return [
         (
             one["topic"], one["partitions"], one["records"], output.size(one["bytes"]),
@@ -108,7 +125,7 @@ def _print(view: Mapping[str, Any], *, as_json: bool) -> None:
     else:
         output.print_facts(_facts(view))
         output.print_heading("topics")
-        output.print_table(TOPICS, _topic_rows(view), right=TOPICS[1:])
+        output.print_table(_topic_columns(view), _topic_rows(view), right=_topic_columns(view)[1:])
         output.print_heading("groups")
         output.print_table(GROUPS, _group_rows(view), right=GROUPS[2:])
         click.echo()
@@ -120,7 +137,7 @@ def _drawn(view: Mapping[str, Any], rows: int) -> Group:
     return Group(
         *(Text.assemble((name.ljust(9), "bold"), fact) for name, fact in _facts(view).items()),
         "",
-        output.table_of(TOPICS, _topic_rows(view)[:rows], right=TOPICS[1:]),
+        output.table_of(_topic_columns(view), _topic_rows(view)[:rows], right=_topic_columns(view)[1:]),
         "",
         output.table_of(GROUPS, _group_rows(view)[:rows], right=GROUPS[2:]),
     )
