@@ -215,7 +215,7 @@ class Acquisitions:
         """Queue an acknowledgement, merged with the previous one if possible. The caller holds `_lock`."""
         offset, pending = item.record.offset, self._pending.setdefault(item.partition, [])
         if pending and message is None and pending[-1][1:] == (offset - 1, kind, delay_ms, None):
-            pending[-1] = Acknowledgement(pending[-1].first, offset, kind, delay_ms)
+            pending[-1] = _new(Acknowledgement, (pending[-1][0], offset, kind, delay_ms, None))
         else:
             pending.append(Acknowledgement(offset, offset, kind, delay_ms, message))
 
@@ -349,7 +349,9 @@ def _deserialize(partition: TopicPartition, batch: AcquiredBatch) -> list[Item]:
     except DeserializationError:
         raw = _records(partition, batch, columns.keys, columns.values)
         return [_deserialize_one(source, Item(partition, record, None, batch.until_ms)) for record in raw]
-    return [Item(partition, record, None, batch.until_ms) for record in _records(partition, batch, keys, values)]
+    records = _records(partition, batch, keys, values)
+    rows = zip(repeat(partition), records, repeat(None), repeat(batch.until_ms), repeat(False))
+    return [_new(Item, row) for row in rows]
 
 
 def _deserialize_one(source: Source, item: Item) -> Item:

@@ -217,18 +217,20 @@ class ShareGroup(Generic[K, V]):
         """Return the next record, or raise StopIteration."""
         self._use()
         with self._exclusive():
-            deadline = Deadline(timeout)
+            deadline = None
             while (record := self._next_ready(reading)) is None:
+                deadline = deadline or Deadline(timeout)
                 if not self._fetch(reading, deadline):
                     reading.is_over = True
                     self._acquisitions.is_stopped = False
                     self._acquisitions.return_ready()
                     raise StopIteration
+                self._use()
             return record
 
     def _next_ready(self, reading: "Reading") -> ShareRecord[K, V] | None:
-        """Return the next record if it is already acquired. This takes no lock of the store."""
-        acquisitions = self._use()
+        """Return the next record if it is already acquired. The caller has called `_use`. Takes no store lock."""
+        acquisitions = self._acquisitions
         if acquisitions.in_flight is not reading.in_flight:
             acquisitions.switch_to(reading.in_flight)
         acquisitions.confirm(is_poll=False)

@@ -195,8 +195,8 @@ def test_quotas_are_set_found_and_removed(store: kafkalite.Store, client: WireCl
     ("entity", "rates", "message"),
     [
         ({USER: "bob"}, {"request_percentage": 50.0}, "no quota 'request_percentage'"),
-        ({USER: "bob"}, {PRODUCER: -1.0}, "more than 0"),
-        ({USER: "bob"}, {PRODUCER: float("nan")}, "more than 0"),
+        ({USER: "bob"}, {PRODUCER: -1.0}, "a positive number"),
+        ({USER: "bob"}, {PRODUCER: float("nan")}, "a positive number"),
         ({"ip": "10.0.0.7"}, {PRODUCER: 1.0}, "name a user"),
         ({}, {PRODUCER: 1.0}, "name a user"),
     ],
