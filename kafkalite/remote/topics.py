@@ -33,7 +33,11 @@ from kafkalite.remote.cluster import CALL_SECONDS, Cluster, topic_id_of
 from kafkalite.remote.failure import failure, unsupported
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
 
+NO_RECORD: Final = -1
+"""The offset that Kafka returns for a time after the last record."""
+RETRY_SECONDS: Final = 0.05
 METADATA_SECONDS: Final = 300
 """The age at which a producer looks for new partitions of a topic: Kafka's `metadata.max.age.ms`."""
 
@@ -192,6 +196,17 @@ class KafkaTopics:
             found = self._cluster.ask(what, "list_offsets", asked, isolation_level=isolation)
         return {place.partition: one.offset for place, one in found.items()}
 
+    def _known_offsets(
+        self, topic: TopicState, partitions: Sequence[int], wanted: OffsetSpec, level: IsolationLevel
+    ) -> dict[int, int]:
+        """Look up offsets. During a change of leader, librdkafka can report -1001 without an error."""
+        deadline = Deadline(CALL_SECONDS)
+        while any(offset < NO_RECORD for offset in (found := self._offsets(topic, partitions, wanted, level)).values()):
+            if deadline.passed():
+                raise KafkaTimeoutError(f"{self._cluster.name} reports no offsets for topic {topic.name!r}: try again")
+            clock.sleep(RETRY_SECONDS)
+        return found
+
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
         return self._bounds(topic, partitions, IsolationLevel.READ_UNCOMMITTED)
 
@@ -201,15 +216,17 @@ class KafkaTopics:
     def _bounds(
         self, topic: TopicState, partitions: Sequence[int], level: IsolationLevel
     ) -> dict[int, tuple[int, int]]:
-        ends = self._offsets(topic, partitions, OffsetSpec.latest(), level)
-        starts = self._offsets(topic, partitions, OffsetSpec.earliest())
+        ends = self._known_offsets(topic, partitions, OffsetSpec.latest(), level)
+        starts = self._known_offsets(topic, partitions, OffsetSpec.earliest(), IsolationLevel.READ_COMMITTED)
         return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
 
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
         """For each partition the offset of the first record since then; its end when there is none."""
-        ends = self._offsets(topic, partitions, OffsetSpec.latest())
-        found = self._offsets(topic, partitions, OffsetSpec.for_timestamp(max(0, timestamp_ms)))
-        return {number: offset if offset >= 0 else ends[number] for number, offset in found.items()}
+        ends = self._known_offsets(topic, partitions, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)
+        found = self._known_offsets(
+            topic, partitions, OffsetSpec.for_timestamp(max(0, timestamp_ms)), IsolationLevel.READ_COMMITTED
+        )
+        return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
 
 
 def _same(topic: TopicState, now: TopicState) -> TopicState:

@@ -4,6 +4,8 @@ import pytest
 
 from tests.default.test_pytest_plugin import outcomes
 
+pytest_plugins = ["pytester"]
+
 
 def test_another_process_opens_it_by_its_path(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(

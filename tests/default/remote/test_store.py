@@ -1,11 +1,15 @@
 """A connection to a cluster: addresses, logins, and what it refuses."""
 
+import itertools
 import pickle
 from collections.abc import Callable
 from concurrent.futures import Future
+from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import DEFAULT, patch
 
+import confluent_kafka
 import pytest
 import trustme
 from confluent_kafka import KafkaError, KafkaException
@@ -43,6 +47,18 @@ def test_offsets_are_asked_for_again_while_the_library_knows_no_leader(cluster: 
     failed.set_exception(KafkaException(KafkaError(KafkaError._NOENT)))
     with patch.object(admin, "list_offsets", wraps=admin.list_offsets, side_effect=[{0: failed}, DEFAULT, DEFAULT]):
         assert topic.end_offsets() == {0: 0}
+
+
+def test_an_invalid_offset_from_the_library_is_never_a_bound(cluster: kafkalite.Store) -> None:
+    """A read would end at once, or a lookup by time would skip all records."""
+    topic, admin = cluster.topic("t"), cluster._backend.identity.admin
+    topic.append(b"x")
+    invalid: Future[object] = Future()
+    invalid.set_result(SimpleNamespace(offset=confluent_kafka.OFFSET_INVALID))
+    for start in ("earliest", timedelta(hours=1)):
+        answers = itertools.cycle([{confluent_kafka.TopicPartition("t", 0): invalid}, DEFAULT])
+        with patch.object(admin, "list_offsets", wraps=admin.list_offsets, side_effect=answers):
+            assert [record.value for record in topic.read(start=start)] == [b"x"]
 
 
 def test_settings_of_a_store_are_compared_on_a_server(server: kafkalite.Server) -> None:

@@ -11,7 +11,9 @@ from typing import Any
 
 import pytest
 
+from kafkalite.backend import Commit
 from kafkalite.errors import KafkaliteError
+from kafkalite.local.writer import LocalWriter
 from kafkalite.storage import flush, frame
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
@@ -91,33 +93,31 @@ def append_again(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def commit_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make a commit of each batch of a commit."""
-    sound = Engine.commit
+    sound = LocalWriter.commit_all
 
-    def apart(self: Engine, operation: Operation, timeout: float | None = 60, *, waits: bool = True) -> Operation:
-        if operation.decide is not None:
-            return sound(self, operation, timeout, waits=waits)
-        done = [sound(self, Operation([append]), timeout, waits=waits) for append in operation.appends]
-        operation.offsets = [offset for one in done for offset in one.offsets]
-        return operation
+    def apart(self: LocalWriter, commits: Sequence[Commit], timeout: float | None) -> None:
+        for commit in commits:
+            parts = [Commit([append]) for append in commit.appends]
+            for part in parts:
+                sound(self, [part], timeout)
+            commit.offsets = [offset for part in parts for offset in part.offsets]
 
-    monkeypatch.setattr(Engine, "commit", apart)
+    monkeypatch.setattr(LocalWriter, "commit_all", apart)
 
 
 def acknowledge_first(monkeypatch: pytest.MonkeyPatch) -> None:
     """Answer, and let the background thread append."""
-    sound = Engine.commit
+    sound = LocalWriter.commit_all
     numbers = itertools.count()
 
-    def later(self: Engine, operation: Operation, timeout: float | None = 60, *, waits: bool = True) -> Operation:
+    def later(self: LocalWriter, commits: Sequence[Commit], timeout: float | None) -> None:
         from kafkalite.system import background
 
-        if operation.decide is not None:
-            return sound(self, operation, timeout, waits=waits)
-        operation.offsets = [next(numbers)] * len(operation.appends)
-        background.after(0, lambda: sound(self, Operation(operation.appends), timeout, waits=waits) and None)
-        return operation
+        for commit in commits:
+            commit.offsets = [next(numbers)] * len(commit.appends)
+        background.after(0, lambda: sound(self, [Commit(commit.appends) for commit in commits], timeout))
 
-    monkeypatch.setattr(Engine, "commit", later)
+    monkeypatch.setattr(LocalWriter, "commit_all", later)
 
 
 def end_no_segment(monkeypatch: pytest.MonkeyPatch) -> None:

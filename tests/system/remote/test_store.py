@@ -36,11 +36,11 @@ with kafkalite.connect(sys.argv[1]) as cluster:
     next(records)
     child = os.fork()
     if not child:
-        for inherited in (lambda: producer.send(orders, "x"), lambda: next(records)):
-            try:
-                inherited()
-            except kafkalite.ForkedError:
-                orders.append("child")
+        producer.send(orders, "producer").result()
+        try:
+            next(records)
+        except kafkalite.ForkedError:
+            orders.append("child")
         sys.exit()
     print(os.waitpid(child, 0)[1])
 """
@@ -49,7 +49,7 @@ import os, sys, kafkalite
 with kafkalite.connect(sys.argv[1]) as cluster:
     slept = []
     kafkalite.system.clock.monotonic, kafkalite.system.clock.sleep = lambda: sum(slept), slept.append
-    producer = cluster.producer()
+    again = kafkalite.connect(sys.argv[1])
     for _ in range(2):
         os.waitpid(os.fork() or os._exit(0), 0)
     print(slept)
@@ -63,8 +63,8 @@ def test_a_fork_gives_a_new_client_time_to_look_up_addresses(server: kafkalite.S
     assert done.stdout == "[0.5]\n", done.stderr
 
 
-def test_a_forked_child_connects_anew(server: kafkalite.Server, cluster: kafkalite.Store) -> None:
+def test_a_forked_child_reconnects(server: kafkalite.Server, cluster: kafkalite.Store) -> None:
     program = [sys.executable, "-c", FORKING, f"kafka://{server.bootstrap}"]
     done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)
     assert (done.stdout, done.returncode) == ("0\n", 0), done.stderr
-    assert [record.value for record in cluster.topic("orders", value=str).read()] == ["parent", "child", "child"]
+    assert [record.value for record in cluster.topic("orders", value=str).read()] == ["parent", "producer", "child"]

@@ -166,6 +166,7 @@ COSTLIEST: Final = {
     "Lookup": Row(fields={"record_key": bytes(2_000_000)}),
     "Stats": Row(),
     "Admin": Row("group_ids", lambda n: f"group-{n}", {"action": 6}),
+    "Share": Row("renewed_ids", lambda n: f"member-{n}", {"action": 3}),
 }
 BY_NAME: Final = {APIS[key].request.__name__.removesuffix("Request"): APIS[key] for key in ENDPOINTS}
 
