@@ -197,7 +197,7 @@ __all__ = [
     "vacuum",
 ]
 
-_LATER = {
+_LAZY = {
     "BackupReport": "kafkalite.storage.maintenance.backup",
     "CompactReport": "kafkalite.storage.maintenance.cleaner",
     "ConsumerGroup": "kafkalite.api.consumer_group",
@@ -215,19 +215,19 @@ _LATER = {
     "vacuum": "kafkalite.storage.maintenance.vacuum",
     "serve": "kafkalite.server.server",
 }
-"""Names that are imported on first use (PEP 562): groups and maintenance take as long to import as all the rest."""
-_THERE = {"check": "check_store"}
+"""Names that are imported on first use (PEP 562): importing groups and maintenance would double the import time."""
+_ALIASES = {"check": "check_store"}
 """The names in their own modules, where these differ."""
 
 
 def __getattr__(name: str) -> Any:
     if name == "aio":
         return importlib.import_module("kafkalite.aio")
-    if name in _LATER:
-        return getattr(importlib.import_module(_LATER[name]), _THERE.get(name, name))
+    if name in _LAZY:
+        return getattr(importlib.import_module(_LAZY[name]), _ALIASES.get(name, name))
     raise AttributeError(f"module 'kafkalite' has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:
     """List all names, for tab completion."""
-    return sorted({*globals(), *_LATER})
+    return sorted({*globals(), *_LAZY})

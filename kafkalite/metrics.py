@@ -25,6 +25,8 @@ try:
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError(missing_extra("kafkalite.metrics", "metrics", error), name=error.name) from error
 
+__all__ = ["StoreCollector"]
+
 
 class _Family(NamedTuple):
     kind: Any

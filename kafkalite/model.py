@@ -1,7 +1,7 @@
-"""The public data types: records, their places, and what reading and appending take.
+"""The public data types: records, their metadata, and the arguments of reads and appends.
 
-They are plain data with Kafka's names. Offsets count the records of a partition (0, 1, 2 …). Timestamps are
-milliseconds since 1970 UTC. The topic's serdes make keys and values from bytes; `None` is Kafka's null.
+These are plain data with Kafka's names. Offsets number the records of a partition from 0. Timestamps are milliseconds
+since the Unix epoch. A topic's serdes convert keys and values to and from bytes; `None` is Kafka's null.
 """
 
 from collections.abc import Iterable, Mapping
@@ -35,7 +35,12 @@ INTERNAL_TOPICS: Final = ("__cluster_metadata", "__consumer_offsets", "__transac
 
 
 class TopicPartition(NamedTuple):
-    """A partition of a topic, by name and number."""
+    """A partition of a topic.
+
+    Attributes:
+        topic: The topic name.
+        partition: The partition number, starting at 0.
+    """
 
     topic: str
     partition: int
@@ -55,11 +60,16 @@ Permission = Literal["ALLOW", "DENY"]
 
 
 class Acl(NamedTuple):
-    """An access control list's entry, of a served store: a right of Kafka clients to a resource, or a ban.
+    """An access control entry, which allows or denies Kafka clients an operation on a resource (KIP-11).
 
-    `principal` is `User:` and a user's name, or `User:*`. `resource_name` is a name, `*` for all names, or with
-    `pattern_type="PREFIXED"` the beginning of names. The only CLUSTER is `kafka-cluster`. `host` is an IP address, or
-    `*`.
+    Attributes:
+        principal: `User:` followed by a user name, or `User:*` for all users.
+        operation: The operation, such as "READ", "WRITE" or "ALL".
+        resource_type: "TOPIC", "GROUP", "CLUSTER" or "TRANSACTIONAL_ID".
+        resource_name: A name, a prefix, or `*` for all names. The cluster's name is always `kafka-cluster`.
+        pattern_type: "LITERAL", or "PREFIXED" to match names that start with `resource_name` (KIP-290).
+        host: The client's IP address, or `*` for any.
+        permission: "ALLOW" or "DENY". A denial takes precedence.
     """
 
     principal: str
@@ -72,9 +82,13 @@ class Acl(NamedTuple):
 
 
 class GroupMetadata(NamedTuple):
-    """The group whose offsets a transaction commits, and the member that read the records, with its epoch (KIP-447).
+    """Identifies the consumer whose offsets a transaction commits (KIP-447).
 
-    Without a member, for a consumer that chooses its partitions itself, no membership is checked.
+    Attributes:
+        group_id: The group id.
+        member_id: The member that read the records. Leave it empty for a consumer that assigns its own partitions;
+            membership is then not checked.
+        epoch: The member epoch or generation, or -1 without a member.
     """
 
     group_id: str
@@ -83,9 +97,16 @@ class GroupMetadata(NamedTuple):
 
 
 class GroupMember(NamedTuple):
-    """A member: its names, its epoch, its partitions now, and its partitions in the target assignment.
+    """A member of a group, as described by `Store.groups`.
 
-    All members of a share group have all partitions.
+    Attributes:
+        member_id: The member's id in the group.
+        client_id: The application's name (`client.id`).
+        host: The host that the member runs on.
+        instance_id: The id of a static member (`group.instance.id`, KIP-345), or `None`.
+        epoch: The member epoch (KIP-848), or -1 on Apache Kafka.
+        partitions: The currently assigned partitions. In a share group, every member has all partitions.
+        target: The member's partitions in the target assignment.
     """
 
     member_id: str
@@ -98,15 +119,20 @@ class GroupMember(NamedTuple):
 
 
 class GroupPartition(NamedTuple):
-    """A partition that a group reads, or has an offset of. `lag` counts offsets; it is None without a committed offset,
-    and 0 if there is no record from that offset on. On Apache Kafka it is always `end - committed`, as in Kafka's own
-    tools, so a trailing transaction marker leaves a lag of 1.
+    """A group's progress in a partition that it reads or has an offset for.
 
-    `committed` is the next offset to be read, `start` is the log start offset, `end` is the end offset for readers;
-    `owner` is a member's id.
-
-    In a share group `committed` is the start offset: all records before it are done. `lag` counts the records that are
-    not done, and `in_flight` those among them that members have acquired. No member owns a partition.
+    Attributes:
+        topic: The topic name.
+        partition: The partition number, starting at 0.
+        owner: The id of the assigned member. `None` if there is none, and always in a share group.
+        committed: The next offset to read, or `None` if none was committed. In a share group, the start offset: all
+            earlier records are finished.
+        end: The end offset that readers see.
+        lag: The number of offsets from `committed` to `end`: 0 if no record remains, and `None` without a committed
+            offset. In a share group, the number of unfinished records.
+        in_flight: In a share group, the number of records that members have acquired. Otherwise `None`.
+        start: The log start offset.
+        metadata: The string that was committed with the offset.
     """
 
     topic: str
@@ -118,15 +144,20 @@ class GroupPartition(NamedTuple):
     in_flight: int | None = None
     start: int = 0
     metadata: str = ""
-    """The metadata that was committed with the offset."""
 
 
 class GroupInfo(NamedTuple):
-    """A group as of one moment. `state` and `type` are Kafka's words. `state` is Empty, Assigning, Reconciling or
-    Stable.
+    """A snapshot of a group, returned by `Store.groups`.
 
-    The members of a consumer group are processes that have the store open, and Kafka clients with
-    `group.protocol=consumer`; those of a classic group are Kafka clients without it.
+    Attributes:
+        group_id: The group id.
+        state: Kafka's name for the group's state, such as "Empty", "Assigning", "Reconciling" or "Stable".
+        epoch: The group epoch, or -1 on Apache Kafka.
+        assignor: The name of the partition assignor.
+        members: The current members.
+        partitions: The group's progress in each partition.
+        type: "Consumer" for processes that open the store directly and Kafka clients with `group.protocol=consumer`
+            (KIP-848), "Classic" for other Kafka consumers, or "Share" (KIP-932).
     """
 
     group_id: str
@@ -139,12 +170,19 @@ class GroupInfo(NamedTuple):
 
     @property
     def lag(self) -> int:
-        """Number of offsets that are not confirmed yet. A partition without an offset counts with all that it has."""
+        """The total lag in offsets. A partition without a committed offset counts in full."""
         return sum(one.end - one.start if one.lag is None else one.lag for one in self.partitions)
 
 
 class RecordMetadata(NamedTuple):
-    """The place of a committed record, and its timestamp."""
+    """The position and timestamp of a committed record.
+
+    Attributes:
+        topic: The topic name.
+        partition: The partition number, or -1 if a concurrent repartition left it unknown.
+        offset: The record's offset, or -1 if it is unknown, as with `acks=0`.
+        timestamp_ms: The record's timestamp, in milliseconds since the Unix epoch.
+    """
 
     topic: str
     partition: int
@@ -153,7 +191,17 @@ class RecordMetadata(NamedTuple):
 
 
 class Record(NamedTuple, Generic[K_co, V_co]):
-    """One record. Access its fields by name; `headers` is a tuple of (str, bytes | None)."""
+    """A record read from a topic.
+
+    Attributes:
+        topic: The topic name.
+        partition: The partition number, starting at 0.
+        offset: The record's position in its partition.
+        timestamp_ms: The record's timestamp, in milliseconds since the Unix epoch.
+        key: The deserialized key, or `None`.
+        value: The deserialized value. A tombstone has `None`.
+        headers: Pairs of name and value, in order. Names may repeat.
+    """
 
     topic: str
     partition: int
@@ -165,7 +213,7 @@ class Record(NamedTuple, Generic[K_co, V_co]):
 
     @property
     def timestamp(self) -> datetime:
-        """`timestamp_ms` as an aware datetime in UTC."""
+        """The record's timestamp as an aware `datetime` in UTC."""
         return datetime.fromtimestamp(self.timestamp_ms / 1000, UTC)
 
 

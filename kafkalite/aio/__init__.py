@@ -8,10 +8,10 @@
         async for record in orders.read():
             print(record.partition, record.offset, record.key, record.value)
 
-A few threads of the store take its locks and flush. What many tasks append at the same time shares a commit. A task
-that waits for records needs no thread: the loop watches a socket. Cancelling a task does not take back what it appends
-or sends; a cancelled read takes no record; in a transaction, cancelling aborts it. Errors, records, serdes and settings
-are those of `kafkalite`.
+Locks and flushes run in a small thread pool, and concurrent appends share a commit. A task that waits for records on a
+local store uses no thread. Canceling a task does not withdraw records that it has appended or sent, does not skip any
+record that it was reading, and aborts its open transaction. Errors, records, serdes and settings are imported from
+`kafkalite`.
 """
 
 from kafkalite.aio.connecting import Connecting, connect

@@ -9,7 +9,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from kafkalite.aio.threads import COMMITS, Threads, tell_loop
+from kafkalite.aio.threads import COMMITS, Threads, call_in_loop
 from kafkalite.errors import ClosedError
 
 T = TypeVar("T")
@@ -84,7 +84,7 @@ class BatchQueue(Generic[T, R]):
             for entry, outcome in self._outcomes(batch):
                 by_loop[entry.future.get_loop()].append((entry.future, outcome))
             for loop, outcomes in by_loop.items():
-                tell_loop(loop, _resolve, outcomes)
+                call_in_loop(loop, _resolve, outcomes)
 
     def _outcomes(self, batch: Sequence[_Entry[T, R]]) -> Sequence[tuple[_Entry[T, R], R | BaseException]]:
         try:

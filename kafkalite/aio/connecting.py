@@ -1,4 +1,4 @@
-"""`connect`, which opens a store for the tasks of a loop."""
+"""`connect`: opens a store for use with asyncio."""
 
 import os
 from collections.abc import Awaitable, Callable, Generator
@@ -23,9 +23,44 @@ def connect(
     config: ConfigMapping | None = None,
     **settings: Unpack[StoreSettings],
 ) -> "Connecting":
-    """Open a store for the tasks of a loop: `async with aio.connect(…) as store`, or `store = await aio.connect(…)`.
+    """Open a store for asyncio: `async with aio.connect(...) as store`, or `store = await aio.connect(...)`.
 
-    Arguments, settings and errors are those of `kafkalite.connect`. A thread opens the store.
+    A store is a file, a directory, a temporary store, or a connection to a kafkalite server or an Apache Kafka cluster.
+    Durability and the other settings belong to the store, not to this handle: they are saved when the store is created,
+    and must match when it is opened again.
+
+    The store is opened in a thread, and errors are raised when the result is awaited or entered. If the task is
+    canceled, the store is closed as soon as it has opened.
+
+    Args:
+        target: A path with a suffix ("shop.klite") is a single file. An existing directory, or a path that has no
+            suffix or ends in a separator, is a directory store. ":memory:" is a private store that is deleted on close.
+            "kafka://host:9092" is a connection; separate multiple brokers with commas.
+        durability: With "commit", the default for a new store, records are on disk before they are acknowledged or
+            visible. With "interval", a process crash loses nothing, and a power failure loses at most the last
+            `flush_interval_ms`. With "none", the store is flushed on close. `None` accepts the store's setting.
+        create: Whether to create the file or directory if it does not exist.
+        read_only: Whether to reject writes through this handle. Ignored for ":memory:".
+        config: Store settings by their dotted Kafka names. For `kafka://`, the connection settings instead, such as
+            `security.protocol`, `sasl.username` and `sasl.password`.
+        **settings: Store settings, such as `flush_interval_ms`, `segment_bytes` and `max_commit_bytes`. See "Store
+            settings" in the settings reference.
+
+    Returns:
+        An awaitable and asynchronous context manager that produces the open store.
+
+    Raises:
+        StoreNotFoundError: The store does not exist and cannot be created.
+        NotAStoreError: The path contains something other than a store.
+        StoreSettingsError: A setting differs from the existing store's.
+        StorePermissionError: The store's files are not accessible.
+        StoreVersionError: The store was written in a newer format.
+        StoreLocationError: The location is unsafe, for example a network file system.
+        CorruptRecordError: The journal is damaged.
+        ConfigError: A setting is unknown or invalid.
+        KafkaTimeoutError: No broker could be reached.
+        AuthenticationError: The credentials were rejected, or the broker's certificate is not trusted.
+        UnsupportedError: The `kafka` extra is missing, or store settings were passed for Apache Kafka.
     """
 
     def connected() -> sync.Store:
@@ -37,7 +72,7 @@ def connect(
 
 
 class Connecting(Awaitable[Store], AbstractAsyncContextManager[Store]):
-    """What `connect` returns: a store that opens when this is awaited or entered, once."""
+    """The result of `connect`. Await it or enter it once to open the store."""
 
     def __init__(self, connected: Callable[[], sync.Store]) -> None:
         self._connected = connected
@@ -60,12 +95,12 @@ class Connecting(Awaitable[Store], AbstractAsyncContextManager[Store]):
         try:
             return Store(await outcome(opening), threads)
         except BaseException:
-            threads.start(lambda: _let_go(opening))
+            threads.start(lambda: _close_abandoned(opening))
             threads.close()
             raise
 
 
-def _let_go(opening: "Future[sync.Store]") -> None:
-    """Close a store whose opening was cancelled, if it could be opened. Runs in a thread."""
+def _close_abandoned(opening: "Future[sync.Store]") -> None:
+    """Close a store whose opening was canceled, if it could be opened. Runs in a thread."""
     if opening.exception() is None:
         opening.result().close()

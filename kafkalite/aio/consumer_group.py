@@ -1,9 +1,8 @@
-"""ConsumerGroup: a task as a member of a group.
+"""ConsumerGroup: a consumer group member for asyncio.
 
-The synchronous member does the work. What takes a lock (joining, committing, following the group's changes, taking the
-next batch) is a step, which a thread runs (`steps`); the loop hands out the records of a batch. The rules are those of
-the synchronous group: asking for more confirms the records handed out before; leaving, an exception or a cancelled task
-confirms nothing. A cancelled `anext`, `poll` or `batches` takes no record.
+It wraps the synchronous member and follows the same confirmation rules. Operations that take a lock (joining,
+committing, rebalancing, fetching) run in a thread as `steps`; the event loop delivers the records of each batch.
+Cancellation confirms nothing and skips no record.
 """
 
 import asyncio
@@ -14,7 +13,7 @@ from functools import partial
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.aio.context import Context
-from kafkalite.aio.iteration import RECORDS_A_TURN
+from kafkalite.aio.iteration import RECORDS_PER_YIELD
 from kafkalite.aio.steps import CANCELLED, Steps, nothing_yet
 from kafkalite.aio.threads import CALLBACKS, COMMITS
 from kafkalite.api import consumer_group as sync
@@ -34,13 +33,27 @@ group.
 """
 
 _Ends = Callable[[], sync.Ends]
-"""The ends at which an iteration ends. A thread asks for them."""
-LOOK_SECONDS: Final = 1.0
+"""Returns the offsets at which an iteration stops. Called in a thread."""
+LOOP_CHECK_SECONDS: Final = 1.0
 """How often a thread that waits for a callback checks that the loop is still open."""
 
 
 class ConsumerGroup(Generic[K, V]):
-    """A member of a group, from `Store.consumer_group`, for an `async with` block. One task iterates over it."""
+    """A member of a consumer group, created by `Store.consumer_group`.
+
+    Use it in an `async with` block, and read from one task at a time. Iterating over it with `async for` yields records
+    until `stop()` is called.
+
+    Delivery is at least once. Requesting more records confirms the previous ones, and confirmed offsets are committed
+    automatically (`enable_auto_commit`). After a `break` or an exception, the in-flight record is delivered again.
+
+    Methods that need a membership raise `ClosedError` outside the block, `ConcurrentUseError` on concurrent use, and
+    `ForkedError` in a forked child. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
+
+    Attributes:
+        group_id: The group id.
+        settings: The member's settings, including defaults.
+    """
 
     def __init__(
         self,
@@ -74,8 +87,16 @@ class ConsumerGroup(Generic[K, V]):
             await self.close()
 
     async def join(self) -> None:
-        """Become a member, as entering the block does. A cancelled join leaves the group again. Raises
-        `UnknownTopicError`.
+        """Join the group, as entering the block does. Does nothing if already joined.
+
+        If the task is canceled, the member leaves the group again.
+
+        Raises:
+            UnknownTopicError: A subscribed topic or the dead letter topic does not exist.
+            ConfigError: The group subscribes to its own dead letter topic.
+            FencedMemberError: The member was fenced while joining.
+            UnsupportedError: Over `kafka://`, the assignor is a function, or the broker does not offer `group_protocol`
+                with this assignor.
         """
         self._context.use()
         self._loop = asyncio.get_running_loop()
@@ -86,15 +107,15 @@ class ConsumerGroup(Generic[K, V]):
             raise
 
     async def close(self) -> None:
-        """Leave the group: commit the confirmed offsets, release all partitions. Idempotent.
+        """Leave the group and release its partitions. Calling it again does nothing.
 
-        Cancelling the task does not stop it.
+        With auto-commit, confirmed offsets are committed first. Canceling the task does not stop the operation.
         """
         if not self._steps.are_over:  # closing the store leaves the group
             await self._steps.do(self._sync.close)
 
     def stop(self) -> None:
-        """End the iteration as if there were no more records. Any task, thread or signal handler may call this."""
+        """Stop the iteration as if there were no more records. Safe to call from any task, thread or signal handler."""
         self._sync.stop()
 
     # Records
@@ -106,7 +127,25 @@ class ConsumerGroup(Generic[K, V]):
     def records(
         self, *, until: Literal["end"] | None = "end", max_records: int | None = None, timeout: float | None = None
     ) -> AsyncIterator[Record[K, V]]:
-        """Records of this member's partitions, for `async for`; as the synchronous `ConsumerGroup.records`."""
+        """Read records from this member's partitions. Requesting the next record confirms the previous one.
+
+        Canceling a task that is waiting on the iterator does not skip any record.
+
+        Args:
+            until: "end" stops after the records that are visible at the time of the call, according to
+                `isolation_level`. `None` keeps waiting for new records.
+            max_records: Stop after this many records. `None` means no limit.
+            timeout: Stop after this many seconds without a record. `None` waits forever.
+
+        Returns:
+            An asynchronous iterator of records, ordered within each partition.
+
+        Raises:
+            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
+                continues after that record, even in a new loop.
+            OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
+            ConfigError: An argument is invalid.
+        """
         self._context.use()
         sync._check_reading(until, max_records, timeout)
         return _Records(self, self._ends(until), max_records, timeout)
@@ -114,7 +153,24 @@ class ConsumerGroup(Generic[K, V]):
     def batches(
         self, *, until: Literal["end"] | None = None, timeout: float | None = None
     ) -> AsyncIterator[RecordBatch[K, V]]:
-        """Like `records`, but in batches. Asking for the next batch confirms all of the one before."""
+        """Read batches from this member's partitions. Requesting the next batch confirms all of the previous one.
+
+        Canceling a task that is waiting on the iterator does not skip any record.
+
+        Args:
+            until: "end" stops after the records that are visible at the time of the call, according to
+                `isolation_level`. `None` keeps waiting for new records.
+            timeout: Stop after this many seconds without a record. `None` waits forever.
+
+        Returns:
+            An asynchronous iterator of batches, ordered within each partition.
+
+        Raises:
+            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
+                continues after that record, even in a new loop.
+            OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
+            ConfigError: An argument is invalid.
+        """
         self._context.use()
         sync._check_reading(until, None, timeout)
         return _GroupBatches(self, self._ends(until), timeout)
@@ -126,9 +182,22 @@ class ConsumerGroup(Generic[K, V]):
         return lambda: ends
 
     async def poll(self, max_records: int | None = None, timeout: float | None = 1.0) -> list[Record[K, V]]:
-        """Return up to `max_records` (`max_poll_records`) of one partition; wait up to `timeout` seconds for the first.
+        """Fetch the next records, and confirm those returned by the previous call.
 
-        Confirms the records that the previous call returned.
+        If the task is canceled, no record is skipped: the next call returns any that were fetched.
+
+        Args:
+            max_records: The maximum number of records to return. `None` uses `max_poll_records`.
+            timeout: Seconds to wait for the first record. `None` waits forever.
+
+        Returns:
+            Records from a single partition, in order. The list is empty after a timeout or `stop()`.
+
+        Raises:
+            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
+                continues after that record, even in a new loop.
+            OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
+            ConfigError: An argument is invalid.
         """
         check_timeout(timeout)
         return await self._take(lambda left: self._sync.poll(max_records, left), timeout)
@@ -137,7 +206,7 @@ class ConsumerGroup(Generic[K, V]):
         return await self._steps.take(take, timeout, self._put_back)
 
     def _put_back(self) -> None:
-        """Put back records that no task got: they are the next to be handed out."""
+        """Put back records that no task received, so that they are delivered next."""
         with sync._Call(self._sync):
             self._sync._settle(confirms=False)
 
@@ -157,7 +226,7 @@ class ConsumerGroup(Generic[K, V]):
                 return
             done = asyncio.run_coroutine_threadsafe(call(partitions), loop)
             while not done.done() and not loop.is_closed():
-                wait([done], LOOK_SECONDS)
+                wait([done], LOOP_CHECK_SECONDS)
             if done.done():
                 done.result()
 
@@ -171,51 +240,116 @@ class ConsumerGroup(Generic[K, V]):
         *,
         metadata: Mapping[TopicPartition, str] | None = None,
     ) -> None:
-        """Commit `offsets`, the *next* ones to read; without them, all records handed out, including the one in hand.
+        """Commit offsets and wait for the result (Kafka's `commitSync`).
 
-        `metadata` is stored with given offsets. Raises `FencedMemberError` and commits nothing unless this member owns
-        all these partitions.
+        Canceling the task does not stop the operation.
+
+        Args:
+            offsets: The next offset to read, by partition. `None` commits all delivered records, including the
+                in-flight one.
+            metadata: Strings to store with `offsets`, by partition.
+
+        Raises:
+            FencedMemberError: This member does not own all the partitions, or lost one after its records were
+                delivered. Nothing was committed.
+            TransactionStateError: An open transaction controls this member's offsets.
+            OffsetOutOfRangeError: An offset predates a repartition.
+            KafkaTimeoutError: Over `kafka://`, the broker did not respond in time.
         """
         await self._used(lambda: self._sync.commit(offsets, metadata=metadata))
 
     async def committed(self) -> dict[TopicPartition, int | None]:
-        """The group's committed offset of each of this member's partitions; None where there is none."""
+        """Look up the group's committed offsets.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            The committed offset of each of this member's partitions, or `None` for a partition without one.
+        """
         return await self._used(self._sync.committed)
 
     async def position(self) -> dict[TopicPartition, int]:
-        """The offset of the next record in each of this member's partitions. A record in hand is still the next one."""
+        """Look up this member's positions.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            The offset of the next record in each assigned partition. An in-flight record still counts as the next one.
+        """
         return await self._used(self._sync.position)
 
     @property
     def member_id(self) -> str:
-        """The group's name for this member; empty outside the block."""
+        """This member's id in the group, or an empty string if it has not joined."""
         return self._sync.member_id
 
     @property
     def assignment(self) -> list[TopicPartition]:
-        """This member's partitions."""
+        """The partitions currently assigned to this member, sorted."""
         return self._sync.assignment
 
     async def seek(self, partition: TopicPartition, offset: int | Literal["earliest", "latest"]) -> None:
-        """Continue a partition at another offset, for this member. Raises `OffsetOutOfRangeError`, `ConfigError`."""
+        """Move this member's position in a partition. With auto-commit, the new position is also committed.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            partition: An assigned partition. Its in-flight record, if any, is not confirmed.
+            offset: The next offset to read, "earliest" or "latest".
+
+        Raises:
+            OffsetOutOfRangeError: The offset is outside the partition's range.
+            FencedMemberError: The partition is not assigned to this member.
+            TransactionStateError: An open transaction controls this member's offsets.
+        """
         await self._used(lambda: self._sync.seek(partition, offset))
 
     async def pause(self, partitions: Iterable[TopicPartition]) -> None:
-        """Stop handing out records of these partitions until `resume`."""
+        """Suspend delivery from partitions until `resume` is called. They remain assigned to this member.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            partitions: The partitions to pause.
+
+        Raises:
+            FencedMemberError: A partition is not assigned to this member.
+        """
         wanted = list(partitions)
         await self._used(lambda: self._sync.pause(wanted))
 
     async def resume(self, partitions: Iterable[TopicPartition]) -> None:
-        """Hand out records of these partitions again."""
+        """Resume delivery from paused partitions.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            partitions: The partitions to resume. Those that are not paused are ignored.
+
+        Raises:
+            FencedMemberError: A partition is not assigned to this member.
+        """
         wanted = list(partitions)
         await self._used(lambda: self._sync.resume(wanted))
 
     async def lag(self) -> dict[TopicPartition, int]:
-        """How far this member's position is behind the end of each of its partitions, in offsets."""
+        """Measure this member's lag.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            The number of offsets left to read in each assigned partition.
+        """
         return await self._used(self._sync.lag)
 
     async def members(self) -> dict[str, list[TopicPartition]]:
-        """All members of the group, with the partitions of each."""
+        """List the members of the group.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            The assigned partitions, by member id.
+        """
         return await self._used(self._sync.members)
 
     async def _used(self, work: Callable[[], T]) -> T:
@@ -224,21 +358,21 @@ class ConsumerGroup(Generic[K, V]):
 
 
 class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
-    """A member's records. After an error, the next `anext` continues behind the record at fault."""
+    """A member's records. After an error, the next `anext` continues after the failed record."""
 
-    def __init__(self, group: ConsumerGroup[K, V], ends: _Ends, most: int | None, timeout: float | None) -> None:
+    def __init__(self, group: ConsumerGroup[K, V], ends: _Ends, limit: int | None, timeout: float | None) -> None:
         self._group = group
         self._ends = ends
-        self._most = most
+        self._limit = limit
         self._timeout = timeout
         self._run: Iterator[Record[Any, Any]] = iter(())
         self._count = 0
 
     async def __anext__(self) -> Record[K, V]:
-        if self._count == self._most:
+        if self._count == self._limit:
             await self._group._used(lambda: self._group._sync._confirm(self))
             raise StopAsyncIteration
-        if self._count % RECORDS_A_TURN == RECORDS_A_TURN - 1:
+        if self._count % RECORDS_PER_YIELD == RECORDS_PER_YIELD - 1:
             await asyncio.sleep(0)
         while True:
             for record in self._run:
@@ -251,7 +385,7 @@ class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
 
     def _next_run(self, left: float | None) -> Iterator[Record[Any, Any]] | None:
         try:
-            return self._group._sync._next_run(ends=self._ends(), timeout=left, asker=self)
+            return self._group._sync._next_run(ends=self._ends(), timeout=left, requester=self)
         except StopIteration:
             return None
 
@@ -267,7 +401,7 @@ class _GroupBatches(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
     async def __anext__(self) -> RecordBatch[K, V]:
         found = await self._group._take(
             lambda left: self._group._sync._next_batch(
-                asker=self, ends=self._ends(), most=None, deadline=Deadline(left)
+                requester=self, ends=self._ends(), limit=None, deadline=Deadline(left)
             ),
             self._timeout,
         )

@@ -59,7 +59,7 @@ class Context:
             self._watch = Watch(self._engine, loop)
         return self._watch
 
-    def may_look(self) -> bool:
+    def can_read_now(self) -> bool:
         """Return whether a lookup can run in the event loop now."""
         return self._engine is not None and self._engine.can_read_now()
 
@@ -68,7 +68,7 @@ class Context:
         if self._engine is None:
             return await outcome(self.lookups.begin(work))
         if not self._engine.can_read_now():
-            await self.until_may_look()
+            await self.wait_until_readable()
             self.use()
         return work()
 
@@ -76,14 +76,14 @@ class Context:
         """Run a function that serializes records. It seldom looks up a topic, which blocks only on a connection."""
         return await self.look_up(work) if self.is_remote else work()
 
-    async def until_may_look(self) -> None:
+    async def wait_until_readable(self) -> None:
         """Wait until a local lookup can start. A backup locks the index, and a forked child has to reopen it."""
         assert self._engine is not None
         for _ in range(TURNS):
-            if self.may_look():
+            if self.can_read_now():
                 return
             await asyncio.sleep(0)
-        while not self.may_look():
+        while not self.can_read_now():
             await self.threads.call(self._engine.wait_until_readable, READS)
 
     def close(self) -> None:

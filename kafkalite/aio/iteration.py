@@ -1,8 +1,7 @@
-"""Asynchronous iterators, which `read` and `batches` return. They use a backend's `Reader`.
+"""The asynchronous iterators that `read` and `batches` return, built on a backend's `Reader`.
 
-A look-up in the index takes no lock of the store, so it runs in the loop, as decoding does. A long read regularly gives
-other tasks their turn. An iterator that follows a topic sleeps on the loop's watch. Like the synchronous ones, these
-iterators can be used again after an error. A cancelled `anext` takes no record.
+Index lookups take no store lock, so they run in the event loop, as does deserialization. A long read regularly yields
+to other tasks, and an iterator that follows a topic sleeps on the loop's `Watch`.
 """
 
 import asyncio
@@ -27,9 +26,9 @@ T = TypeVar("T")
 S = TypeVar("S")
 """What records or batches are taken from."""
 
-RECORDS_A_TURN: Final = 256
-"""Records handed out before other tasks get their turn."""
-RECORDS_A_LOOKUP: Final = 16
+RECORDS_PER_YIELD: Final = 256
+"""The number of records to deliver before yielding to other tasks."""
+RECORDS_PER_LOOKUP: Final = 16
 """The cost of a look-up, counted in records."""
 _END: Final = object()
 """The end of an iterator. A future cannot raise StopIteration."""
@@ -39,23 +38,23 @@ class _Feed(Generic[S]):
     """Takes records or batches from a `Reader`, one task at a time, without blocking the loop."""
 
     def __init__(self, context: Context, begin: Callable[[], S], *, in_thread: bool = False) -> None:
-        """What begins `in_thread` may wait for a flush, and begins when the first batch is asked for."""
+        """With `in_thread`, `begin` may wait for a flush, so it runs in a thread when the first batch is requested."""
         self._context = context
         self._begin = begin
         self._in_thread = in_thread
         self._is_in_use = False
         self._spent = 0
-        self._batches = begin() if context.may_look() and not in_thread else None
+        self._batches = begin() if context.can_read_now() and not in_thread else None
 
     async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
         """The next records or batch; waits for them when following. Raises `StopAsyncIteration` at the end."""
         with self._one_task():
             self._context.use()
-            await self._give_way()
+            await self._yield_to_loop()
             deadline = Deadline(timeout)
             while True:
-                if not self._context.may_look():
-                    await self._context.until_may_look()
+                if not self._context.can_read_now():
+                    await self._context.wait_until_readable()
                     self._context.use()
                 if self._batches is None:
                     self._batches = await self._context.threads.call(self._begin) if self._in_thread else self._begin()
@@ -69,14 +68,14 @@ class _Feed(Generic[S]):
                 if not await self._grown(log_ids, has_more, deadline):
                     raise StopAsyncIteration
 
-    async def _give_way(self) -> None:
-        self._spent += RECORDS_A_LOOKUP
-        if self._spent >= RECORDS_A_TURN:
+    async def _yield_to_loop(self) -> None:
+        self._spent += RECORDS_PER_LOOKUP
+        if self._spent >= RECORDS_PER_YIELD:
             self._spent = 0
             await asyncio.sleep(0)
 
     def spend(self, count: int) -> None:
-        """Count records that were handed out."""
+        """Count delivered records toward the next yield to other tasks."""
         self._spent += count
 
     async def _grown(self, log_ids: list[int], has_more: Callable[[], bool], deadline: Deadline) -> bool:
@@ -84,14 +83,14 @@ class _Feed(Generic[S]):
 
         def ready() -> bool:
             self._context.use()
-            return not self._context.may_look() or has_more()  # if the index is locked, `take` waits for it
+            return not self._context.can_read_now() or has_more()  # if the index is locked, `take` waits for it
 
         return await self._context.watch().until(log_ids, ready, deadline)
 
     @contextlib.contextmanager
     def _one_task(self) -> Iterator[None]:
         if self._is_in_use:
-            raise ConcurrentUseError("another task is waiting for this iterator: give each task its own iterator")
+            raise ConcurrentUseError("another task is waiting for this iterator: use a separate iterator for each task")
         self._is_in_use = True
         try:
             yield
@@ -108,7 +107,7 @@ class ThreadFeed(_Feed[S]):
         self._taking: Future[Any] | None = None
 
     async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:  # noqa: ARG002  (`what` applies it)
-        """As `_Feed`. What the thread takes for a cancelled task, the next call returns."""
+        """Return the next records or batch. If the task is canceled, the next call returns its result."""
         with self._one_task():
             self._context.use()
             taking = self._taking = self._taking or self._thread.begin(partial(self._take, what))
@@ -141,7 +140,11 @@ def _feed(context: Context, begin: Callable[[], S], *, in_thread: bool = False) 
 
 
 class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
-    """Batches of one or several topics; partitions take turns."""
+    """An asynchronous iterator of record batches, returned by `Topic.batches`.
+
+    Only one task at a time may wait on it. It can be used again after an error, and cancellation does not skip any
+    batch.
+    """
 
     def __init__(self, context: Context, begin: Callable[[], Reader], timeout: float | None = None) -> None:
         self._feed = _feed(context, begin)
@@ -154,7 +157,11 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
 
 
 class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
-    """Records of one or several topics, in order within a partition; partitions take turns by batch."""
+    """An asynchronous iterator of records, returned by `read`, `items` and `tail`.
+
+    Records are ordered within each partition. Only one task at a time may wait on the iterator. It can be used again
+    after an error, and cancellation does not skip any record.
+    """
 
     def __init__(
         self, context: Context, begin: Callable[[], Reader], timeout: float | None = None, *, in_thread: bool = False
@@ -162,12 +169,12 @@ class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
         self._feed = _feed(context, begin, in_thread=in_thread)
         self._timeout = timeout
         self._run: Iterator[Record[Any, Any]] = iter(())
-        self._left = RECORDS_A_TURN
+        self._left = RECORDS_PER_YIELD
 
     async def __anext__(self) -> Record[K, V]:
         self._left -= 1
         if not self._left:
-            self._left = RECORDS_A_TURN
+            self._left = RECORDS_PER_YIELD
             await asyncio.sleep(0)
         while True:
             for record in self._run:

@@ -16,7 +16,7 @@ from typing import Any, Final, Self, TypeVar, overload
 
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
-from kafkalite.aio.threads import tell_loop
+from kafkalite.aio.threads import call_in_loop
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
@@ -39,22 +39,22 @@ ROOM_SECONDS: Final = 1.0
 _Waiter = tuple[object, "asyncio.Future[RecordMetadata]"]
 
 
-class _NoRoom(Exception):  # noqa: N818  (a signal, not an error)
+class _BufferFull(Exception):  # noqa: N818  (a signal, not an error)
     """`buffer_memory` is full."""
 
 
 class _Turns:
-    """Has a thread commit the batches of a synchronous producer, at the end of the loop's turn."""
+    """Commits a synchronous producer's batches in a thread, at the end of each event loop iteration."""
 
     def __init__(
         self,
         context: Context,
         settings: Mapping[str, Any],
-        tell: Callable[[BaseException | None], None],
+        notify: Callable[[BaseException | None], None],
     ) -> None:
-        """The thread that commits calls `tell` after each commit, with the error that stopped it, or None."""
+        """The committing thread calls `notify` after each commit, with its error or None."""
         self._context = context
-        self._tell = tell
+        self._notify = notify
         self._linger: float = settings["linger_ms"] / 1000
         pace = sync.Pace(self._commit_later, self.commit_soon, self._check_room)
         self.producer = sync.Producer(context.store._handle, context.store._own_topic, settings, pace)
@@ -72,7 +72,7 @@ class _Turns:
     def _commit_later(self) -> None:
         """Schedule a commit, because a batch was opened: in the loop, or for a connection in the lookup thread."""
         if self._context.is_remote and self._loop is not None:
-            tell_loop(self._loop, self._schedule)
+            call_in_loop(self._loop, self._schedule)
         else:
             self._schedule()
 
@@ -82,24 +82,24 @@ class _Turns:
             return
         self._due_in = loop
         if self._linger:
-            loop.call_later(self._linger, self._turn_is_over)
+            loop.call_later(self._linger, self._when_due)
         else:
-            loop.call_soon(self._turn_is_over)
+            loop.call_soon(self._when_due)
 
     def _check_room(self) -> None:
         if not self.producer._has_room():
-            raise _NoRoom
+            raise _BufferFull
 
     # Committing
 
-    def begin_anew_in(self, loop: asyncio.AbstractEventLoop) -> None:
+    def switch_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         """Send from this loop from now on, and commit what an earlier loop left."""
         self._loop = loop
         if self._due_in is not None and self._due_in is not loop:
             self._due_in = None
             self.commit_soon()
 
-    def _turn_is_over(self) -> None:
+    def _when_due(self) -> None:
         self._due_in = None
         self.commit_soon()
 
@@ -117,22 +117,22 @@ class _Turns:
 
     def _run(self) -> None:
         """Commit until nothing is left. Runs in a thread."""
-        while self._goes_on():
+        while self._should_continue():
             error: BaseException | None = None
             try:
                 self.producer._seal_all()
                 self.producer._commit(Deadline(None))
-            except BaseException as unforeseen:  # noqa: BLE001  (every delivery is told)
-                error = unforeseen
+            except BaseException as unexpected:  # noqa: BLE001  (reported to every waiting task)
+                error = unexpected
                 self.producer._linger_from_now(RETRY_SECONDS)
-            self._tell(error)
+            self._notify(error)
 
-    def _goes_on(self) -> bool:
+    def _should_continue(self) -> bool:
         with self._guard:
-            goes_on = self._is_wanted
+            should_continue = self._is_wanted
             self._is_wanted = False
-            self._is_running = goes_on
-        return goes_on
+            self._is_running = should_continue
+        return should_continue
 
     def settle(self) -> None:
         """Commit everything, and raise what `close` is to raise. Runs in a thread."""
@@ -140,7 +140,15 @@ class _Turns:
 
 
 class Producer:
-    """Sends records to topics of one store; from `Store.producer`. The tasks of one loop at a time may share it."""
+    """Sends records to a store's topics in batches. Created by `Store.producer`.
+
+    The tasks of one event loop at a time may share it.
+
+    Methods raise `ClosedError` once the producer is closed.
+
+    Attributes:
+        settings: The producer's settings, including defaults.
+    """
 
     def __init__(self, context: Context, settings: Mapping[str, Any]) -> None:
         self._context = context
@@ -174,13 +182,13 @@ class Producer:
 
     def _use(self) -> asyncio.AbstractEventLoop:
         if self._is_closing:
-            raise ClosedError("the producer is closed: make another with store.producer()")
+            raise ClosedError("the producer is closed: create a new one with store.producer()")
         self._context.use()
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
             self._begin()  # forgets the tasks of an earlier loop
             self._loop = loop
-            self._turns.begin_anew_in(loop)
+            self._turns.switch_loop(loop)
         return loop
 
     # Sending
@@ -217,12 +225,33 @@ class Producer:
         timestamp_ms: int | None = None,
         headers: Headers = (),
     ) -> RecordMetadata:
-        """Send a record, and return its place once it is committed. What tasks send in the same turn shares a commit.
+        """Send a record and wait until it is committed.
 
-        Cancelling the task while it waits for the commit does not take the record back. Raises `SerializationError`,
-        `RecordTooLargeError`, `UnknownPartitionError`, `UnknownTopicError` or `ClosedError` at once;
-        `KafkaTimeoutError`, with nothing sent, when `buffer_memory` stays full for `max_block_ms`; or else the error of
-        the commit. `timestamp_ms` is in milliseconds since 1970 UTC, by default now.
+        Records sent in the same event loop iteration share a commit. Canceling the task while it waits for the commit
+        does not withdraw the record.
+
+        Args:
+            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
+            value: The record's value. `None` is a tombstone, if the value type allows it.
+            key: The record's key. Required in a compacted topic.
+            partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
+                key are spread over the partitions.
+            headers: Pairs of name and value, or a mapping.
+            timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
+
+        Returns:
+            The record's topic, partition, offset and timestamp. With `acks=0`, the offset is -1.
+
+        Raises:
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownPartitionError: The partition does not exist.
+            UnknownTopicError: The topic does not exist.
+            TransactionStateError: The producer has an open transaction or a `transactional_id`.
+            KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
+            StoreFullError: The disk is full.
+            OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
         """
         loop = self._use()
         handle = handle_of(topic)
@@ -238,7 +267,7 @@ class Producer:
         waiters = self._waiters.get(batch)
         if waiters is None:
             waiters = self._waiters[batch] = []
-            batch.when_done(lambda: tell_loop(loop, self._tell, batch, None))
+            batch.when_done(lambda: call_in_loop(loop, self._notify, batch, None))
         waiters.append((delivery._token, known))
         return await known
 
@@ -247,8 +276,8 @@ class Producer:
         deadline: Deadline | None = None
         while True:
             try:
-                return add() if self._context.may_look() else await self._context.look_up(add)
-            except _NoRoom:
+                return add() if self._context.can_read_now() else await self._context.look_up(add)
+            except _BufferFull:
                 deadline = deadline or Deadline(self.settings["max_block_ms"] / 1000)
             await self._room(deadline)
             self._use()
@@ -264,14 +293,14 @@ class Producer:
                     f"after max_block_ms={self.settings['max_block_ms']}: raise "
                     "one of them, or check why the store is slow"
                 )
-            told: asyncio.Future[None] = loop.create_future()
-            self._for_room.add(told)
-            timer = loop.call_later(min(deadline.left(), ROOM_SECONDS), _wake, told)
+            waiter: asyncio.Future[None] = loop.create_future()
+            self._for_room.add(waiter)
+            timer = loop.call_later(min(deadline.left(), ROOM_SECONDS), _wake, waiter)
             try:
-                await told
+                await waiter
             finally:
                 timer.cancel()
-                self._for_room.discard(told)
+                self._for_room.discard(waiter)
 
     @overload
     async def send_many(
@@ -305,11 +334,34 @@ class Producer:
         timestamps_ms: Iterable[int] | None = None,
         headers: Iterable[Headers] | None = None,
     ) -> dict[int, range]:
-        """Send an iterable, the fast path, and return when all records are committed: batch by batch, not atomically.
+        """Send many records efficiently, and wait until they are committed: batch by batch, not atomically.
 
-        Returns, by partition, the offsets from the first record to the last; other producers' records may lie between.
-        Other tasks get their turn every thousand records. Raises as `send`. Records taken before an error or a
-        cancellation are sent.
+        Other tasks can run after every 1,000 records. If this raises or is canceled, records from earlier in the
+        iterable may still be committed.
+
+        Args:
+            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
+            values: The records' values.
+            keys: One key per value.
+            partition: The partition for all records. By default, each record's key determines it.
+            timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
+            headers: One set of headers per value.
+
+        Returns:
+            The offsets from the first record to the last, by partition. A range may include records from other
+            producers.
+
+        Raises:
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownPartitionError: The partition does not exist.
+            UnknownTopicError: The topic does not exist.
+            TransactionStateError: The producer has an open transaction or a `transactional_id`.
+            KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
+            StoreFullError: The disk is full.
+            OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
+            ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
         """
         self._use()
         handle = handle_of(topic)
@@ -352,24 +404,32 @@ class Producer:
     async def _done(self, delivery: Delivery[Any]) -> None:
         loop = asyncio.get_running_loop()
         while not delivery.done():
-            told: asyncio.Future[None] = loop.create_future()
-            self._for_many[told] = delivery
-            delivery._pending.when_done(partial(tell_loop, loop, _wake, told))
+            waiter: asyncio.Future[None] = loop.create_future()
+            self._for_many[waiter] = delivery
+            delivery._pending.when_done(partial(call_in_loop, loop, _wake, waiter))
             try:
-                await told
+                await waiter
             finally:
-                self._for_many.pop(told, None)
+                self._for_many.pop(waiter, None)
 
     # Transactions
 
     def transaction(self, group: ConsumerGroup[Any, Any] | None = None) -> Transaction:
-        """A transaction for one `async with` block: what is sent through it is committed atomically at the block's end.
+        """Create a transaction, whose records are committed atomically (KIP-98).
 
-        With `group` (whose `enable_auto_commit` is False), the transaction also commits the offsets of the records that
-        the group handed out. After an exception, a cancelled task, `abort()` or a failed commit, the group hands them
-        out again. Records that this producer sent before are committed first. During the transaction `send` raises
-        `TransactionStateError`. Leaving the block raises `OffsetConflictError`, `FencedMemberError` or
-        `ProducerFencedError`, with nothing written; or `OutcomeUnknownError`.
+        Entering it first commits the records that this producer has already sent. A producer has at most one open
+        transaction; while it is open, `Producer.send` raises `TransactionStateError`.
+
+        Args:
+            group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
+                the records that it has delivered (KIP-447). If the transaction aborts, they are delivered again.
+
+        Returns:
+            A transaction for one `async with` block, which commits when the block exits and aborts if the task is
+            canceled inside it. See `Transaction` for its errors.
+
+        Raises:
+            ConfigError: `group` is not a consumer group.
         """
         self._use()
         transaction = Transaction(self._context, self._sync.transaction, group)
@@ -379,23 +439,23 @@ class Producer:
     # Run in the loop, on behalf of the thread that commits
 
     def _was_run(self, error: BaseException | None) -> None:
-        """Tell the loop that a commit has ended. Runs in the thread."""
+        """Notify the event loop that a commit has finished. Runs in the thread."""
         if self._loop is not None and (self._for_room or error is not None):
-            tell_loop(self._loop, self._after_run, error)
+            call_in_loop(self._loop, self._after_run, error)
 
     def _after_run(self, error: BaseException | None) -> None:
-        """Have the tasks that wait for memory look again. Raise an unexpected error in tasks without an outcome."""
-        for told in self._for_room:
-            _wake(told)
+        """Wake the tasks that are waiting for memory. Raise an unexpected error in tasks without an outcome."""
+        for waiter in self._for_room:
+            _wake(waiter)
         if error is not None:
             for batch in list(self._waiters):
-                self._tell(batch, error)
-            for told, delivery in self._for_many.items():
-                if not told.done() and not delivery.done():
-                    told.set_exception(error)
+                self._notify(batch, error)
+            for waiter, delivery in self._for_many.items():
+                if not waiter.done() and not delivery.done():
+                    waiter.set_exception(error)
 
-    def _tell(self, batch: PendingBatch, error: BaseException | None) -> None:
-        """Give every task that still waits for a batch its outcome. `close` reports failures that no task waits for."""
+    def _notify(self, batch: PendingBatch, error: BaseException | None) -> None:
+        """Deliver a batch's outcome to its waiting tasks. `close` reports failures that no task waits for."""
         for token, known in self._waiters.pop(batch, ()):
             if known.done():
                 continue
@@ -408,17 +468,30 @@ class Producer:
     # Ending
 
     async def flush(self, timeout: float | None = None) -> None:
-        """Commit everything sent so far; raises `KafkaTimeoutError`. Each `send` raises its own failure."""
+        """Commit all records sent so far, and wait for their outcome.
+
+        Failed records are reported by `send` or `close`, not here. Canceling the task does not stop the commit.
+
+        Args:
+            timeout: Seconds to wait. `None` waits forever.
+
+        Raises:
+            KafkaTimeoutError: Records are still pending after `timeout`. They may be committed later.
+        """
         self._use()
         if self._context.is_remote:  # as in `close`
             await self._context.look_up(bool)
         await self._context.threads.call(lambda: self._sync.flush(timeout))
 
     async def close(self) -> None:
-        """Abort an open transaction, commit the rest, and close. Idempotent.
+        """Abort any open transaction, commit pending records and close the producer. Calling it again does nothing.
 
-        Raises `DeliveryError` for failures that no task was told. A cancelled close goes on in its thread; closing the
-        store completes it.
+        If the task is canceled, the commit continues in its thread, and closing the store finishes closing the
+        producer.
+
+        Raises:
+            DeliveryError: Records failed, and no task has received the error.
+            KafkaTimeoutError: Records are still pending after `delivery_timeout_ms`. They may be committed later.
         """
         if self._sync._closed:
             return
@@ -433,11 +506,11 @@ class Producer:
                 await self._context.look_up(bool)
             await self._context.threads.call(self._turns.settle)
         except KafkaTimeoutError:
-            self._sync._refuse_more()
+            self._sync._mark_closed()
             raise
         self._sync._close(0)  # every batch is settled; do not block the loop until the last one leaves the queue
 
 
-def _wake(told: "asyncio.Future[None]") -> None:
-    if not told.done():
-        told.set_result(None)
+def _wake(waiter: "asyncio.Future[None]") -> None:
+    if not waiter.done():
+        waiter.set_result(None)

@@ -17,21 +17,25 @@ if TYPE_CHECKING:
     import polars as pl
     import pyarrow as pa
 
-ROWS_A_TURN: Final = 1000
+ROWS_PER_FETCH: Final = 1000
 """Rows that the thread takes at one time. With EMIT CHANGES it takes one, as it may have to wait for the next."""
 
 
 class QueryResult(AsyncIterator[sync.Row]):
-    """The result of `Store.sql`: iterate over its rows with `async for`, or take it as a table.
+    """The result of `Store.sql`. Iterate over its rows or convert it to a table, while the store is open.
 
-    All methods raise `QueryError` when DuckDB cannot finish the query. A cancelled `anext` loses no row.
+    Iteration raises `QueryError` if DuckDB cannot finish the query.
+
+    Canceling a task that is waiting for the next row does not skip any row.
+
+    Attributes:
+        columns: The column names. Empty for EMIT CHANGES on a topic that has neither records nor a value type.
+        is_endless: Whether the query has EMIT CHANGES, and therefore waits for new records.
     """
 
     def __init__(self, feed: ThreadFeed[sync.QueryResult], result: sync.QueryResult) -> None:
         self.is_endless = result.is_endless
-        """Whether it waits for new records: the query has EMIT CHANGES."""
         self.columns = result.columns
-        """The names of the columns. With EMIT CHANGES, a topic without records and type has none yet."""
         self._feed = feed
         self._result = result
         self._rows: Iterator[sync.Row] = iter(())
@@ -40,22 +44,46 @@ class QueryResult(AsyncIterator[sync.Row]):
         while True:
             for row in self._rows:
                 return row
-            count = 1 if self.is_endless else ROWS_A_TURN
+            count = 1 if self.is_endless else ROWS_PER_FETCH
             self._rows = iter(await self._feed.take(partial(_next_rows, count)))
 
     def __repr__(self) -> str:
         return repr(self._result)
 
     async def arrow(self) -> "pa.Table":
-        """All rows as a table of Arrow."""
+        """Run the query to completion in a thread. Canceling the task does not interrupt it.
+
+        Returns:
+            All rows as an Arrow table.
+
+        Raises:
+            QueryError: DuckDB cannot finish the query.
+            UnsupportedError: The query has EMIT CHANGES.
+        """
         return await outcome(OwnThread().begin(self._result.arrow))
 
     async def df(self) -> "pd.DataFrame":
-        """All rows as a DataFrame of pandas, which must be installed."""
+        """Run the query to completion in a thread. Canceling the task does not interrupt it.
+
+        Returns:
+            All rows as a pandas DataFrame.
+
+        Raises:
+            QueryError: DuckDB cannot finish the query.
+            UnsupportedError: pandas is not installed, or the query has EMIT CHANGES.
+        """
         return await outcome(OwnThread().begin(self._result.df))
 
     async def pl(self) -> "pl.DataFrame":
-        """All rows as a DataFrame of Polars, which must be installed."""
+        """Run the query to completion in a thread. Canceling the task does not interrupt it.
+
+        Returns:
+            All rows as a Polars DataFrame.
+
+        Raises:
+            QueryError: DuckDB cannot finish the query.
+            UnsupportedError: Polars is not installed, or the query has EMIT CHANGES.
+        """
         return await outcome(OwnThread().begin(self._result.pl))
 
 

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Generic, Literal, Self, TypeVar
 
 from kafkalite.aio.context import Context
-from kafkalite.aio.iteration import RECORDS_A_TURN
+from kafkalite.aio.iteration import RECORDS_PER_YIELD
 from kafkalite.aio.steps import CANCELLED, Steps, nothing_yet
 from kafkalite.api import share_group as sync
 from kafkalite.errors import ClosedError, noted_on
@@ -264,13 +264,13 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         self._group = group
         self._begin = begin
         self._timeout = timeout
-        self._reading = begin() if group._steps.is_idle and group._context.may_look() else None
-        self._left = RECORDS_A_TURN
+        self._reading = begin() if group._steps.is_idle and group._context.can_read_now() else None
+        self._left = RECORDS_PER_YIELD
 
     async def __anext__(self) -> ShareRecord[K, V]:
         self._left -= 1
         if not self._left:
-            self._left = RECORDS_A_TURN
+            self._left = RECORDS_PER_YIELD
             await asyncio.sleep(0)
         found = self._next_ready()
         if found is None:

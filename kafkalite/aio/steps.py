@@ -1,8 +1,8 @@
-"""Steps: a thread does what a group's member does under a lock, one step after another; the loop does the waiting.
+"""Steps: runs a group member's blocking operations in a thread, one at a time, while the event loop does the waiting.
 
-The synchronous member does the work. Where it would wait it raises `NothingYet`, which names the logs to wait for. The
-loop then watches the wake-up socket, and repeats the step when there may be records. A step runs to its end even if its
-task is cancelled. Another step then puts back what it took.
+Instead of waiting, the synchronous member raises `NothingYet` with the logs to wait for. The loop then watches the
+wake-up socket, and repeats the step when records may be available. A step runs to completion even if its task is
+canceled; another step then puts back the records that it fetched.
 """
 
 import asyncio
@@ -21,11 +21,11 @@ from kafkalite.system.clock import Deadline
 T = TypeVar("T")
 
 CANCELLED: Final = (asyncio.CancelledError, GeneratorExit)
-"""What a cancelled task, or a coroutine that is closed, raises where it waits."""
+"""The exceptions raised at an `await` when a task is canceled or a coroutine is closed."""
 
 
 class NothingYet(Exception):  # noqa: N818  (a signal between two steps, not an error)
-    """There is nothing to hand out until one of these logs grows, `ready()` is true, or the deadline passes."""
+    """No records are available until one of these logs grows, `ready()` is true, or the deadline passes."""
 
     def __init__(self, log_ids: Iterable[int], ready: Callable[[], bool], deadline: Deadline) -> None:
         super().__init__()
@@ -46,11 +46,11 @@ class Steps:
         self._context = context
         self._name = name
         self._pool = pool
-        self._begin_anew()
-        lifecycle.reset_in_child(self._begin_anew)
+        self._reset()
+        lifecycle.reset_in_child(self._reset)
 
-    def _begin_anew(self) -> None:
-        """Start without a step: at first, and in a forked child, which has none of the parent's threads."""
+    def _reset(self) -> None:
+        """Reset to no running step, initially and in a forked child, which has none of the parent's threads."""
         self._last: Future[Any] | None = None
         self._is_taking = False
         self._thread = OwnThread() if self._context.is_remote else None  # its steps wait for the network
@@ -66,7 +66,7 @@ class Steps:
         return self._context.threads.is_closed
 
     async def do(self, work: Callable[[], T]) -> T:
-        """Run `work` after all earlier steps, and return its result. Cancelling the task does not stop it."""
+        """Run `work` after all earlier steps, and return its result. Canceling the task does not stop it."""
         return await outcome(self.begin(work))
 
     def begin(self, work: Callable[[], T]) -> "Future[T]":
@@ -78,7 +78,7 @@ class Steps:
         return done
 
     def begin_if_open(self, work: Callable[[], object]) -> None:
-        """Like `begin`, for a task that is being cancelled. Does nothing if the store is being closed, which does the
+        """Like `begin`, for a task that is being canceled. Does nothing if the store is being closed, which does the
         same work.
         """
         with contextlib.suppress(ClosedError):
@@ -87,7 +87,7 @@ class Steps:
     async def take(self, take: Callable[[float | None], T], timeout: float | None, put_back: Callable[[], object]) -> T:
         """Return what a step takes; wait in the loop while there is nothing. `take` is given the seconds that are left.
 
-        If the task is cancelled, the next step is `put_back`, as no task got what the step took.
+        If the task is canceled, `put_back` runs next, because no task received the step's result.
         """
         deadline = Deadline(timeout)
         with self.one_task():
@@ -99,13 +99,13 @@ class Steps:
                     self.begin_if_open(put_back)
                     raise
                 except NothingYet as nothing:
-                    log_ids, is_there, soonest = nothing.log_ids, nothing.ready, nothing.deadline
+                    log_ids, is_ready, soonest = nothing.log_ids, nothing.ready, nothing.deadline
                 if not self._context.is_remote:  # otherwise the step itself has waited for a moment
-                    await self._context.watch().until(log_ids, functools.partial(self._ready, is_there), soonest)
+                    await self._context.watch().until(log_ids, functools.partial(self._ready, is_ready), soonest)
 
-    def _ready(self, is_there: Callable[[], bool]) -> bool:
+    def _ready(self, is_ready: Callable[[], bool]) -> bool:
         self._context.use()
-        return not self._context.may_look() or is_there()  # if the index is locked, a thread looks
+        return not self._context.can_read_now() or is_ready()  # if the index is locked, a thread checks
 
     @contextlib.contextmanager
     def one_task(self) -> Iterator[None]:

@@ -24,7 +24,7 @@ from kafkalite.aio.producer import Producer
 from kafkalite.aio.query_result import QueryResult
 from kafkalite.aio.share_group import ShareGroup
 from kafkalite.aio.steps import nothing_yet
-from kafkalite.aio.threads import CHORES, Threads, outcome, tell_loop
+from kafkalite.aio.threads import CHORES, Threads, call_in_loop, outcome
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import share_group as sync_share_group
@@ -48,10 +48,12 @@ T = TypeVar("T")
 
 
 class Store:
-    """An open store, from `kafkalite.aio.connect`: the names of `kafkalite.Store`, to be awaited.
+    """An open store, returned by `kafkalite.aio.connect`. The tasks of one event loop at a time may share it.
 
-    Any number of tasks of one loop may share it. Closing it flushes its producers; iterators that wait raise
-    `ClosedError`.
+    Closing it closes the producers, transactions and groups created from it, and waiting iterators raise `ClosedError`.
+
+    Methods raise `ClosedError` once the store is closed, and `StorePermissionError` if they write to a read-only store
+    or an ACL denies access. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
     """
 
     def __init__(self, store: sync.Store, threads: Threads | None = None) -> None:
@@ -59,13 +61,13 @@ class Store:
         self._context = Context(store, threads or Threads())
         self._appender = BatchQueue(partial(_commit_all, store._handle.writer), self._context.threads)
         lifecycle.reset_in_child(self._appender.reset)
-        self._made: weakref.WeakSet[Producer | Transaction | ConsumerGroup[Any, Any] | ShareGroup[Any, Any]]
-        self._made = weakref.WeakSet()
+        self._children: weakref.WeakSet[Producer | Transaction | ConsumerGroup[Any, Any] | ShareGroup[Any, Any]]
+        self._children = weakref.WeakSet()
         self._closing: Future[None] | None = None
 
     @property
     def path(self) -> Path:
-        """The store's file or directory."""
+        """The path of the store's file or directory. Raises `UnsupportedError` for a `kafka://` connection."""
         return self._sync.path
 
     @property
@@ -144,9 +146,33 @@ class Store:
         config: ConfigMapping | None = None,
         **settings: Any,
     ) -> Topic[Any, Any]:
-        """Get a topic, or create it (unless `create=False`); as the synchronous `Store.topic`.
+        """Return a topic, creating it if necessary.
 
-        Raises `InvalidTopicError`, `TopicSettingsError`, `UnknownTopicError`, `ConfigError`.
+        Canceling the task does not stop the operation.
+
+        Args:
+            name: The topic name: 1 to 249 of the characters `a-z A-Z 0-9 . _ -`.
+            key: The type or serde of keys; `bytes` by default. It applies to the returned handle only, and is not
+                stored.
+            value: The type or serde of values; `bytes` by default. It is not stored either.
+            partitions: The number of partitions. `None` accepts an existing topic's count, and creates a new topic with
+                one. While such a topic is empty, the first call that passes a number sets the count, so it does not
+                matter which process starts first (except on Apache Kafka).
+            create: Whether to create the topic if it does not exist.
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Topic settings, such as `retention_ms`, `cleanup_policy`, `max_message_bytes` and `key_index`.
+                See "Topic settings" in the settings reference.
+
+        Returns:
+            A handle for appending to and reading from the topic.
+
+        Raises:
+            UnknownTopicError: The topic does not exist, and `create` is false or the store is read-only.
+            TopicSettingsError: The topic exists, and `partitions` or a setting that you passed differs from it.
+            InvalidTopicError: The name is invalid.
+            InvalidPartitionsError: `partitions` is out of range.
+            ConfigError: A setting or type is invalid.
+            UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
         self._context.use()
         found = await self._context.threads.call(
@@ -157,49 +183,130 @@ class Store:
         return Topic(self, found)
 
     async def topics(self) -> list[str]:
-        """The names of all topics, sorted, without internal ones."""
+        """List the topics.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            The sorted topic names, excluding internal topics.
+        """
         self._context.use()
         return await self._context.threads.call(self._sync.topics)
 
     async def delete_topic(self, name: str) -> None:
-        """Delete a topic and all its records, for everybody; raises `UnknownTopicError`."""
+        """Delete a topic and all its records.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            name: The topic name.
+
+        Raises:
+            UnknownTopicError: The topic does not exist.
+        """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.delete_topic(name))
 
     # Users
 
     async def users(self) -> list[str]:
-        """The names of the users who may log in at a server of this store, sorted."""
+        """List the users who can authenticate to a server of this store.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            The sorted user names.
+        """
         self._context.use()
         return await self._context.threads.call(self._sync.users)
 
     async def add_user(self, name: str, password: str) -> None:
-        """Add a user, or change the password of the one who has this name. Raises `ConfigError`."""
+        """Add a user, or change an existing user's password (KIP-554).
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            name: The user name.
+            password: The password. Only SCRAM credentials derived from it are stored.
+
+        Raises:
+            ConfigError: The name or password is invalid.
+        """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.add_user(name, password))
 
     async def delete_user(self, name: str) -> None:
-        """Delete a user, as `kafkalite.Store.delete_user`. Raises `ConfigError`."""
+        """Delete a user.
+
+        Clients that have already authenticated stay connected until they disconnect or their session expires
+        (`connections_max_reauth_ms`).
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            name: The user name.
+
+        Raises:
+            ConfigError: The user does not exist.
+        """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.delete_user(name))
 
     async def acls(self) -> list[Acl]:
-        """What the users of a server of this store may do, sorted by resource."""
+        """List the ACLs that apply to Kafka clients of this store.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            The ACLs, sorted by resource.
+        """
         self._context.use()
         return await self._context.threads.call(self._sync.acls)
 
     async def add_acls(self, *acls: Acl) -> None:
-        """Add ACLs, as `kafkalite.Store.add_acls`. Raises `ConfigError`."""
+        """Add ACLs, effective immediately.
+
+        Adding the first ACL to a store enables authorization: from then on, Kafka clients may do only what an ACL
+        allows. Programs that open the store's files directly are not restricted. The change is atomic, except on Apache
+        Kafka.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            *acls: The ACLs to add. Those that already exist are ignored.
+
+        Raises:
+            ConfigError: An ACL is invalid.
+            UnsupportedError: Over `kafka://`, the client library does not support an ACL's operation.
+        """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.add_acls(*acls))
 
     async def delete_acls(self, *acls: Acl) -> None:
-        """Delete ACLs, as `kafkalite.Store.delete_acls`."""
+        """Delete ACLs. The change is atomic, except on Apache Kafka.
+
+        Deleting the last ACL leaves authorization enabled, so clients are denied everything. Use `clear_acls` to
+        disable it.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            *acls: The ACLs to delete. Those that do not exist are ignored.
+
+        Raises:
+            ConfigError: An ACL is invalid.
+        """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.delete_acls(*acls))
 
     async def clear_acls(self) -> None:
-        """Delete all ACLs, and let every client do everything again."""
+        """Delete all ACLs and disable authorization, so that every client has full access.
+
+        Canceling the task does not stop the operation.
+
+        Raises:
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         self._context.use()
         await self._context.threads.call(self._sync.clear_acls)
 
@@ -208,10 +315,29 @@ class Store:
     def read(
         self, topics: Sequence[str | Topic[Any, Any]], *, start: Position = "earliest", until: Until = "end"
     ) -> AsyncIterator[Record[Any, Any]]:
-        """Records of several topics, without a group; like `Topic.read`. Topics given by name have bytes as values."""
+        """Read multiple topics without a consumer group.
+
+        Canceling a task that is waiting for the next record does not skip any record.
+
+        Args:
+            topics: Topic handles or names. A topic passed by name has `bytes` keys and values.
+            start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
+                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+            until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
+                call, or `None` to keep waiting for new records.
+
+        Returns:
+            An asynchronous iterator of records, ordered within each partition. It behaves like the one from
+            `Topic.read`.
+
+        Raises:
+            UnknownTopicError: A topic does not exist.
+            OffsetOutOfRangeError: `start` is outside a partition's offsets.
+            ConfigError: `topics` is a single topic instead of a sequence, or a position is invalid.
+        """
         self._context.use()
         if isinstance(topics, str | bytes | Topic):
-            raise ConfigError(f"topics={topics!r} is a single topic: give [{topics!r}]")
+            raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
         given = [handle_of(one) for one in topics]
         return RecordIterator(self._context, partial(self._sync._reader, given, start, until, nothing_yet))
 
@@ -222,9 +348,30 @@ class Store:
         *,
         topics: Sequence[Topic[Any, Any]] = (),
     ) -> QueryResult:
-        """Run an SQL query over topics, as `kafkalite.Store.sql`: `async for row in await store.sql("SELECT …")`.
+        """Run an SQL query over topics with DuckDB: `SELECT item, count(*) FROM orders GROUP BY item`.
 
-        The result can also be had as a table, such as `await result.arrow()`. Raises `QueryError`, `UnsupportedError`.
+        Each topic is a table. Its columns are the fields of its JSON values, plus `_key`, `_partition`, `_offset`,
+        `_timestamp`, `_headers` and `_error`; `_value`, the whole value as text, is included if the query names it. A
+        compacted topic contains the latest record of each key. The query sees the records that are visible at the time
+        of the call.
+
+        A query that ends in `EMIT CHANGES` follows one topic indefinitely, and may join it with compacted topics. With
+        a leading `INSERT INTO topic`, it writes each result to that topic exactly once, and its rows report progress:
+        `read`, `written` and `lag`.
+
+        The query runs in a dedicated thread. Canceling the task does not interrupt that thread.
+
+        Args:
+            query: The SQL statement.
+            parameters: A sequence of values for `?` placeholders, or a mapping for `$name` placeholders.
+            topics: Handles whose types determine how their records are decoded. Other topics are read as JSON.
+
+        Returns:
+            The result. Iterate over it with `async for`, or await `arrow()`, `df()` (pandas) or `pl()` (Polars).
+
+        Raises:
+            QueryError: DuckDB rejected the query.
+            UnsupportedError: The `sql` extra is missing, or the statement is not supported, such as any other write.
         """
         self._context.use()
         handles = [handle_of(one) for one in topics]
@@ -234,39 +381,99 @@ class Store:
     # Producers
 
     def producer(self, *, config: ConfigMapping | None = None, **settings: Unpack[ProducerSettings]) -> Producer:
-        """A producer with Kafka's settings, for `async with`; raises `ConfigError`.
+        """Create a producer, which sends records in batches.
 
-        `linger_ms` is 0 by default, as everything that tasks send in one turn of the loop shares a commit anyway. The
-        producer claims its `transactional_id` when it is entered, or else at its first transaction.
+        `linger_ms` defaults to 0, because records sent in the same event loop iteration already share a commit. The
+        producer claims its `transactional_id` (KIP-98) when it is entered, or otherwise at its first transaction.
+
+        Args:
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Producer settings, such as `linger_ms`, `batch_size`, `compression_type` and `transactional_id`.
+                See "Producer settings" in the settings reference.
+
+        Returns:
+            The producer. Close it, or use it with `async with`.
+
+        Raises:
+            ConfigError: A setting is unknown or invalid.
         """
         self._context.use()
         self._sync._handle.use_to_write()
         given = settings_table.given("producer", settings, config)
         producer = Producer(self._context, sync.producer_settings({"linger_ms": 0.0} | given, None))
-        self._made.add(producer)
+        self._children.add(producer)
         return producer
 
     def transaction(self, group: ConsumerGroup[Any, Any] | None = None) -> Transaction:
-        """Like `Producer.transaction`, without a producer. Any number of them may be open at once."""
+        """Create a transaction without a producer. Any number of these may be open at the same time.
+
+        Args:
+            group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
+                the records that it has delivered (KIP-447). If the transaction aborts, they are delivered again.
+
+        Returns:
+            A transaction for one `async with` block, which commits when the block exits and aborts if the task is
+            canceled inside it. See `Transaction` for its errors.
+
+        Raises:
+            ConfigError: `group` is not a consumer group.
+        """
         self._context.use()
         transaction = Transaction(self._context, self._sync.transaction, group)
-        self._made.add(transaction)
+        self._children.add(transaction)
         return transaction
 
     # Groups
 
     async def groups(self, *names: str) -> list[GroupInfo]:
-        """These groups, or all by name, as `kafkalite.Store.groups`."""
+        """Describe consumer groups and share groups. On Apache Kafka, share groups are not included.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Args:
+            *names: The group ids. If omitted, all groups are described, sorted by id.
+
+        Returns:
+            The type, state, members, offsets and lag of each group.
+
+        Raises:
+            GroupNotFoundError: A group does not exist.
+            InvalidGroupIdError: A group id is invalid.
+        """
         self._context.use()
         return await self._context.threads.call(lambda: self._sync.groups(*names))
 
     async def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
-        """Set the committed offsets of a group without members, as `kafkalite.Store.alter_offsets`."""
+        """Set the committed offsets of a group that has no members (`alterConsumerGroupOffsets`, KIP-396).
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            group_id: The group id. The group is created if it does not exist.
+            offsets: The next offset to read, by partition. All are set in one commit.
+
+        Raises:
+            GroupNotEmptyError: The group has members.
+            UnknownTopicError: A topic does not exist.
+            UnknownPartitionError: A partition does not exist.
+            OffsetOutOfRangeError: An offset is outside its partition's range.
+            InvalidGroupIdError: The group id is invalid.
+        """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.alter_offsets(group_id, offsets))
 
     async def delete_group(self, group_id: str) -> None:
-        """Delete a group without members, and its offsets."""
+        """Delete a group that has no members, along with its offsets.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            group_id: The group id.
+
+        Raises:
+            GroupNotFoundError: The group does not exist.
+            GroupNotEmptyError: The group has members.
+        """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.delete_group(group_id))
 
@@ -333,9 +540,30 @@ class Store:
         config: ConfigMapping | None = None,
         **settings: Any,
     ) -> ConsumerGroup[Any, Any]:
-        """A member of a consumer group, for `async with`; like `kafkalite.Store.consumer_group`.
+        """Create a member of a consumer group. The group divides the topics' partitions among its members.
 
-        The callbacks are functions or coroutine functions. The loop calls them with the group and partitions.
+        Callbacks are functions or coroutine functions, and run in the event loop as `callback(group, partitions)`
+        (Kafka's `ConsumerRebalanceListener`). The member waits for them, so they must not await its methods.
+
+        Args:
+            group_id: The group id (`group.id`).
+            topics: One or more topic handles, names, or compiled regular expressions that match whole names.
+            key: The type or serde of keys, for topics passed by name or pattern; `bytes` by default.
+            value: The type or serde of values, for topics passed by name or pattern; `bytes` by default.
+            on_assigned: Called after partitions are assigned to this member.
+            on_revoked: Called before this member releases partitions.
+            on_lost: Called for partitions that already belong to other members. Defaults to `on_revoked`.
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Group settings, such as `auto_offset_reset`, `enable_auto_commit`, `group_instance_id`,
+                `on_error` and `dead_letter`. See "Group settings" in the settings reference.
+
+        Returns:
+            A member that joins the group when its `async with` block is entered. See `ConsumerGroup.join` for those
+            errors.
+
+        Raises:
+            InvalidGroupIdError: The group id is invalid.
+            ConfigError: A setting, topic or callback is invalid.
         """
         self._context.use()
         self._sync._handle.use_to_write()
@@ -351,7 +579,7 @@ class Store:
         group: ConsumerGroup[Any, Any] = ConsumerGroup(
             self._context, group_id, wanted, given_group_settings(settings, config), callbacks
         )
-        self._made.add(group)
+        self._children.add(group)
         return group
 
     @overload
@@ -434,7 +662,7 @@ class Store:
             )
 
         group: ShareGroup[Any, Any] = ShareGroup(self._context, group_id, make)
-        self._made.add(group)
+        self._children.add(group)
         return group
 
     # The store as a whole
@@ -446,108 +674,206 @@ class Store:
         config: ConfigMapping | None = None,
         **settings: Unpack[StoreSettings],
     ) -> None:
-        """Change settings of the store, for everybody who has it open.
+        """Change the store's settings for every process that has it open.
 
-        If `durability` changes to "commit", everything is flushed before the change takes effect.
+        Canceling the task does not stop the operation.
+
+        Args:
+            durability: "commit", "interval" or "none" (see `connect`), or `None` to leave it unchanged. A change to
+                "commit" flushes the store before it takes effect.
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Store settings, such as `flush_interval_ms`, `segment_bytes` and `max_commit_bytes`. See "Store
+                settings" in the settings reference.
+
+        Raises:
+            ConfigError: No setting was passed, or one is invalid.
+            UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.alter(durability=durability, config=config, **settings))
 
     @property
     def settings(self) -> Mapping[str, Any]:
-        """The store's current settings, including `durability`. Over `kafka://`, as of the last lookup."""
+        """The store's current settings, including `durability`. Raises `UnsupportedError` on Apache Kafka.
+
+        Over `kafka://`, this returns the most recently fetched values, so that it does not block.
+        """
         self._context.use()
         return self._context.backend.admin.settings(may_block=False)
 
     @property
     def cluster_id(self) -> str:
-        """Kafka's cluster id, as `kafkalite.Store.cluster_id`."""
+        """The cluster id that Kafka clients see (KIP-78). A backup has the same id as its store."""
         self._context.use()
         return self._sync.cluster_id
 
     async def ping(self) -> None:
-        """Check that the store is still at its location; raises `StoreGoneError`."""
+        """Check that the store is still at its location, or that the broker responds.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Raises:
+            StoreGoneError: The store was deleted, moved, or replaced by a backup. Connect again.
+            KafkaTimeoutError: Over `kafka://`, the broker did not respond in time.
+        """
         self._context.use()
         await self._context.threads.call(self._sync.ping, pool=CHORES)
 
     async def copy_permissions(self, source: "Store") -> None:
-        """Set the mode, group and owner of this store's files to those of `source`."""
+        """Set the mode, group and owner of this store's files to those of another store.
+
+        Call this before copying records, so that the copy is no more accessible than the original.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            source: The store to match. Nothing happens unless both stores are files or directories.
+        """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.copy_permissions(source._sync), pool=CHORES)
 
     async def partition_stats(self, *topics: str) -> list[PartitionStats]:
-        """Return the offsets, sizes and record counts of partitions.
+        """Collect statistics about every partition. After the first call, only new batches are scanned.
 
-        The first call reads the header of every record batch; later calls read only new ones. Apache Kafka reports
-        only offsets.
-
-        Args:
-            *topics: The names of the topics. Without any, all topics that the user is authorized to describe.
+        This call changes nothing, so it is safe to cancel.
 
         Returns:
-            One entry for each partition, ordered by topic and partition.
+            The offsets and size of each partition.
 
         Raises:
-            UnknownTopicError: A named topic does not exist.
-            StorePermissionError: The user is not authorized to describe a named topic.
+            UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._context.use()
         return await self._context.threads.call(lambda: self._sync.partition_stats(*topics), pool=CHORES)
 
     async def flush(self, timeout: float | None = 60.0) -> None:
-        """Return when everything committed so far is on the disk; raises `StoreFailedError`."""
+        """Wait until everything committed so far is on disk.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            timeout: Seconds to wait for the store. `None` waits forever.
+
+        Raises:
+            StoreBusyError: Another process held a store lock for longer than `timeout`.
+            StoreFailedError: The flush failed. Recent records may not be on disk.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.flush(timeout))
 
     async def stats(self) -> Stats:
-        """Current figures of the store: its contents, and what all processes together did with it."""
+        """Collect statistics about the store.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            The store's size and contents, and activity counters that cover all processes.
+
+        Raises:
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         self._context.use()
         return await self._context.threads.call(self._sync.stats, pool=CHORES)
 
     async def check(self, *, progress: Progress | None = None) -> Report:
-        """Read the whole journal and compare the index with it; see `report.ok`, `print(report)`.
+        """Verify the whole journal and compare the index with it. Other processes may keep writing.
 
-        The loop calls `progress` with the bytes done and the bytes in all. An exception that it raises ends the check,
-        as cancelling the task does.
+        Canceling the task stops the check at its next progress report.
+
+        Args:
+            progress: Called in the event loop as `progress(done, total)`, counted in bytes. If it raises, the check
+                stops.
+
+        Returns:
+            A report. Test `report.ok`, or print it for details.
+
+        Raises:
+            UnsupportedError: The store is a `kafka://` connection.
         """
-        return await self._chore(progress, lambda report: self._sync.check(progress=report))
+        return await self._maintain(progress, lambda report: self._sync.check(progress=report))
 
     async def backup(self, path: str | os.PathLike[str], *, progress: Progress | None = None) -> BackupReport:
-        """Copy the whole store to `path`, like `kafkalite.Store.backup`. A cancelled backup ends soon and leaves no
-        files.
+        """Copy the whole store to a new location while it is in use.
 
-        The loop calls `progress` with the bytes done and the bytes in all. An exception that it raises ends the backup.
+        The backup is a consistent snapshot: it contains everything that was visible at the time of the call, and each
+        later commit either entirely or not at all. It is closed cleanly, so it opens without recovery, even read-only.
+        Records are not verified; call `check()` on the backup for that.
+
+        Readers in this process wait while the index (about 90 bytes per batch) is copied. A crash leaves
+        `<path>-unfinished`, which the next backup removes.
+
+        Canceling the task stops the backup at its next progress report and removes its files.
+
+        Args:
+            path: The destination, which must not exist. It selects a single file or a directory as in `connect`, so a
+                backup can also convert between the two layouts.
+            progress: Called in the event loop as `progress(done, total)`, counted in bytes. If it raises, the backup
+                stops.
+
+        Returns:
+            The backup's path, segment count and size.
+
+        Raises:
+            StoreExistsError: `path` already exists.
+            StoreBusyError: Another backup to `path` is in progress.
+            StoreFullError: The destination disk is full.
+            StorePermissionError: The destination is not writable.
+            CorruptRecordError: A segment is missing or truncated.
+            StoreFailedError: A flush failed.
+            ConfigError: `path` is invalid.
+            UnsupportedError: The store is a `kafka://` connection.
         """
-        return await self._chore(progress, lambda report: self._sync.backup(path, progress=report))
+        return await self._maintain(progress, lambda report: self._sync.backup(path, progress=report))
 
     async def compact(self, *, progress: Progress | None = None) -> CompactReport:
-        """Clean the store now, as `kafkalite.Store.compact`; cancelled it ends soon, and the next one goes on.
+        """Apply retention, compact topics and reclaim disk space now, instead of waiting for the background cleaner.
 
-        `progress` is called in the loop with partitions done and partitions in all; what it raises ends it.
+        Topics are compacted regardless of `min_cleanable_dirty_ratio`. Reads and writes continue in the meantime.
+
+        Canceling the task stops the cleaner at its next progress report. The next call continues from there.
+
+        Args:
+            progress: Called in the event loop as `progress(done, total)`, counted in partitions. If it raises, cleaning
+                stops.
+
+        Returns:
+            The number of records removed by retention and by compaction, the bytes freed, and any problems found.
+
+        Raises:
+            StoreBusyError: Another process is cleaning, checking or backing up the store.
+            StoreFullError: The disk is full.
+            StoreFailedError: A flush failed.
+            UnsupportedError: The store is a `kafka://` connection.
         """
-        return await self._chore(progress, lambda report: self._sync.compact(progress=report))
+        return await self._maintain(progress, lambda report: self._sync.compact(progress=report))
 
-    async def _chore(self, progress: Progress | None, work: Callable[[Progress], T]) -> T:
-        """Run long work in a thread. Its progress callback can end it."""
+    async def _maintain(self, progress: Progress | None, work: Callable[[Progress], T]) -> T:
+        """Run a maintenance operation in a thread. Its progress callback can stop it."""
         self._context.use()
         reported = _Progress(asyncio.get_running_loop(), progress)
         try:
             return await self._context.threads.call(lambda: work(reported), pool=CHORES)
         except (asyncio.CancelledError, GeneratorExit):
-            reported.stop = ClosedError("the task that asked for this was cancelled")
+            reported.stop = ClosedError("the task that started this operation was canceled")
             raise
 
     async def close(self) -> None:
-        """Flush the store's producers and close it. Idempotent. Raises what could not be delivered or flushed.
+        """Flush and close the store, along with its producers and groups. Calling it again does nothing.
 
-        Cancelling the task does not stop it: the cancellation is raised after the store is closed. A second one is
-        raised at once.
+        Canceling the task does not stop it: the cancellation is raised after the store has closed. A second
+        cancellation is raised immediately.
+
+        Raises:
+            DeliveryError: A producer has failed records that were not reported yet.
+            KafkaTimeoutError: A producer still has pending records after `delivery_timeout_ms`.
+            StoreFailedError: The final flush failed.
         """
         if self._closing is None:
             async with contextlib.AsyncExitStack() as stack:
                 stack.push_async_callback(self._close)
-                for made in list(self._made):
-                    stack.push_async_callback(made.close)
+                for child in list(self._children):
+                    stack.push_async_callback(child.close)
                 self._context.close()
         else:
             await outcome(self._closing)
@@ -573,7 +899,7 @@ def _commit_all(writer: Writer, operations: Sequence[Commit]) -> list[BaseExcept
 
 
 class _Progress:
-    """Reports a chore's progress from its thread to the loop. `stop` is the exception that ends the chore."""
+    """Forwards progress from a maintenance thread to the event loop. Setting `stop` raises it in that thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, progress: Progress | None) -> None:
         self.stop: Exception | None = None
@@ -584,7 +910,7 @@ class _Progress:
         if self.stop is not None:
             raise self.stop
         if self._progress is not None:
-            tell_loop(self._loop, self._report, self._progress, done, total)
+            call_in_loop(self._loop, self._report, self._progress, done, total)
 
     def _report(self, progress: Progress, done: int, total: int) -> None:
         try:

@@ -1,7 +1,7 @@
-"""Threads that do for a loop what would block it: locks, commits and flushes; and apart from these, checks and backups.
+"""Thread pools for work that would block an event loop: locks, commits, flushes, checks and backups.
 
 There are few threads. They start when they are needed, and all tasks share them, so a task that waits costs none. A
-thread finishes its work even if the task that asked for it is cancelled.
+thread finishes its work even if the task that requested it is canceled.
 
     COMMITS   what takes a lock of the store for a moment: appends, flushes, the catalogue
     CHORES    what may take minutes, and must not delay commits
@@ -57,7 +57,7 @@ class Threads:
         return self._pools[pool].submit(work)
 
     async def call(self, work: Callable[[], T], pool: str = COMMITS) -> T:
-        """Run `work` in a thread, and return or raise its outcome. Cancelling the task does not stop it."""
+        """Run `work` in a thread, and return or raise its outcome. Canceling the task does not stop it."""
         return await outcome(self.start(work, pool))
 
     async def call_unless_canceled(self, work: Callable[[], T], pool: str) -> T:
@@ -69,7 +69,7 @@ class Threads:
             done.cancel()
 
     def close(self, *, waits: bool = False) -> None:
-        """Let the threads end after the work that they were given; with `waits`, return when they have ended."""
+        """Stop the threads after their queued work. With `waits`, block until they have exited."""
         self.is_closed = True
         for pool in self._pools.values():
             pool.shutdown(wait=waits)
@@ -96,7 +96,7 @@ class OwnThread:
 
 
 async def outcome(done: "Future[T]") -> T:
-    """Wait in the loop for a thread's result. Cancelling this does not stop the thread."""
+    """Wait in the loop for a thread's result. Canceling this does not stop the thread."""
     return await _known(done)
 
 
@@ -105,7 +105,7 @@ def _known(done: "Future[T]") -> "asyncio.Future[T]":
     loop = asyncio.get_running_loop()
     known: asyncio.Future[T] = loop.create_future()
 
-    def tell() -> None:
+    def resolve() -> None:
         if known.done():
             return
         error = done.exception()
@@ -114,7 +114,7 @@ def _known(done: "Future[T]") -> "asyncio.Future[T]":
         else:
             known.set_exception(error)
 
-    done.add_done_callback(lambda _: tell_loop(loop, tell))
+    done.add_done_callback(lambda _: call_in_loop(loop, resolve))
     return known
 
 
@@ -134,8 +134,8 @@ async def settled(done: "Future[T]") -> T:
     return known.result()
 
 
-def tell_loop(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *arguments: Any) -> None:
-    """Have a loop call a function, from any thread. Does nothing if the loop is closed: no task waits there."""
+def call_in_loop(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *arguments: Any) -> None:
+    """Schedule a call in an event loop, from any thread. Does nothing if the loop is closed."""
     try:
         loop.call_soon_threadsafe(call, *arguments)
     except RuntimeError:

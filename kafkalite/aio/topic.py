@@ -29,7 +29,16 @@ V = TypeVar("V")
 
 
 class Topic(Generic[K, V]):
-    """A topic of a store, from `await Store.topic(…)`."""
+    """A handle to a topic, returned by `await Store.topic(...)`. Tasks may share it.
+
+    Methods raise `UnknownTopicError` once the topic is deleted, and `ClosedError` once the store is closed. Over
+    `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
+
+    Attributes:
+        name: The topic name.
+        key_serde: The serde that this handle uses for keys.
+        value_serde: The serde that this handle uses for values.
+    """
 
     def __init__(self, store: "Store", topic: sync.Topic[K, V]) -> None:
         self._store = store
@@ -49,12 +58,12 @@ class Topic(Generic[K, V]):
 
     @property
     def partition_count(self) -> int:
-        """How many partitions there are now. They are numbered from 0. Over `kafka://`, as of the last lookup."""
+        """The number of partitions, which are numbered from 0. Over `kafka://`, the most recently fetched value."""
         return self._state().partition_count
 
     @property
     def topic_id(self) -> str:
-        """Kafka's topic id (KIP-516), in base64. A topic that is deleted and created again gets a new one."""
+        """The topic id (KIP-516), in base64. A topic that is deleted and recreated gets a new id."""
         return self._sync.topic_id
 
     def _state(self) -> TopicState:
@@ -63,23 +72,61 @@ class Topic(Generic[K, V]):
 
     @property
     def settings(self) -> Mapping[str, Any]:
-        """The topic's current settings, by Kafka's names with `_` for `.`. Over `kafka://`, as of the last lookup."""
+        """The topic's current settings, by their Kafka names with `_` in place of `.`.
+
+        Over `kafka://`, this returns the most recently fetched values, so that it does not block.
+        """
         return dict(self._state().settings)
 
     async def alter(
         self, *, partitions: int | None = None, config: ConfigMapping | None = None, **settings: Unpack[TopicSettings]
     ) -> None:
-        """Change settings of the topic for everybody; `partitions` raises the number of its partitions to this total.
+        """Change the topic's settings or add partitions (KIP-195). Except on Apache Kafka, this is one commit.
 
-        Like the synchronous `Topic.alter`.
+        Adding partitions does not move existing records, so new records of a key may go to a different partition than
+        its earlier ones; use `repartition` to keep them together. Groups and readers that follow the topic read new
+        partitions from the beginning. Enabling `key_index` scans the topic once, without blocking appends.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            partitions: The new total number of partitions, or `None` to leave it unchanged.
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Topic settings, such as `retention_ms`, `cleanup_policy`, `max_message_bytes` and `key_index`.
+                See "Topic settings" in the settings reference.
+
+        Raises:
+            InvalidPartitionsError: `partitions` is not greater than the current count.
+            ConfigError: Nothing was passed, or a setting is invalid.
+            UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.alter(partitions=partitions, config=config, **settings))
 
     async def repartition(self, partitions: int, *, progress: Callable[[int, int], object] | None = None) -> None:
-        """Give the topic more partitions, and keep the order of each key; as the synchronous `Topic.repartition`.
+        """Add partitions and move each record to its key's new partition, preserving the order per key.
 
-        `progress` is called in a thread.
+        Reads and writes continue during the copy. A final commit switches to the new partitions, whose offsets start
+        far above all the old ones. Each consumer group resumes at its first unprocessed record. Readers without a group
+        get `UnknownTopicError`, old offsets raise `OffsetOutOfRangeError`, and Kafka clients that use `assign()` apply
+        their `auto.offset.reset`. An interrupted call changes nothing, and the next call resumes it.
+
+        Stop the Kafka producers of a served store first: they send keys to the old partitions until they refresh their
+        metadata.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            partitions: The new total number of partitions.
+            progress: Called in a worker thread as `progress(copied, total)`, counted in records.
+
+        Raises:
+            InvalidPartitionsError: `partitions` is less than the current count.
+            GroupNotEmptyError: Kafka clients are reading the topic in a group.
+            TopicSettingsError: The topic was altered or truncated during the copy, or another process is repartitioning
+                it.
+            UnsupportedError: The store is an Apache Kafka cluster, a share group reads the topic, or a Kafka client's
+                transaction stays open for 90 seconds.
         """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.repartition(partitions, progress=progress), CHORES)
@@ -97,9 +144,35 @@ class Topic(Generic[K, V]):
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
     ) -> RecordMetadata:
-        """Append one record; it is committed on return. What tasks append at the same time shares a commit.
+        """Append one record and wait until it is committed. This does not flush records pending in a `Producer`.
 
-        Cancelling the task does not take the record back. Raises as the synchronous `Topic.append`.
+        Concurrent appends share a commit. Canceling the task does not withdraw the record.
+
+        Args:
+            value: The record's value. `None` is a tombstone, if the value type allows it.
+            key: The record's key. Required in a compacted topic.
+            partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
+                key are spread over the partitions.
+            headers: Pairs of name and value, or a mapping.
+            timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
+            expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
+            expected_key_offset: Append only if the latest record of `key` has this offset, or with -1 if there is none.
+                Requires `key_index=True`.
+
+        Returns:
+            The record's topic, partition, offset and timestamp.
+
+        Raises:
+            OffsetConflictError: An expected offset did not match. Nothing was stored.
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownPartitionError: The partition does not exist.
+            StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
+            StoreFullError: The disk is full. Nothing was stored.
+            StoreFailedError: The flush failed. The records may have been stored.
+            OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
+            UnsupportedError: An expected offset was passed for Apache Kafka.
         """
         self._use_to_write()
         arguments = value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
@@ -118,10 +191,35 @@ class Topic(Generic[K, V]):
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
     ) -> dict[int, range]:
-        """Append records in one atomic commit; return the offsets of each partition's records, in order.
+        """Append records atomically and wait until they are committed. On Apache Kafka, this uses a transaction.
 
-        `keys`, `timestamps_ms` and `headers` are as long as `values`. Raises as `append`, appending nothing. Cancelling
-        the task does not take the records back.
+        Canceling the task does not withdraw the records.
+
+        Args:
+            values: The records' values.
+            keys: One key per value.
+            partition: The partition for all records. By default, each record's key determines it.
+            timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
+            headers: One set of headers per value.
+            expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
+            expected_key_offset: Append only if the key's latest record has this offset, or with -1 if there is none.
+                All records must have the same key. Requires `key_index=True`.
+
+        Returns:
+            The offsets of the new records, by partition.
+
+        Raises:
+            OffsetConflictError: An expected offset did not match. Nothing was stored.
+            ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownPartitionError: The partition does not exist.
+            StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
+            StoreFullError: The disk is full. Nothing was stored.
+            StoreFailedError: The flush failed. The records may have been stored.
+            OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
+            UnsupportedError: An expected offset was passed for Apache Kafka.
         """
         self._use_to_write()
         arguments = values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset
@@ -140,12 +238,41 @@ class Topic(Generic[K, V]):
     # Reading
 
     async def get(self, key: K, *, partition: int | None = None) -> Record[K, V] | None:
-        """The last record of a key, or None; as the synchronous topic's."""
+        """Look up the latest record of a key. The topic must have `key_index=True`.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Args:
+            key: The key to look up.
+            partition: The partition to search. Pass it only if the record was sent to an explicit partition.
+
+        Returns:
+            The record, or `None` if the key has no record or its latest record is a tombstone.
+
+        Raises:
+            TopicSettingsError: The topic has no key index.
+            DeserializationError: The record does not match the topic's types.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         self._context.use()
         return await self._context.threads.call(lambda: self._sync.get(key, partition=partition))
 
     def items(self) -> AsyncIterator[Record[K, V]]:
-        """The last record of each key, for `async for`, as of the first one; as the synchronous topic's."""
+        """Read the topic as a table: the latest record of each key, excluding tombstones.
+
+        The topic must have `key_index=True`, except on Apache Kafka, where it is scanned instead. On a local store,
+        memory use grows with the number of keys, not with the size of the values.
+
+        Errors are raised during iteration. Canceling a task that is waiting for the next record does not skip any
+        record.
+
+        Returns:
+            An asynchronous iterator over a snapshot taken when the first record is requested.
+
+        Raises:
+            TopicSettingsError: The topic has no key index.
+            DeserializationError: A record does not match the topic's types. Iteration can continue after it.
+        """
         self._context.use()
         return RecordIterator(self._context, self._sync._table_reader, in_thread=True)
 
@@ -158,14 +285,32 @@ class Topic(Generic[K, V]):
         until: Until = "end",
         timeout: float | None = None,
     ) -> AsyncIterator[Record[K, V]]:
-        """Records of one partition, or of all, from `start` until `until` (exclusive), for `async for`.
+        """Read records without a consumer group.
 
-        With `key` only the records of that key.
+        Canceling a task that is waiting on the iterator does not skip any record.
 
-        Records are in order within a partition; partitions take turns by batch. `until="end"` ends at what is visible
-        when this is called. `until=None` follows the topic without end: the loop watches a socket, and no thread waits.
-        Raises as the synchronous `Topic.read`, and `ConcurrentUseError` when two tasks wait for the next record of one
-        iterator.
+        Args:
+            partition: The partition to read. `None` reads all of them.
+            key: Read only the records with this key. This scans all partitions, or with `key_index=True` only the key's
+                partition, up to its latest record.
+            start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
+                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+            until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
+                call, or `None` to keep waiting for new records.
+            timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
+                afterward. `None` waits forever.
+
+        Returns:
+            An asynchronous iterator of records, ordered within each partition. Partitions are interleaved batch by
+            batch.
+
+        Raises:
+            OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
+                iteration.
+            ConfigError: A position or the partition is invalid.
+            DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
+            CorruptRecordError: During iteration, a batch failed its checksum.
+            ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
         self._context.use()
         check_timeout(timeout)
@@ -182,7 +327,32 @@ class Topic(Generic[K, V]):
         until: Until = "end",
         timeout: float | None = None,
     ) -> AsyncIterator[RecordBatch[K, V]]:
-        """Like `read`, but in batches: sequences of records, with their parts as columns."""
+        """Read record batches without a consumer group. A batch exposes its keys, values and offsets as columns.
+
+        Canceling a task that is waiting on the iterator does not skip any record.
+
+        Args:
+            partition: The partition to read. `None` reads all of them.
+            key: Read only the records with this key. This scans all partitions, or with `key_index=True` only the key's
+                partition, up to its latest record.
+            start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
+                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+            until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
+                call, or `None` to keep waiting for new records.
+            timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
+                afterward. `None` waits forever.
+
+        Returns:
+            An asynchronous iterator of batches, ordered within each partition.
+
+        Raises:
+            OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
+                iteration.
+            ConfigError: A position or the partition is invalid.
+            DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
+            CorruptRecordError: During iteration, a batch failed its checksum.
+            ConcurrentUseError: Two tasks are waiting on the same iterator.
+        """
         self._context.use()
         check_timeout(timeout)
         return BatchIterator(
@@ -190,35 +360,77 @@ class Topic(Generic[K, V]):
         )
 
     def tail(self, n: int = 10) -> AsyncIterator[Record[K, V]]:
-        """The last `n` records of each partition, oldest first."""
+        """Read the last records of each partition.
+
+        Canceling a task that is waiting on the iterator does not skip any record.
+
+        Args:
+            n: The maximum number of records per partition.
+
+        Returns:
+            An asynchronous iterator of records, oldest first within each partition.
+
+        Raises:
+            ConfigError: `n` is negative or not an integer.
+        """
         self._context.use()
         sync._check_tail(n)
         return RecordIterator(self._context, partial(self._sync._tail_reader, n), in_thread=True)
 
     async def delete_records(self, before: Mapping[int, int]) -> None:
-        """Remove the records before an offset, by partition, for everybody; like the synchronous
-        `Topic.delete_records`.
+        """Delete the oldest records of partitions by advancing their log start offsets (KIP-107).
+
+        Once this returns, the records cannot be read, even after a crash, and their offsets are never reused. Disk
+        space is reclaimed later.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            before: The new log start offset, by partition number. Records before it are deleted.
+
+        Raises:
+            UnknownPartitionError: A partition does not exist. Nothing was deleted.
+            OffsetOutOfRangeError: An offset is negative or past the end of its partition. Nothing was deleted.
         """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.delete_records(before))
 
     async def beginning_offsets(self) -> dict[int, int]:
-        """The offset of the first record, by partition."""
+        """Look up where each partition starts.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            The log start offset, by partition.
+        """
         self._context.use()
         return await self._context.look_up(self._sync.beginning_offsets)
 
     async def end_offsets(
         self, *, isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed"
     ) -> dict[int, int]:
-        """The offset after the last visible record, by partition."""
+        """Look up where each partition ends.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Args:
+            isolation_level: "read_committed" returns the last stable offset, which an open transaction of a Kafka
+                client holds back. "read_uncommitted" returns the high watermark.
+
+        Returns:
+            The offset after the last visible record, by partition.
+
+        Raises:
+            ConfigError: `isolation_level` is invalid.
+        """
         self._context.use()
         return await self._context.look_up(partial(self._sync.end_offsets, isolation_level=isolation_level))
 
 
 def handle_of(topic: Any) -> Any:
-    """The synchronous topic, or the name as it is."""
+    """Return the underlying synchronous topic, or a topic name unchanged."""
     if isinstance(topic, Topic):
         return topic._sync
     if isinstance(topic, str):
         return topic
-    raise ConfigError(f"topic={topic!r} is not valid: give a Topic of this store, or the name of one")
+    raise ConfigError(f"topic={topic!r} is not valid: pass a Topic of this store, or the name of one")

@@ -26,12 +26,19 @@ V = TypeVar("V")
 
 
 class Transaction:
-    """Records that are committed atomically; from `Producer.transaction` or `Store.transaction`, for an `async with`
-    block.
+    """Records and consumer offsets that are committed atomically.
 
-    Leaving the block commits. An exception, a cancelled task's included, aborts and is raised again. A cancellation
-    during the commit is raised when the outcome is known; the deliveries tell it. Records wait in memory until the
-    commit.
+    Create one with `Producer.transaction` or `Store.transaction`, and use it for a single `async with` block. Records
+    are buffered in memory. Exiting the block commits them; an exception or cancellation aborts the transaction and
+    propagates. A cancellation during the commit is raised once the outcome is known, and the deliveries report that
+    outcome.
+
+    Raises:
+        OffsetConflictError: An expected offset did not match. Nothing was stored.
+        FencedMemberError: The group member lost its partitions. Nothing was stored.
+        ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
+        OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have been
+            committed.
     """
 
     def __init__(
@@ -39,7 +46,7 @@ class Transaction:
     ) -> None:
         """`make` creates the synchronous transaction for the synchronous group."""
         if not isinstance(group, ConsumerGroup | None):
-            raise ConfigError(f"group={group!r} is not valid: give a group of this store, from store.consumer_group()")
+            raise ConfigError(f"group={group!r} is not valid: pass a group of this store, from store.consumer_group()")
         self._context = context
         self._sync = make(None if group is None else group._sync)
         self._steps = Steps(context, "transaction") if group is None else group._steps
@@ -110,14 +117,39 @@ class Transaction:
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
     ) -> Delivery[RecordMetadata]:
-        """Add a record to the transaction. The delivery is done, and has the offset, when the block has ended.
+        """Add a record to the transaction. If this raises, the transaction remains open without the record.
 
-        With `expected_end_offset` the whole transaction fails with `OffsetConflictError` unless the record gets that
-        offset; records sent before it in this transaction count. Raises as the synchronous `Transaction.send`. The
-        transaction then goes on without the record.
+        If the task is canceled, the record may have been added; a cancellation that leaves the block aborts the
+        transaction.
+
+        Args:
+            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
+            value: The record's value. `None` is a tombstone, if the value type allows it.
+            key: The record's key. Required in a compacted topic.
+            partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
+                key are spread over the partitions.
+            headers: Pairs of name and value, or a mapping.
+            timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
+            expected_end_offset: Fail the commit with `OffsetConflictError` unless the record gets this offset. Earlier
+                records in this transaction count toward it.
+            expected_key_offset: Fail the commit with `OffsetConflictError` unless the latest record of `key` before
+                this transaction has this offset, or with -1 unless there is none. Requires `key_index=True`.
+
+        Returns:
+            A future for the record's metadata, which completes when the transaction ends.
+
+        Raises:
+            TransactionStateError: The transaction is not open.
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
+                `max_commit_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownTopicError: The topic does not exist.
+            UnknownPartitionError: The partition does not exist.
+            UnsupportedError: An expected offset was passed for Apache Kafka.
         """
         handle = handle_of(topic)
-        self._refuse_over()
+        self._check_open()
         return await self._added(
             self._sync.send,
             handle,
@@ -171,9 +203,40 @@ class Transaction:
         expected_key_offset: int | None = None,
         validate: bool = True,
     ) -> Delivery[dict[int, range]]:
-        """Add records to the transaction, the fast path. If this raises, none of them is added. Like `send`."""
+        """Add many records to the transaction efficiently. If this raises an error, none of them is added.
+
+        If the task is canceled, the records may have been added; a cancellation that leaves the block aborts the
+        transaction.
+
+        Args:
+            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
+            values: The records' values.
+            keys: One key per value.
+            partition: The partition for all records. By default, each record's key determines it.
+            timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
+            headers: One set of headers per value.
+            expected_end_offset: Fail the commit with `OffsetConflictError` unless the first record gets this offset.
+            expected_key_offset: Fail the commit with `OffsetConflictError` unless the key's latest record before this
+                transaction has this offset, or with -1 unless there is none. All records must have the same key.
+            validate: Whether to check for oversized records, missing keys in a compacted topic, and negative
+                timestamps. Pass `False` to copy records that another topic has accepted. A broker still applies its own
+                checks.
+
+        Returns:
+            A future for the records' offsets by partition, which completes when the transaction ends.
+
+        Raises:
+            TransactionStateError: The transaction is not open.
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
+                `max_commit_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownTopicError: The topic does not exist.
+            UnknownPartitionError: The partition does not exist.
+            UnsupportedError: An expected offset was passed for Apache Kafka.
+        """
         handle = handle_of(topic)
-        self._refuse_over()
+        self._check_open()
         return await self._added(
             self._sync.send_many,
             handle,
@@ -191,18 +254,18 @@ class Transaction:
         """Add records to the synchronous transaction, which takes no lock."""
         if self._context.is_remote:  # a topic may have to be looked up
             return await self._steps.do(partial(add, *given, **more))
-        if not self._context.may_look():
-            await self._context.until_may_look()
-            self._refuse_over()
+        if not self._context.can_read_now():
+            await self._context.wait_until_readable()
+            self._check_open()
         return add(*given, **more)
 
-    def _refuse_over(self) -> None:
+    def _check_open(self) -> None:
         """Raise `TransactionStateError` unless the transaction is open. Takes no lock: a thread holds it while it ends
         the transaction.
         """
         self._context.use()
         if not self._is_open:
-            self._sync._refuse_over()
+            self._sync._check_open()
             raise TransactionStateError("another task is beginning or ending this transaction: begin one for each task")
 
     async def send_offsets(
@@ -212,17 +275,49 @@ class Transaction:
         *,
         metadata: Mapping[TopicPartition, str] | None = None,
     ) -> None:
-        """Commit *next* offsets of another consumer with the transaction; like the synchronous
-        `Transaction.send_offsets`.
+        """Add a consumer's offsets to the transaction (`sendOffsetsToTransaction`, KIP-447).
+
+        Use this for a consumer other than the transaction's own `group`, whose offsets are included automatically.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            offsets: The next offset to read, by partition.
+            group: The consumer's group id, member id and epoch.
+            metadata: Strings to store with the offsets, by partition.
+
+        Raises:
+            FencedMemberError: The member has left the group. The commit can also raise this.
+            StaleMemberEpochError: The member's epoch has changed. The commit can also raise this.
+            UnknownTopicError: A topic does not exist.
+            UnknownPartitionError: A partition does not exist.
+            OffsetOutOfRangeError: An offset predates a repartition.
+            TransactionStateError: The transaction is not open.
+            UnsupportedError: On Apache Kafka, the client library cannot represent this member.
         """
-        self._refuse_over()
+        self._check_open()
         await self._steps.do(partial(self._sync.send_offsets, offsets, group, metadata=metadata))
 
     # Ending
 
     async def commit(self, timeout: float | None = None) -> None:
-        """Commit the transaction before the block ends; like the synchronous `Transaction.commit`."""
-        self._refuse_over()
+        """Commit the transaction before its block exits.
+
+        If the task is canceled, the commit runs to completion before the cancellation is raised.
+
+        Args:
+            timeout: Seconds to wait for the store. `None` uses the producer's `max_block_ms`.
+
+        Raises:
+            StoreBusyError: The store stayed locked for `timeout`. The transaction is still open, so you can retry.
+            TransactionStateError: The transaction is not open.
+            OffsetConflictError: An expected offset did not match. Nothing was stored.
+            FencedMemberError: The group member lost its partitions. Nothing was stored.
+            ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
+            OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have
+                been committed.
+        """
+        self._check_open()
         self._is_open = False
         try:
             await settled(self._steps.begin(partial(self._sync.commit, timeout)))
@@ -230,13 +325,22 @@ class Transaction:
             self._is_open = self._sync._phase is sync.Phase.OPEN  # still open if the store was busy
 
     async def abort(self) -> None:
-        """Abort the transaction before the block ends, and rewind the group."""
-        self._refuse_over()
+        """Abort the transaction before its block exits, and rewind its group to the committed offsets.
+
+        If the task is canceled, the abort runs to completion before the cancellation is raised.
+
+        Raises:
+            TransactionStateError: The transaction is not open.
+        """
+        self._check_open()
         self._is_open = False
         await settled(self._steps.begin(self._sync.abort))
 
     async def close(self) -> None:
-        """Abort the transaction if it is open. Closing its producer or store calls this."""
+        """Abort the transaction if it is open. Closing its producer or store calls this.
+
+        Canceling the task does not stop the operation.
+        """
         self._is_open = False
         if not self._steps.are_over:  # closing the store aborts it
             await self._steps.do(self._sync.close)

@@ -1,7 +1,7 @@
 """Waiting in a loop until a log grows: the loop watches the wake-up socket, and no thread waits.
 
 All tasks of a loop that wait for one store share a socket, which exists while any of them waits, or a server runs. A
-wake-up does not say which logs grew. So it wakes all tasks, and each looks again.
+wake-up does not say which logs grew. So it wakes all tasks, and each checks again.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ class Watch:
             self.leave()
 
     def wake_all(self) -> None:
-        """Have all tasks look again."""
+        """Wake all tasks, so that they check again."""
         for asleep in self._asleep:
             _wake(asleep)
 

@@ -25,10 +25,18 @@ TimestampType = Literal["create", "log_append"]
 
 
 class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
-    """Records of one partition that were committed together: a sequence of `Record`, with their parts as columns.
+    """Consecutive records of one partition: a sequence of `Record` that also exposes each field as a column.
 
-    `offsets`, `timestamps_ms`, `keys`, `values` and `headers` are as long as the batch. `timestamp_type` is "create" or
-    "log_append"; `leader_epoch` is the epoch in which the batch was appended.
+    Attributes:
+        topic: The topic name.
+        partition: The partition number.
+        offsets: The offset of each record.
+        timestamps_ms: The timestamp of each record, in milliseconds since the Unix epoch.
+        keys: The key of each record.
+        values: The value of each record.
+        headers: The headers of each record.
+        timestamp_type: "create" if the producer set the timestamps, or "log_append" if the store did (KIP-32).
+        leader_epoch: The leader epoch in which the batch was appended (KIP-101).
     """
 
     __slots__ = (

@@ -1,6 +1,6 @@
-"""The queue behind a producer: sealed batches in order, and one thread at a time that commits them.
+"""A producer's commit queue: sealed batches in order, and one thread at a time that commits them.
 
-The thread that commits takes all that are there, up to `COMMIT_BYTES`. Each batch is a commit of its own; together they
+The committing thread takes all queued batches, up to `COMMIT_BYTES`. Each batch is a commit of its own; together they
 share a flush or a request (`Writer.commit_all`). A batch leaves the queue when its outcome is known, so an
 interrupt loses none. After a retriable failure the batches stay until `delivery_timeout_ms` is over. Committing them
 again is safe: a `Commit` is appended once.
@@ -37,7 +37,7 @@ from kafkalite.system.locks import Lock
 
 COMMIT_BYTES: Final = 16 * 1024 * 1024
 RETRY_SECONDS: Final = 0.1
-LEAST_FAILED: Final = 16
+MIN_PRUNE_THRESHOLD: Final = 16
 
 
 class CommitQueue:
@@ -57,7 +57,7 @@ class CommitQueue:
         self.lock = threading.RLock()
         self._bytes_added = self._bytes_settled = 0
         self.failed: list[PendingBatch] = []
-        self._most_failed = LEAST_FAILED
+        self._prune_threshold = MIN_PRUNE_THRESHOLD
         self._writer = writer
         self._thread = BackgroundThread("kafkalite-sender") if is_remote else None
         self._is_scheduled = False
@@ -228,9 +228,9 @@ class CommitQueue:
 
     def _keep_failed(self, batch: PendingBatch) -> None:
         """Keep a failed batch for `close`. Now and then, forget those whose failures the user has seen."""
-        if len(self.failed) >= self._most_failed:
+        if len(self.failed) >= self._prune_threshold:
             self.failed = [one for one in self.failed if not one.is_seen()]
-            self._most_failed = max(LEAST_FAILED, 2 * len(self.failed))
+            self._prune_threshold = max(MIN_PRUNE_THRESHOLD, 2 * len(self.failed))
         self.failed.append(batch)
 
     # Callbacks

@@ -22,21 +22,41 @@ def connect(
     config: ConfigMapping | None = None,
     **settings: Unpack[StoreSettings],
 ) -> Store:
-    """Open a store; create it if it is missing, unless `create=False`.
+    """Open a store, creating it if necessary.
 
-    A store is a file, a directory, `":memory:"`, or a Kafka cluster.
+    A store is a file, a directory, a temporary store, or a connection to a kafkalite server or an Apache Kafka cluster.
+    Durability and the other settings belong to the store, not to this handle: they are saved when the store is created,
+    and must match when it is opened again.
 
-    `target`: an existing directory, or a path that ends in a separator or has no suffix, is a directory store; a path
-    with a suffix ("shop.klite") is a single file. `":memory:"` is a private store that is deleted when it is closed.
-    `"kafka://host:9092"`, or several hosts with commas, is a cluster, for which `config` takes TLS and SASL.
+    Args:
+        target: A path with a suffix ("shop.klite") is a single file. An existing directory, or a path that has no
+            suffix or ends in a separator, is a directory store. ":memory:" is a private store that is deleted on close.
+            "kafka://host:9092" is a connection; separate multiple brokers with commas.
+        durability: With "commit", the default for a new store, records are on disk before they are acknowledged or
+            visible. With "interval", a process crash loses nothing, and a power failure loses at most the last
+            `flush_interval_ms`. With "none", the store is flushed on close. `None` accepts the store's setting.
+        create: Whether to create the file or directory if it does not exist.
+        read_only: Whether to reject writes through this handle. Ignored for ":memory:".
+        config: Store settings by their dotted Kafka names. For `kafka://`, the connection settings instead, such as
+            `security.protocol`, `sasl.username` and `sasl.password`.
+        **settings: Store settings, such as `flush_interval_ms`, `segment_bytes` and `max_commit_bytes`. See "Store
+            settings" in the settings reference.
 
-    `durability` belongs to the store, not to this handle. "commit" is a new store's default: acknowledged records are
-    on the disk, and no reader sees a record that a power cut could remove. With "interval", the crash of a process
-    loses nothing, and a power cut at most the last `flush_interval_ms`. With "none", the store is flushed when it is
-    closed. The other settings also belong to the store, in Kafka's units.
+    Returns:
+        The open store. Close it, or use it as a context manager.
 
-    Raises `StoreNotFoundError`, `NotAStoreError`, `StoreSettingsError`, `StorePermissionError`, `StoreVersionError`,
-    `StoreLocationError`, `CorruptRecordError`, `ConfigError`; for a cluster `KafkaTimeoutError`, `AuthenticationError`.
+    Raises:
+        StoreNotFoundError: The store does not exist and cannot be created.
+        NotAStoreError: The path contains something other than a store.
+        StoreSettingsError: A setting differs from the existing store's.
+        StorePermissionError: The store's files are not accessible.
+        StoreVersionError: The store was written in a newer format.
+        StoreLocationError: The location is unsafe, for example a network file system.
+        CorruptRecordError: The journal is damaged.
+        ConfigError: A setting is unknown or invalid.
+        KafkaTimeoutError: No broker could be reached.
+        AuthenticationError: The credentials were rejected, or the broker's certificate is not trusted.
+        UnsupportedError: The `kafka` extra is missing, or store settings were passed for Apache Kafka.
     """
     if isinstance(target, str) and target.startswith(URL_SCHEME):
         try:

@@ -1,12 +1,12 @@
-"""ConsumerGroup: makes the calling thread a member of a group, and hands out the records of its partitions.
+"""ConsumerGroup: makes the calling thread a group member, and delivers the records of its partitions.
 
-    asking the iterator for more   confirms the records that it handed out before
-    break, an exception, leaving   confirm nothing: the next loop or member gets the record in hand again
-    a callback that polls          has its records confirmed when the loop goes on that called it
+    requesting more records        confirms the records delivered previously
+    break, an exception, leaving   confirm nothing: the in-flight record is redelivered to the next loop or member
+    polling in a callback          those records are confirmed when the enclosing loop continues
 
-The setting `on_error` decides what happens to a record that cannot be decoded. If its error is raised, the record is in
-hand like any other. Any call that asks for more records confirms it, even in a new loop. So it is raised again only if
-the member leaves the group at once.
+`on_error` determines what happens to a record that cannot be deserialized. If the error is raised, the record is in
+flight like any other, but any request for more records confirms it, even from a new loop. The error is therefore raised
+again only if the member leaves the group first.
 
 Records are delivered in runs (`in_flight`). The backend's `Member` stores the confirmed positions and commits them.
 When the group changes, it interrupts the run, and applies the change before the next one.
@@ -60,17 +60,31 @@ V = TypeVar("V")
 Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], object]
 Ends = dict[Any, int] | None
 """The offsets at which an iteration ends, by the member's keys of partitions."""
-CLOSE_PATIENCE: Final = 5.0
+CLOSE_TIMEOUT: Final = 5.0
 POLL: Final = "poll"
-"""The asker of every `poll`: each call confirms what the call before gave."""
-ANYBODY: Final = "anybody"
-"""The asker after an error was raised: any request for more confirms the record, even by a new loop."""
-_DEALT_WITH: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter topic"}
+"""The requester of every `poll`, so that each call confirms the records of the previous one."""
+ANY_REQUESTER: Final = "anybody"
+"""The requester after an error was raised: any later request confirms the record, even from a new loop."""
+_ACTIONS: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter topic"}
 
 
 @lifecycle.guarded(exempt=("member_id", "assignment", "run"))
 class ConsumerGroup(Generic[K, V]):
-    """A member of a group, from `Store.consumer_group`. For one `with` block and one thread, except `stop`."""
+    """A member of a consumer group, created by `Store.consumer_group`.
+
+    Use it in a `with` block, from one thread at a time; any thread may call `stop` or `close`. Iterating over it yields
+    records until `stop()` is called.
+
+    Delivery is at least once. Requesting more records confirms the previous ones, and confirmed offsets are committed
+    automatically (`enable_auto_commit`). After a `break` or an exception, the in-flight record is delivered again.
+
+    Methods that need a membership raise `ClosedError` outside the block, `ConcurrentUseError` on concurrent use, and
+    `ForkedError` in a forked child. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
+
+    Attributes:
+        group_id: The group id.
+        settings: The member's settings, including defaults.
+    """
 
     def __init__(
         self,
@@ -102,7 +116,7 @@ class ConsumerGroup(Generic[K, V]):
         self._in_flight: InFlight | InFlightBatch | None = None
         self._taking: Hashable = None
         """The partition whose records are being taken. If that is interrupted, its reader is ahead of its position."""
-        self._asker: object = None
+        self._requester: object = None
         self._stops = False
         self._held: Member[Any] | None = None
         """The member whose offsets an open transaction will commit."""
@@ -128,7 +142,15 @@ class ConsumerGroup(Generic[K, V]):
             self.close()
 
     def join(self) -> None:
-        """Become a member, as entering the block does; raises `UnknownTopicError`, `FencedMemberError`."""
+        """Join the group, as entering the block does. Does nothing if already joined.
+
+        Raises:
+            UnknownTopicError: A subscribed topic or the dead letter topic does not exist.
+            ConfigError: The group subscribes to its own dead letter topic.
+            FencedMemberError: The member was fenced while joining.
+            UnsupportedError: Over `kafka://`, the assignor is a function, or the broker does not offer `group_protocol`
+                with this assignor.
+        """
         with _Call(self, needs_member=False):
             if self._member is not None:
                 return
@@ -144,11 +166,14 @@ class ConsumerGroup(Generic[K, V]):
                 raise
 
     def close(self) -> None:
-        """Leave the group: commit the confirmed offsets, give up all partitions. Idempotent; stops a waiting thread."""
+        """Leave the group and release its partitions. Calling it again does nothing.
+
+        With auto-commit, confirmed offsets are committed first. A thread that is waiting for records is stopped.
+        """
         if self._forks != lifecycle.forks or not self._backend.is_open:
             self._member = None
             return
-        with _Call(self, needs_member=False, patience=CLOSE_PATIENCE):
+        with _Call(self, needs_member=False, timeout=CLOSE_TIMEOUT):
             if not self.member_id:  # checked under the lock, because another thread may be joining or leaving
                 return
             member = self._entered()
@@ -163,7 +188,7 @@ class ConsumerGroup(Generic[K, V]):
                 member.leave(is_final=self.settings["group_instance_id"] is None)
 
     def stop(self) -> None:
-        """End the loop as if there were no more records. Any thread or signal handler may call it."""
+        """Stop the iteration as if there were no more records. Safe to call from any thread or signal handler."""
         self._stops = True
         member = self._member
         self._cut()
@@ -184,67 +209,102 @@ class ConsumerGroup(Generic[K, V]):
     def records(
         self, *, until: Literal["end"] | None = "end", max_records: int | None = None, timeout: float | None = None
     ) -> Iterator[Record[K, V]]:
-        """Records of this member's partitions, each partition's in order.
+        """Read records from this member's partitions. Requesting the next record confirms the previous one.
 
-        `until="end"` ends after the records that were visible at the call: those of this member that `isolation_level`
-        shows. `None` continues. `timeout` ends it after so many seconds without a record, `max_records` after so many
-        records.
+        Args:
+            until: "end" stops after the records that are visible at the time of the call, according to
+                `isolation_level`. `None` keeps waiting for new records.
+            max_records: Stop after this many records. `None` means no limit.
+            timeout: Stop after this many seconds without a record. `None` waits forever.
 
-        Raises `DeserializationError` in place of a record that cannot be decoded, unless `on_error` says otherwise. The
-        next record, in this loop or another, is the one behind it. Also raises `OffsetOutOfRangeError`, `ClosedError`,
-        `ForkedError`, `ConcurrentUseError`.
+        Returns:
+            An iterator of records, ordered within each partition.
+
+        Raises:
+            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
+                continues after that record, even in a new loop.
+            OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
+            ConfigError: An argument is invalid.
         """
         _check_reading(until, max_records, timeout)
-        asker = object()
-        found = chain.from_iterable(Runs(partial(self._next_run, asker, self._ends(until), timeout)))
+        requester = object()
+        found = chain.from_iterable(Runs(partial(self._next_run, requester, self._ends(until), timeout)))
         if max_records is None:
             return found
         some = map(itemgetter(1), zip(repeat(None, max_records), found, strict=False))  # `islice` ends at an error
-        return chain(some, Ending(partial(self._confirm, asker)))
+        return chain(some, Ending(partial(self._confirm, requester)))
 
     @lifecycle.call
-    def _confirm(self, asker: object) -> None:
+    def _confirm(self, requester: object) -> None:
         """Confirm the last record when a caller asks for more than `max_records`."""
         with _Call(self):
-            if self._asker in (asker, ANYBODY):
+            if self._requester in (requester, ANY_REQUESTER):
                 self._settle(confirms=True)
 
     def batches(
         self, *, until: Literal["end"] | None = None, timeout: float | None = None
     ) -> Iterator[RecordBatch[K, V]]:
-        """As `records`, a batch at a time: asking for the next one confirms all of it."""
+        """Read batches from this member's partitions. Requesting the next batch confirms all of the previous one.
+
+        Args:
+            until: "end" stops after the records that are visible at the time of the call, according to
+                `isolation_level`. `None` keeps waiting for new records.
+            timeout: Stop after this many seconds without a record. `None` waits forever.
+
+        Returns:
+            An iterator of batches, ordered within each partition.
+
+        Raises:
+            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
+                continues after that record, even in a new loop.
+            OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
+            ConfigError: An argument is invalid.
+        """
         _check_reading(until, None, timeout)
-        asker, ends = object(), self._ends(until)
-        return iter(lambda: self._next_batch(asker, ends, None, Deadline(timeout)), None)  # goes on after an error
+        requester, ends = object(), self._ends(until)
+        return iter(lambda: self._next_batch(requester, ends, None, Deadline(timeout)), None)  # survives an error
 
     @lifecycle.resumable
     def poll(self, max_records: int | None = None, timeout: float | None = 1.0) -> list[Record[K, V]]:
-        """Up to `max_records` (`max_poll_records`) of one partition; waits up to `timeout` seconds for the first.
+        """Fetch the next records, and confirm those returned by the previous call.
 
-        Confirms the records of the call before. Raises as `records`.
+        Args:
+            max_records: The maximum number of records to return. `None` uses `max_poll_records`.
+            timeout: Seconds to wait for the first record. `None` waits forever.
+
+        Returns:
+            Records from a single partition, in order. The list is empty after a timeout or `stop()`.
+
+        Raises:
+            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
+                continues after that record, even in a new loop.
+            OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
+            ConfigError: An argument is invalid.
         """
-        most = self.settings["max_poll_records"] if max_records is None else max_records
-        if type(most) is not int or most < 1:
-            raise ConfigError(f"max_records={max_records!r} is not valid: give 1 or more")
+        limit = self.settings["max_poll_records"] if max_records is None else max_records
+        if type(limit) is not int or limit < 1:
+            raise ConfigError(f"max_records={max_records!r} is not valid: pass 1 or more")
         check_timeout(timeout)
-        batch = self._next_batch(POLL, None, most, Deadline(timeout))
+        batch = self._next_batch(POLL, None, limit, Deadline(timeout))
         return [] if batch is None else list(batch)
 
     @lifecycle.resumable
-    def _next_batch(self, asker: object, ends: Ends, most: int | None, deadline: Deadline) -> RecordBatch[K, V] | None:
+    def _next_batch(
+        self, requester: object, ends: Ends, limit: int | None, deadline: Deadline
+    ) -> RecordBatch[K, V] | None:
         with _Call(self):
-            self._ask(asker)
+            self._begin_request(requester)
             while (partition := self._next_partition(ends, deadline)) is not None:
-                if (taken := self._take(partition, most, ends)) is not None:
+                if (taken := self._take(partition, limit, ends)) is not None:
                     self._in_flight = InFlightBatch(partition, taken[0])
                     return taken[1]
             return None
 
     @lifecycle.resumable
-    def _next_run(self, asker: object, ends: Ends, timeout: float | None) -> Iterator[Record[K, V]]:
-        """The next run of records; raises StopIteration at the end."""
+    def _next_run(self, requester: object, ends: Ends, timeout: float | None) -> Iterator[Record[K, V]]:
+        """Return the next run of records. Raises StopIteration at the end."""
         with _Call(self):
-            self._ask(asker)
+            self._begin_request(requester)
             deadline = Deadline(timeout)
             while (partition := self._next_partition(ends, deadline)) is not None:
                 if (taken := self._take(partition, None, ends)) is not None:
@@ -254,10 +314,10 @@ class ConsumerGroup(Generic[K, V]):
                     return run.records
             raise StopIteration
 
-    def _ask(self, asker: object) -> None:
-        """Confirm what this asker was given before, and note it as the present asker."""
-        self._settle(confirms=self._asker in (asker, ANYBODY))
-        self._asker = asker
+    def _begin_request(self, requester: object) -> None:
+        """Confirm the records last delivered to this requester, and make it the current one."""
+        self._settle(confirms=self._requester in (requester, ANY_REQUESTER))
+        self._requester = requester
 
     def _ends(self, until: Literal["end"] | None) -> Ends:
         """Return the current end of each subscribed partition, or None to read without an end."""
@@ -267,13 +327,13 @@ class ConsumerGroup(Generic[K, V]):
 
     def _next_partition(self, ends: Ends, deadline: Deadline) -> Hashable:
         """Wait for a partition that has records. Returns None at the end, or when the deadline passes."""
-        asker = self._asker
+        requester = self._requester
         while True:
             member = self._entered()
             member.sync()
             if self._in_flight is not None:  # a callback asked for records, and now the loop asks for more
-                self._settle(confirms=self._asker in (POLL, ANYBODY))
-            self._asker = asker
+                self._settle(confirms=self._requester in (POLL, ANY_REQUESTER))
+            self._requester = requester
             if self._stops:
                 self._stops = False
                 return None
@@ -282,12 +342,12 @@ class ConsumerGroup(Generic[K, V]):
             if partition is not None or not member.wait(ends, deadline):
                 return partition
 
-    def _take(self, partition: Hashable, most: int | None, ends: Ends) -> tuple[Fetched, RecordBatch[K, V]] | None:
+    def _take(self, partition: Hashable, limit: int | None, ends: Ends) -> tuple[Fetched, RecordBatch[K, V]] | None:
         """Take a partition's next records, up to the first that cannot be decoded. None if there are none."""
         member = self._entered()
         self._taking = partition
         try:
-            fetched = member.take(partition, most, ends)
+            fetched = member.take(partition, limit, ends)
         except CorruptRecordError:  # the reader has moved past the damage
             self._taking = None
             raise
@@ -312,23 +372,23 @@ class ConsumerGroup(Generic[K, V]):
         self._in_flight = InFlightBatch(partition, fetched)
         if policy == "dead_letter":
             try:
-                self._send_letter(fetched.columns.offsets[0], f"cannot be decoded: {text}", 0)
+                self._send_dead_letter(fetched.columns.offsets[0], f"cannot be decoded: {text}", 0)
             except RecordTooLargeError as too_large:
                 policy, text = "raise", f"{text}; it does not fit the dead letter topic: {too_large}"
             except BaseException as failure:
                 self._settle(confirms=False)
-                if isinstance(failure, FencedMemberError):  # the partition is another member's by now
+                if isinstance(failure, FencedMemberError):  # another member owns the partition now
                     return
                 raise
         if policy == "raise":
-            self._asker = ANYBODY
+            self._requester = ANY_REQUESTER
             raise DeserializationError(
-                f"{text}; the next record is the one behind it. To go on without an error give {CHOICES}", error.record
+                f"{text}; reading continues with the next record. To avoid this error, pass {CHOICES}", error.record
             ) from error
-        log().warning("group %r: %s; %s", self.group_id, text, _DEALT_WITH[policy])
+        log().warning("group %r: %s; %s", self.group_id, text, _ACTIONS[policy])
         self._settle(confirms=True)
 
-    def _send_letter(self, offset: int, why: str, tries: int) -> None:
+    def _send_dead_letter(self, offset: int, why: str, tries: int) -> None:
         """Append an in-flight record to the dead letter topic, and commit its offset in the same transaction."""
         member, run, topics = self._entered(), self._in_flight, self._backend.topics
         assert run is not None
@@ -371,11 +431,19 @@ class ConsumerGroup(Generic[K, V]):
         *,
         metadata: Mapping[TopicPartition, str] | None = None,
     ) -> None:
-        """Commit `offsets`, the *next* ones, or all records that were handed out, the one in hand included.
+        """Commit offsets and wait for the result (Kafka's `commitSync`).
 
-        `metadata` is kept with the given offsets. Raises `FencedMemberError`, committing nothing, unless this member
-        owns all these partitions, and has owned them since it got its last record. Raises `TransactionStateError` while
-        a transaction holds them, and `OffsetOutOfRangeError` for an offset from before a repartition.
+        Args:
+            offsets: The next offset to read, by partition. `None` commits all delivered records, including the
+                in-flight one.
+            metadata: Strings to store with `offsets`, by partition.
+
+        Raises:
+            FencedMemberError: This member does not own all the partitions, or lost one after its records were
+                delivered. Nothing was committed.
+            TransactionStateError: An open transaction controls this member's offsets.
+            OffsetOutOfRangeError: An offset predates a repartition.
+            KafkaTimeoutError: Over `kafka://`, the broker did not respond in time.
         """
         with _Call(self):
             member = self._entered()
@@ -402,13 +470,21 @@ class ConsumerGroup(Generic[K, V]):
         return offsets
 
     def committed(self) -> dict[TopicPartition, int | None]:
-        """The group's committed offsets of this member's partitions; None where there is none."""
+        """Look up the group's committed offsets.
+
+        Returns:
+            The committed offset of each of this member's partitions, or `None` for a partition without one.
+        """
         with _Call(self):
             member = self._entered()
             return {name: member.committed(key) for key, name in self._partitions().items()}
 
     def position(self) -> dict[TopicPartition, int]:
-        """The next offset of each of this member's partitions. If a record is in hand, its offset."""
+        """Look up this member's positions.
+
+        Returns:
+            The offset of the next record in each assigned partition. An in-flight record still counts as the next one.
+        """
         with _Call(self):
             found = dict(self._entered().positions)
             if self._in_flight is not None:
@@ -417,16 +493,26 @@ class ConsumerGroup(Generic[K, V]):
 
     @property
     def member_id(self) -> str:
-        """This member's id in the group; "" outside of the block."""
+        """This member's id in the group, or an empty string if it has not joined."""
         return self._member.member_id if self._member is not None else ""
 
     @property
     def assignment(self) -> list[TopicPartition]:
-        """This member's partitions, sorted."""
+        """The partitions currently assigned to this member, sorted."""
         return sorted(self._partitions().values())
 
     def seek(self, partition: TopicPartition, offset: int | Literal["earliest", "latest"]) -> None:
-        """Continue at another offset of a partition, despite a record in hand; raises `OffsetOutOfRangeError`."""
+        """Move this member's position in a partition. With auto-commit, the new position is also committed.
+
+        Args:
+            partition: An assigned partition. Its in-flight record, if any, is not confirmed.
+            offset: The next offset to read, "earliest" or "latest".
+
+        Raises:
+            OffsetOutOfRangeError: The offset is outside the partition's range.
+            FencedMemberError: The partition is not assigned to this member.
+            TransactionStateError: An open transaction controls this member's offsets.
+        """
         with _Call(self):
             member = self._entered()
             self._refuse_transaction("seek()")
@@ -444,7 +530,14 @@ class ConsumerGroup(Generic[K, V]):
             member.seek(key, wanted)
 
     def pause(self, partitions: Iterable[TopicPartition]) -> None:
-        """Hand out no records of these partitions until `resume`."""
+        """Suspend delivery from partitions until `resume` is called. They remain assigned to this member.
+
+        Args:
+            partitions: The partitions to pause.
+
+        Raises:
+            FencedMemberError: A partition is not assigned to this member.
+        """
         with _Call(self):
             paused = self._entered().paused
             paused.update([self._key_of(one) for one in partitions])
@@ -452,18 +545,33 @@ class ConsumerGroup(Generic[K, V]):
                 self._in_flight.cut()
 
     def resume(self, partitions: Iterable[TopicPartition]) -> None:
-        """Hand out records of these partitions again."""
+        """Resume delivery from paused partitions.
+
+        Args:
+            partitions: The partitions to resume. Those that are not paused are ignored.
+
+        Raises:
+            FencedMemberError: A partition is not assigned to this member.
+        """
         with _Call(self):
             self._entered().paused.difference_update([self._key_of(one) for one in partitions])
 
     def lag(self) -> dict[TopicPartition, int]:
-        """How many offsets this member has still to read in each of its partitions."""
+        """Measure this member's lag.
+
+        Returns:
+            The number of offsets left to read in each assigned partition.
+        """
         with _Call(self):
             positions = self.position()
             return {name: self._entered().lag(key, positions[name]) for key, name in self._partitions().items()}
 
     def members(self) -> dict[str, list[TopicPartition]]:
-        """All members of the group, with their partitions."""
+        """List the members of the group.
+
+        Returns:
+            The assigned partitions, by member id.
+        """
         with _Call(self):
             return self._entered().members()
 
@@ -527,7 +635,7 @@ class ConsumerGroup(Generic[K, V]):
         if member is not self._member or not self._backend.is_open:
             return
         if committed is not None:
-            with contextlib.suppress(ClosedError, ConcurrentUseError), _Call(self):  # the commit stands anyway
+            with contextlib.suppress(ClosedError, ConcurrentUseError), _Call(self):  # the commit has succeeded
                 member.record_commit(committed)
                 if self._in_flight is not None:
                     self._in_flight.commit()
@@ -550,22 +658,31 @@ class ConsumerGroup(Generic[K, V]):
         dead_letter: "str | Topic[Any, Any] | None" = None,
         until: Literal["end"] | None = None,
     ) -> None:
-        """Handle the group's records in `workers` spawned processes, until SIGTERM, Ctrl-C or `stop()`. Do not enter
-        the group.
+        """Process the group's records in worker processes until SIGTERM, Ctrl-C or `stop()`.
 
-        `handler` is importable (defined at the top of a module) and takes a record; returning confirms it. If it
-        raises, the record is tried `retries` times more, with growing delays. A record is given up if all tries failed,
-        if it killed its worker three times, or if it cannot be decoded. Then `on_error` decides: "raise" ends the pool
-        with a `WorkerError` that names the record, "skip" logs it, "dead_letter" sends it to the topic `dead_letter` in
-        the commit of its offset. Without either argument the group's own settings apply.
+        Call this instead of entering the group. Crashed workers are restarted. On a signal, workers finish their
+        in-flight records; a second signal terminates them immediately. A worker stays in the group while its handler
+        runs, regardless of `max_poll_interval_ms`.
 
-        A worker stays in the group for as long as its handler runs: `max_poll_interval_ms` does not apply. With
-        `job_timeout` (seconds), a worker whose handler takes longer is killed: that is logged, and counts as a try.
+        A record fails permanently if all its attempts fail, if it crashes its worker three times, or if it cannot be
+        deserialized. If neither `on_error` nor `dead_letter` is passed, the group's settings apply.
 
-        Crashed workers are restarted. On a signal, workers finish the records in hand; a second signal ends them at
-        once. `until="end"` ends after the records that existed at the start.
+        Args:
+            handler: A module-level function that takes a record. Returning confirms the record.
+            workers: The number of processes to spawn.
+            retries: How many times to retry a record after the handler raises, with increasing delays.
+            job_timeout: Seconds that the handler may run before its worker is killed, which is logged and counts as a
+                failed attempt. `None` means no limit.
+            on_error: What to do with a permanently failed record: "raise" stops the pool, "skip" logs the record, and
+                "dead_letter" sends it to the dead letter topic in the same commit as its offset.
+            dead_letter: The dead letter topic or its name. Implies `on_error="dead_letter"`.
+            until: "end" returns after the records that existed at the start. `None` keeps running.
 
-        Raises `ConfigError`, `ConcurrentUseError`, `UnknownTopicError`, `WorkerError`.
+        Raises:
+            WorkerError: A record failed permanently and `on_error` is "raise", or no worker could start.
+            ConfigError: An argument is invalid, the handler is not importable, or `enable_auto_commit` is false.
+            ConcurrentUseError: This member is already in use.
+            UnknownTopicError: A topic does not exist.
         """
         from kafkalite.api.workers import pool  # noqa: PLC0415  (multiprocessing is slow to import)
 
@@ -583,7 +700,7 @@ class ConsumerGroup(Generic[K, V]):
 
 def _check_reading(until: object, max_records: int | None, timeout: float | None) -> None:
     if until not in ("end", None):
-        raise ConfigError(f"until={until!r} is not valid: give 'end', or None to go on for ever")
+        raise ConfigError(f"until={until!r} is not valid: pass 'end', or None to read forever")
     if max_records is not None and (type(max_records) is not int or max_records < 0):
         raise ConfigError(f"max_records={max_records!r} is not valid: pass an int, 0 or more, or None")
     check_timeout(timeout)
@@ -623,12 +740,12 @@ class _Listener:
 class _Call:
     """One call on a group. It refuses a second thread, a forked child, a closed store, and a group not entered."""
 
-    __slots__ = ("_group", "_needs_member", "_patience")
+    __slots__ = ("_group", "_needs_member", "_timeout")
 
-    def __init__(self, group: ConsumerGroup[Any, Any], needs_member: bool = True, patience: float = 0) -> None:
+    def __init__(self, group: ConsumerGroup[Any, Any], needs_member: bool = True, timeout: float = 0) -> None:
         self._group = group
         self._needs_member = needs_member
-        self._patience = patience
+        self._timeout = timeout
 
     def __enter__(self) -> None:
         group = self._group
@@ -639,15 +756,15 @@ class _Call:
             group._entered()
         if not group._thread.acquire(blocking=False) and not self._stop_other_thread():
             raise ConcurrentUseError(
-                f"another thread uses this member of group {group.group_id!r}: make one for each thread"
+                f"another thread uses this member of group {group.group_id!r}: create one for each thread"
             )
 
     def _stop_other_thread(self) -> bool:
         """For `close`: stop the thread that uses the group, and return whether it finished its call in time."""
-        if not self._patience:
+        if not self._timeout:
             return False
         self._group.stop()
-        return self._group._thread.acquire(timeout=self._patience)
+        return self._group._thread.acquire(timeout=self._timeout)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         self._group._thread.release()

@@ -25,23 +25,34 @@ def copy_topics(
     append: bool = False,
     progress: "Progress | None" = None,
 ) -> "list[CopiedTopic]":
-    """Copy topics from one store to another, with their settings. Other processes may use both.
+    """Copy topics and their settings from one store to another. Both stores may be in use.
 
-    `source` and `target` are stores, or paths as `connect` takes them; a missing target is created with the source's
-    settings. `topics` and `exclude` are names or shell patterns (`orders-*`), or with `regex=True` regular expressions
-    for the whole name; case matters. Everything that is visible at the call is copied, byte for byte: values, keys,
-    headers, timestamps, offsets and settings. Internal topics are left out.
+    Every record that is visible at the time of the call is copied exactly: key, value, headers, timestamp and offset.
+    Internal topics are skipped. The copies appear in the target in a single commit at the end. If the call is
+    interrupted, repeat it to resume; until then, the copied records are kept in `unfinished-copy.*` topics.
 
-    The copies appear in the target in one commit at the end. After an interruption nothing has appeared, and the same
-    call continues where it stopped (until then, `unfinished-copy.…` topics hold the copied records). A topic that the
-    target has already is refused, unless `append=True` appends to it. Then the records get new offsets, an interruption
-    keeps what was appended, and another call appends everything again; the partition counts must be equal. `progress`
-    is called with the records done and the records in all.
+    Args:
+        source: An open store, or the path of one.
+        target: An open store, or a path. A missing store is created with the source's settings and permissions.
+        topics: Topic names or shell patterns (`orders-*`). Matching is case-sensitive.
+        exclude: Names or patterns of topics to skip.
+        regex: Whether `topics` and `exclude` are regular expressions, which must match the whole name.
+        append: Whether to append to topics that already exist in the target, which must have the same partition count.
+            The records get new offsets. An interrupted call keeps what it appended, and repeating it appends everything
+            again.
+        progress: Called as `progress(copied, total)`, counted in records.
 
-    Returns what was copied, by topic in the order of names. Raises `UnknownTopicError` when a pattern matches no topic,
-    `TopicSettingsError` for a topic that the target has, `ConfigError`, `UnsupportedError` for topics from which old
-    records were removed, or with a transaction that stays open for 90 seconds, `OffsetConflictError` when another
-    process is copying the same topics, `CorruptRecordError`, and what opening and appending raise.
+    Returns:
+        One entry per copied topic, sorted by name.
+
+    Raises:
+        UnknownTopicError: A pattern matches no topic.
+        TopicSettingsError: The target already has one of the topics, and `append` is false.
+        OffsetConflictError: Another process is copying the same topics.
+        CorruptRecordError: The source is damaged.
+        ConfigError: An argument is invalid.
+        UnsupportedError: A store is a `kafka://` connection, old records were removed from a topic, or a transaction
+            stays open for 90 seconds.
     """
     from kafkalite.local.transactions.transaction_log import abort_abandoned  # noqa: PLC0415  (rarely used)
     from kafkalite.storage.maintenance.copy_topics import compiled, copy, matching  # noqa: PLC0415  (rarely used)

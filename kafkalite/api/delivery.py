@@ -25,7 +25,7 @@ T = TypeVar("T")
 NO_OFFSET: Final = -1
 NOT_QUEUED: Final = -1
 UNKNOWN_PARTITION: Final = -1
-"""Kafka's word for a partition that is not known: of a record that was on its way when its topic was repartitioned."""
+"""Kafka's value for an unknown partition, used for a record that was in flight during a repartition."""
 
 
 class Pending(Protocol):
@@ -42,7 +42,7 @@ class Pending(Protocol):
 
 @final
 class Delivery(Generic[T]):
-    """The outcome of a `send` (`RecordMetadata`) or `send_many` (`dict[int, range]`), once it is committed."""
+    """A future for the outcome of `send` (`RecordMetadata`) or `send_many` (`dict[int, range]`)."""
 
     __slots__ = ("_pending", "_token")
 
@@ -55,13 +55,26 @@ class Delivery(Generic[T]):
         return f"<Delivery, {'done' if self._pending.is_done else 'pending'}>"
 
     def done(self) -> bool:
-        """Whether the record was committed or has failed."""
+        """Check for the outcome without waiting.
+
+        Returns:
+            Whether the record was committed or has failed. With `acks=0`, a producer's delivery is done immediately.
+        """
         return self._pending.is_done
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        """The error that kept the record from being committed, or None. Has the batch committed at once.
+        """Commit the record's batch now, and wait for its error, if any.
 
-        `timeout` is in seconds, None waits without end. Raises `KafkaTimeoutError`, `ForkedError`.
+        Args:
+            timeout: Seconds to wait. `None` waits forever.
+
+        Returns:
+            The error that the commit failed with, or `None` if it succeeded.
+
+        Raises:
+            KafkaTimeoutError: The batch was not committed in time. It may still be.
+            TransactionStateError: The record's transaction is still open.
+            ForkedError: The record is pending in the parent process.
         """
         pending = self._pending
         if timeout is not None:
@@ -76,7 +89,23 @@ class Delivery(Generic[T]):
         return pending.error_of(self._token)
 
     def result(self, timeout: float | None = None) -> T:
-        """The place of the committed record; raises the error if it failed. Has the batch committed at once."""
+        """Commit the record's batch now, and wait for the outcome.
+
+        Args:
+            timeout: Seconds to wait. `None` waits forever.
+
+        Returns:
+            For `send`, the record's topic, partition, offset and timestamp; the offset is -1 if it is unknown, as with
+            `acks=0`. For `send_many`, the offsets by partition.
+
+        Raises:
+            KafkaTimeoutError: The batch was not committed in time. It may still be.
+            TransactionStateError: The record's transaction is still open.
+            ForkedError: The record is pending in the parent process.
+            StoreFullError: The disk is full. The batch was not stored.
+            OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
+            KafkaliteError: The commit failed for another reason.
+        """
         error = self.exception(timeout)
         if error is not None:
             raise error
@@ -84,9 +113,13 @@ class Delivery(Generic[T]):
 
     @lifecycle.call
     def add_done_callback(self, fn: "Callable[[Delivery[T]], object]", /) -> None:
-        """Call `fn` with this delivery when it is done, in the producer's thread for callbacks, one after another.
+        """Register a function to call when the delivery is done.
 
-        `fn` may send and wait. `flush` and `close` return after the callbacks of what they committed have run.
+        A producer runs its callbacks one at a time in a dedicated thread, and `flush` and `close` wait for them. A
+        transaction runs them in the thread that ends it.
+
+        Args:
+            fn: Called with this delivery. It may send records and wait for them. Exceptions that it raises are logged.
         """
 
         def call() -> None:
@@ -137,7 +170,7 @@ class PendingBatch:
     """
 
     __slots__ = (
-        "_calls", "_deliver", "_places", "_seen", "append", "columns", "count", "error", "expires",
+        "_calls", "_deliver", "_indexes", "_seen", "append", "columns", "count", "error", "expires",
         "has_callbacks", "has_headers", "is_done", "is_sealed", "is_settled", "log_id", "offsets", "operation",
         "partition", "queue", "queued_size", "rows", "size", "topic",
     )  # fmt: skip
@@ -169,7 +202,7 @@ class PendingBatch:
         """The offset of each record, once they are committed and their offsets are known."""
         self.error: BaseException | None = None
         self._seen: set[int] = set()
-        self._places: dict[int, int] | None = None
+        self._indexes: dict[int, int] | None = None
         self._calls: list[Callable[[], None]] | None = None
 
     def seal(self, columns: RawColumns | None = None) -> None:
@@ -192,24 +225,24 @@ class PendingBatch:
         """Whether a record was counted when the batch was sealed."""
         return not any(one is token for one in self.rows[self.count * ROW :])
 
-    def place_of(self, token: object) -> int:
-        """The place of a record in the batch."""
-        if self._places is None:
-            self._places = {id(one): place for place, one in enumerate(self.rows[ROW - 1 :: ROW])}
-        return self._places[id(token)]
+    def index_of(self, token: object) -> int:
+        """Return a record's index in the batch."""
+        if self._indexes is None:
+            self._indexes = {id(one): index for index, one in enumerate(self.rows[ROW - 1 :: ROW])}
+        return self._indexes[id(token)]
 
     def wait(self, deadline: Deadline) -> None:
         self._deliver(self, deadline)
 
     def error_of(self, token: object) -> BaseException | None:
         if self.error is not None:
-            self._seen.add(self.place_of(token))
+            self._seen.add(self.index_of(token))
         return self.error
 
     def outcome_of(self, token: object) -> RecordMetadata:
-        place = self.place_of(token)
-        offset = self.offsets[place] if self.offsets else NO_OFFSET
-        timestamp = self.rows[place * ROW + 2]
+        index = self.index_of(token)
+        offset = self.offsets[index] if self.offsets else NO_OFFSET
+        timestamp = self.rows[index * ROW + 2]
         if self.append is not None and self.topic.settings["message_timestamp_type"] == "LogAppendTime":
             timestamp = self.append.batch.max_timestamp
         return RecordMetadata(self.topic.name, self.partition, offset, timestamp)
@@ -225,7 +258,7 @@ class PendingBatch:
             call()
 
     def settle_moved(self, operation: Commit) -> None:
-        """It is committed, after its topic was repartitioned. If it was split, its records have no known place."""
+        """Settle a batch that was committed after a repartition. If it was split, its offsets are unknown."""
         is_whole = len(operation.appends) == 1
         self.partition = self.topic.log_ids.index(operation.appends[0].log_id) if is_whole else UNKNOWN_PARTITION
         self.settle(operation.offsets_of(0) if is_whole else ())
@@ -243,7 +276,7 @@ class PendingBatch:
         self.when_done(partial(self.queue.call_back, call))
 
     def mark_seen(self) -> None:
-        """Note that the user has seen the failure of all records."""
+        """Record that the user has seen the failure of all records."""
         self._seen.update(range(self.count))
 
     def is_seen(self) -> bool:
@@ -258,8 +291,8 @@ class PendingBatch:
         name, partition, error = self.topic.name, self.partition, self.error
         return [
             (Record(name, partition, NO_OFFSET, stamp, key, value, headers), error)
-            for place, (stamp, key, value, headers) in enumerate(columns.rows())
-            if place not in self._seen
+            for index, (stamp, key, value, headers) in enumerate(columns.rows())
+            if index not in self._seen
         ]
 
 

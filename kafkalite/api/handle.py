@@ -34,7 +34,7 @@ class Handle:
         if self.is_closed or self.read_only:
             self.use()
             raise StorePermissionError(
-                f"the store {self.backend.location} was opened with read_only=True: open it without to write"
+                f"the store {self.backend.location} was opened with read_only=True: reopen it without that option to write"
             )
 
 

@@ -1,4 +1,4 @@
-"""Runs: records of one batch that a group hands out, through C functions only.
+"""Runs: the records of one batch, which a group delivers using only C functions.
 
 The member's file holds the offset of the record that the member is handling (`member_file`). The column of offsets
 passes through `filterfalse(write, offsets)`: `write` stores each offset in the file's map and returns None,
@@ -19,7 +19,7 @@ Write = Callable[[int], None]
 
 
 class InFlight:
-    """Records of one batch that are being handed out. The background thread may cut `offsets` short at any time."""
+    """The in-flight records of one batch. The background thread may truncate `offsets` at any time."""
 
     __slots__ = ("_stamps", "columns", "fetched", "offsets", "partition", "records", "start")
 
@@ -37,19 +37,19 @@ class InFlight:
         self.records: Iterator[Any] = map(_new, repeat(Record), rows)
 
     def position(self, *, confirms: bool) -> int:
-        """The offset behind the last record handed out, or without `confirms` that record's offset."""
-        count = self.handed_out()
+        """Return the offset after the last delivered record, or without `confirms` that record's offset."""
+        count = self.delivered_count()
         if not count:
             return self.start
         return self.columns[count - 1] + 1 if confirms else max(self.start, self.columns[count - 1])
 
     def commit(self) -> int:
-        """Count all records handed out as done; returns the offset behind them."""
+        """Mark all delivered records as processed, and return the offset after them."""
         self.start = self.position(confirms=True)
         return self.start
 
-    def handed_out(self) -> int:
-        """How many records were handed out. Timestamps are taken after offsets, so a run cut short takes none."""
+    def delivered_count(self) -> int:
+        """Return the number of delivered records. Timestamps are consumed after offsets, so truncation skips none."""
         return len(self.columns) - length_hint(self._stamps)
 
     def cut(self) -> None:
@@ -58,7 +58,7 @@ class InFlight:
 
 
 class InFlightBatch:
-    """Records that are handed out together, and confirmed together by the next request."""
+    """Records that are delivered together, and confirmed together by the next request."""
 
     __slots__ = ("_start", "columns", "fetched", "partition")
 
@@ -69,24 +69,24 @@ class InFlightBatch:
         self._start = self.columns[0]
 
     def position(self, *, confirms: bool) -> int:
-        """The offset behind them, or without `confirms` the offset of the first."""
+        """Return the offset after the batch, or without `confirms` the offset of the first."""
         return self.columns[-1] + 1 if confirms else self._start
 
     def commit(self) -> int:
-        """As `InFlight`."""
+        """Mark the batch as processed, and return the offset after it."""
         self._start = self.position(confirms=True)
         return self._start
 
     def cut(self) -> None:
-        """Do nothing: the records were handed out at once."""
+        """Do nothing: the records were all delivered together."""
 
 
 class Ending(Iterator[Any]):
-    """The end of an iterator: asking it for more confirms the records before."""
+    """The end of an iterator: requesting another record confirms the previous ones."""
 
-    def __init__(self, told: Callable[[], object]) -> None:
-        self._told = told
+    def __init__(self, on_end: Callable[[], object]) -> None:
+        self._on_end = on_end
 
     def __next__(self) -> Any:
-        self._told()
+        self._on_end()
         raise StopIteration

@@ -62,7 +62,7 @@ def _last_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -
 def resolve_range(
     topic: TopicState, partitions: Sequence[int], start: Position, until: Until, topics: Topics
 ) -> list[Range]:
-    """The offsets to read of each partition, as of now; raises `ConfigError`, `OffsetOutOfRangeError`."""
+    """Return the offsets to read in each partition. Raises `ConfigError`, `OffsetOutOfRangeError`."""
     bounds = topics.bounds(topic, partitions)
     starts = _offsets(topics, topic, bounds, start, "start")
     ends = {} if until is None else _offsets(topics, topic, bounds, "latest" if until == "end" else until, "until")
@@ -85,7 +85,7 @@ def resolve_range(
 def _offsets(
     topics: Topics, topic: TopicState, bounds: Mapping[int, tuple[int, int]], position: Any, name: str
 ) -> dict[int, int]:
-    """A position as offsets, for the partitions that it applies to."""
+    """Convert a position to offsets, for the partitions that it applies to."""
     if position == "earliest":
         return {partition: first for partition, (first, _) in bounds.items()}
     if position == "latest":
@@ -99,7 +99,7 @@ def _offsets(
     if len(bounds) != 1 and type(position) is int:
         raise ConfigError(
             f"{name}={position!r} is an offset, and topic {topic.name!r} has {topic.partition_count} partitions: "
-            f"name one, or give {{partition: offset}}"
+            f"specify a partition, or pass {{partition: offset}}"
         )
     return {partition: _offset(position, name) for partition in bounds}
 
@@ -107,7 +107,7 @@ def _offsets(
 def _offset(offset: Any, name: str) -> int:
     if type(offset) is not int or not 0 <= offset <= MAX_OFFSET:
         raise ConfigError(
-            f"{name}={offset!r} is not valid: give 'earliest', 'latest', an offset, a mapping of partition to offset, "
+            f"{name}={offset!r} is not valid: pass 'earliest', 'latest', an offset, a mapping of partition to offset, "
             "an aware datetime, or a timedelta before now"
         )
     return offset
@@ -117,5 +117,5 @@ def _timestamp(position: datetime | timedelta, name: str) -> int:
     if isinstance(position, timedelta):
         return clock.now_ms() - int(position.total_seconds() * 1000)
     if position.tzinfo is None:
-        raise ConfigError(f"{name}={position!r} has no time zone: give an aware datetime, such as datetime.now(UTC)")
+        raise ConfigError(f"{name}={position!r} has no time zone: pass an aware datetime, such as datetime.now(UTC)")
     return -((EPOCH - position) // timedelta(milliseconds=1))

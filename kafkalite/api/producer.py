@@ -89,7 +89,7 @@ class _SendTarget:
         "buffer",
         "encoder",
         "key_is_plain",
-        "most",
+        "max_bytes",
         "open",
         "partitions",
         "serialize_key",
@@ -106,7 +106,7 @@ class _SendTarget:
         self.serialize_value = encoder.serialize_value
         self.key_is_plain = encoder.takes_bytes_as_key
         self.value_is_plain = encoder.takes_bytes
-        self.most: int = encoder.state.settings["max_message_bytes"]
+        self.max_bytes: int = encoder.state.settings["max_message_bytes"]
 
     def has_grown(self) -> bool:
         """Use new partitions for keys from now on. Return whether there are any."""
@@ -118,7 +118,13 @@ class _SendTarget:
 
 @lifecycle.guarded(exempt=("send", "send_many"))  # too hot, and unbounded: only their steps are calls
 class Producer:
-    """Sends records to topics of one store; from `Store.producer`. Threads may share it."""
+    """Sends records to a store's topics in batches. Created by `Store.producer`; thread-safe.
+
+    Methods raise `ClosedError` once the producer is closed.
+
+    Attributes:
+        settings: The producer's settings, including defaults.
+    """
 
     def __init__(
         self,
@@ -145,7 +151,7 @@ class Producer:
         handle.children.add(self)
 
     def _begin(self) -> None:
-        """Start without batches and transactions: at first, and in a forked child."""
+        """Reset to no batches and no transaction, initially and in a forked child."""
         self._transaction: Transaction | None = None
         self._targets: dict[object, _SendTarget] = {}
         self._buffers: dict[TopicState, _Buffer] = {}
@@ -177,7 +183,7 @@ class Producer:
 
     def _use(self) -> None:
         if self._closed or not self._backend.is_open:
-            raise ClosedError("the producer is closed: make another with store.producer()")
+            raise ClosedError("the producer is closed: create a new one with store.producer()")
 
     # Sending
 
@@ -213,11 +219,29 @@ class Producer:
         timestamp_ms: int | None = None,
         headers: Headers = (),
     ) -> Delivery[RecordMetadata]:
-        """Add a record to its partition's batch. It is committed within `linger_ms`, or when the batch is full.
+        """Add a record to its partition's batch, which is committed when it is full or after `linger_ms`.
 
-        Raises `SerializationError`, `RecordTooLargeError`, `UnknownPartitionError`, `UnknownTopicError`, `ClosedError`
-        at once, and `KafkaTimeoutError` when `buffer_memory` stays full for `max_block_ms`. The delivery has later
-        errors. `timestamp_ms` is in milliseconds since 1970 UTC, by default now.
+        Args:
+            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
+            value: The record's value. `None` is a tombstone, if the value type allows it.
+            key: The record's key. Required in a compacted topic.
+            partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
+                key are spread over the partitions.
+            headers: Pairs of name and value, or a mapping.
+            timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
+
+        Returns:
+            A future for the record's metadata. It also reports commit errors, such as `StoreFullError` or, over
+            `kafka://`, `OutcomeUnknownError`.
+
+        Raises:
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownPartitionError: The partition does not exist.
+            UnknownTopicError: The topic does not exist.
+            TransactionStateError: The producer has an open transaction or a `transactional_id`.
+            KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
         """
         if _main.call is not None:
             lifecycle.refuse_handler()
@@ -235,7 +259,7 @@ class Producer:
             target.encoder.refuse_missing_key()
         now = _wall_ns() // 1_000_000 if timestamp_ms is None else check_timestamp(timestamp_ms)
         pairs = header_tuple(headers) if headers else None
-        if pairs or size > target.most or not now:
+        if pairs or size > target.max_bytes or not now:
             self._check_record(target, size, now, pairs)
         if partition is not None:
             try:
@@ -255,7 +279,7 @@ class Producer:
                         continue
                     batch = self._open(target.buffer, chosen, log_ids[chosen])
                 except UnknownTopicError:
-                    target = self._target_anew(topic)
+                    target = self._refresh_target(topic)
                     continue
             if pairs:
                 batch.has_headers = True
@@ -274,7 +298,7 @@ class Producer:
 
     @lifecycle.call
     def _log_ids(self, target: _SendTarget) -> Sequence[int] | None:
-        """The logs of a topic's partitions. None when there are more of them, so that the partition is chosen again."""
+        """Return the log ids of a topic, or None if it has grown and the partition must be chosen again."""
         log_ids = self._backend.topics.recent(target.buffer.topic).log_ids
         if not target.has_grown():
             return log_ids
@@ -283,7 +307,7 @@ class Producer:
 
     @lifecycle.call
     def _target(self, topic: object) -> _SendTarget:
-        """The target for a topic handle or name; created on first use."""
+        """Return the target for a topic handle or name, creating it on first use."""
         self._use()
         self._refuse_transactional()
         handle: Any = topic
@@ -298,8 +322,8 @@ class Producer:
         return target
 
     @lifecycle.call
-    def _target_anew(self, topic: object) -> _SendTarget:
-        """Find the target of a deleted topic again: its name may now belong to another topic, its handle is useless."""
+    def _refresh_target(self, topic: object) -> _SendTarget:
+        """Look up a deleted topic again. Its name may now refer to a new topic, but its handle is no longer valid."""
         if not isinstance(topic, str):
             raise UnknownTopicError(
                 f"topic {getattr(topic, 'name', topic)!r} was deleted: get it again with store.topic()"
@@ -313,7 +337,7 @@ class Producer:
         self._writer.validate((timestamp_ms,), (pairs or (),), False)
         size += header_size(pairs or ()) - RECORD_OVERHEAD
         target.encoder.check_size(size)
-        target.most = target.buffer.topic.settings["max_message_bytes"]
+        target.max_bytes = target.buffer.topic.settings["max_message_bytes"]
 
     @lifecycle.call
     def _open(self, buffer: _Buffer, partition: int, log_id: int) -> PendingBatch:
@@ -400,11 +424,31 @@ class Producer:
         timestamps_ms: Iterable[int] | None = None,
         headers: Iterable[Headers] | None = None,
     ) -> Delivery[dict[int, range]]:
-        """Send an iterable, the fast path: batch by batch, not atomically.
+        """Send many records efficiently. They are committed batch by batch, not atomically.
 
-        `keys`, `timestamps_ms` and `headers` have one entry for each value. The delivery gives, by partition, the
-        offsets from the first record to the last; other producers' records may lie between. Raises as `send`; records
-        taken before the error are sent.
+        If this raises, records from earlier in the iterable may still be committed.
+
+        Args:
+            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
+            values: The records' values.
+            keys: One key per value.
+            partition: The partition for all records. By default, each record's key determines it.
+            timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
+            headers: One set of headers per value.
+
+        Returns:
+            A future for the offsets from the first record to the last, by partition. A range may include records from
+            other producers. The future also reports commit errors.
+
+        Raises:
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownPartitionError: The partition does not exist.
+            UnknownTopicError: The topic does not exist.
+            TransactionStateError: The producer has an open transaction or a `transactional_id`.
+            KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
+            ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
         """
         target = self._recent_target(topic)
         buffer = target.buffer
@@ -429,7 +473,7 @@ class Producer:
             self._backend.topics.recent(target.buffer.topic)
         except UnknownTopicError:
             if isinstance(topic, str):  # the name may now belong to another topic
-                target = self._target_anew(topic)
+                target = self._refresh_target(topic)
         return target
 
     @lifecycle.call
@@ -462,13 +506,20 @@ class Producer:
     # Transactions
 
     def transaction(self, group: "ConsumerGroup[Any, Any] | None" = None) -> "Transaction":
-        """A transaction for one `with` block: what is sent through it is committed atomically at the block's end.
+        """Create a transaction, whose records are committed atomically (KIP-98).
 
-        With `group` (whose `enable_auto_commit` is False), the transaction also commits the offsets of the records that
-        the group handed out. After an exception, `abort()` or a failed commit, the group hands them out again. Records
-        that this producer sent before are committed first. During the transaction `send` raises
-        `TransactionStateError`. Leaving the block raises `OffsetConflictError`, `FencedMemberError` or
-        `ProducerFencedError`, with nothing written; or `OutcomeUnknownError`.
+        Entering it first commits the records that this producer has already sent. A producer has at most one open
+        transaction; while it is open, `Producer.send` raises `TransactionStateError`.
+
+        Args:
+            group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
+                the records that it has delivered (KIP-447). If the transaction aborts, they are delivered again.
+
+        Returns:
+            A transaction for one `with` block, which commits when the block exits. See `Transaction` for its errors.
+
+        Raises:
+            ConfigError: `group` is not a consumer group.
         """
         from kafkalite.api.transaction import Transaction  # noqa: PLC0415  (imported when the first one is made)
 
@@ -529,13 +580,13 @@ class Producer:
         """Wait until less than `buffer_memory` is uncommitted; raises `KafkaTimeoutError` after `max_block_ms`."""
         if self._has_room():
             return
-        most: int = self.settings["buffer_memory"]
+        limit: int = self.settings["buffer_memory"]
         deadline = Deadline(self.settings["max_block_ms"] / 1000)
         self._seal_all()
-        error = self._queue.commit_until(lambda: self._queue.bytes <= most, deadline)
-        if self._queue.bytes > most:
+        error = self._queue.commit_until(lambda: self._queue.bytes <= limit, deadline)
+        if self._queue.bytes > limit:
             raise KafkaTimeoutError(
-                f"{self._queue.bytes} bytes, more than buffer_memory={most}, still wait to be committed after "
+                f"{self._queue.bytes} bytes, more than buffer_memory={limit}, still wait to be committed after "
                 f"max_block_ms={self.settings['max_block_ms']}: {error}"
             ) from error
 
@@ -544,7 +595,7 @@ class Producer:
             return sum(batch.size for batch in self._open_batches)
 
     def _deliver(self, batch: PendingBatch, deadline: Deadline) -> None:
-        """Commit a batch now, as its outcome is asked for. Returns when it is done or the deadline passes."""
+        """Commit a batch now, because a caller is waiting for it. Returns when it is done or the deadline passes."""
         if batch.queue is not self._queue:
             raise ForkedError("this delivery belongs to the parent process, which commits it: send again in the child")
         self._seal(self._buffers[batch.topic], batch)
@@ -553,7 +604,7 @@ class Producer:
     # Lingering
 
     def _linger_from_now(self, seconds: float | None = None) -> None:
-        """Have the background thread commit open batches when their linger time is over; one task at a time."""
+        """Schedule a background commit for when the linger time expires, unless one is already scheduled."""
         if not self._is_due:
             self._is_due = True
             try:
@@ -578,7 +629,16 @@ class Producer:
     # Ending
 
     def flush(self, timeout: float | None = None) -> None:
-        """Commit everything sent so far; raises `KafkaTimeoutError`. Deliveries, and `close`, report failures."""
+        """Commit all records sent so far, and wait for their outcome.
+
+        This also waits for their callbacks. Failed records are reported by their deliveries or by `close`, not here.
+
+        Args:
+            timeout: Seconds to wait. `None` waits forever.
+
+        Raises:
+            KafkaTimeoutError: Records are still pending after `timeout`. They may be committed later.
+        """
         self._use()
         check_timeout(timeout)
         self._flush(Deadline(timeout))
@@ -591,17 +651,17 @@ class Producer:
         if not getattr(self, "_closed", True) and self._backend.is_open:
             lifecycle.leaked(self, None)  # it has no pending batches, or the background thread would refer to it
 
-    def _refuse_more(self) -> None:
-        """Count as closed, whatever is not committed."""
+    def _mark_closed(self) -> None:
+        """Mark the producer as closed, even if batches are pending."""
         with self._queue.lock:
             self._closed = True
             self._targets = {}
 
     def close(self) -> None:
-        """Commit the remaining records and close the producer. Calling it again does nothing.
+        """Abort any open transaction, commit pending records and close the producer. Calling it again does nothing.
 
         Raises:
-            DeliveryError: Records failed, and no delivery has reported that.
+            DeliveryError: Records failed, and no delivery has reported the failure.
             KafkaTimeoutError: Records are still pending after `delivery_timeout_ms`. They may be committed later.
         """
         self._close(self._delivery_timeout)
@@ -618,7 +678,7 @@ class Producer:
         try:
             self._flush(deadline)
         finally:
-            self._refuse_more()
+            self._mark_closed()
         self._flush(deadline)  # what callbacks and other threads sent meanwhile; from now on `send` raises
         self._writer.close()
         failures = tuple(failure for batch in self._queue.failed for failure in batch.failures())

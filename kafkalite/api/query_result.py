@@ -70,16 +70,18 @@ class RowSource(Protocol):
 
 
 class QueryResult(Iterator[Row]):
-    """The result of `Store.sql`: iterate over its rows, or convert it to a table. Keep the store open meanwhile.
+    """The result of `Store.sql`. Iterate over its rows or convert it to a table, while the store is open.
 
-    Iterating raises `QueryError` if DuckDB cannot finish the query.
+    Iteration raises `QueryError` if DuckDB cannot finish the query.
+
+    Attributes:
+        columns: The column names. Empty for EMIT CHANGES on a topic that has neither records nor a value type.
+        is_endless: Whether the query has EMIT CHANGES, and therefore waits for new records.
     """
 
     def __init__(self, source: RowSource) -> None:
         self.is_endless = source.is_endless
-        """Whether the query has EMIT CHANGES, and therefore waits for new records."""
         self.columns: tuple[str, ...] = tuple(source.columns)
-        """The column names. Empty for EMIT CHANGES on a topic that has neither records nor a value type."""
         self._source = source
         self._rows = _named_rows(source)
 

@@ -57,17 +57,20 @@ V = TypeVar("V")
 def given_store_settings(
     durability: str | None, settings: Mapping[str, Any], dotted: ConfigMapping | None
 ) -> dict[str, Any]:
-    """Check a caller's settings of a store."""
+    """Validate the store settings that a caller passed."""
     wanted = dict(settings) | ({} if durability is None else {"durability": durability})
     return config_table.given("store", wanted, dotted)
 
 
 @lifecycle.guarded(exempt=("location",))
 class Store:
-    """An open store, from `kafkalite.connect`; a context manager. Threads may share it.
+    """An open store, returned by `kafkalite.connect`. It is a context manager, and is thread-safe.
 
-    All stores that a process opens at one path share an engine. Closing a store closes what it created. It works in a
-    forked child, and can be pickled (path and serdes) for a spawned one.
+    Stores that a process opens at the same path share one engine. A store keeps working in a forked child, and can be
+    pickled for a spawned one. Closing it closes the producers, transactions and groups created from it.
+
+    Methods raise `ClosedError` once the store is closed, and `StorePermissionError` if they write to a read-only store
+    or an ACL denies access. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
     """
 
     def __init__(self, backend: Backend, *, read_only: bool = False) -> None:
@@ -86,7 +89,7 @@ class Store:
 
     @property
     def path(self) -> Path:
-        """The store's file or directory. Raises `UnsupportedError` for a `kafka://` connection."""
+        """The path of the store's file or directory. Raises `UnsupportedError` for a `kafka://` connection."""
         return self._backend.engine("path").place.path
 
     def __enter__(self) -> Self:
@@ -161,12 +164,31 @@ class Store:
         config: ConfigMapping | None = None,
         **settings: Any,
     ) -> Topic[Any, Any]:
-        """Get a topic, or create it (unless `create=False`).
+        """Return a topic, creating it if necessary.
 
-        A topic created without `partitions` has one. While the topic is empty, the first call that gives a number sets
-        it, so it does not matter which process starts first. Only the settings that you give are compared with an
-        existing topic's. `key` and `value` are types or serdes of this handle. Raises `InvalidTopicError`,
-        `InvalidPartitionsError`, `TopicSettingsError`, `UnknownTopicError`, `ConfigError`.
+        Args:
+            name: The topic name: 1 to 249 of the characters `a-z A-Z 0-9 . _ -`.
+            key: The type or serde of keys; `bytes` by default. It applies to the returned handle only, and is not
+                stored.
+            value: The type or serde of values; `bytes` by default. It is not stored either.
+            partitions: The number of partitions. `None` accepts an existing topic's count, and creates a new topic with
+                one. While such a topic is empty, the first call that passes a number sets the count, so it does not
+                matter which process starts first (except on Apache Kafka).
+            create: Whether to create the topic if it does not exist.
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Topic settings, such as `retention_ms`, `cleanup_policy`, `max_message_bytes` and `key_index`.
+                See "Topic settings" in the settings reference.
+
+        Returns:
+            A handle for appending to and reading from the topic.
+
+        Raises:
+            UnknownTopicError: The topic does not exist, and `create` is false or the store is read-only.
+            TopicSettingsError: The topic exists, and `partitions` or a setting that you passed differs from it.
+            InvalidTopicError: The name is invalid.
+            InvalidPartitionsError: `partitions` is out of range.
+            ConfigError: A setting or type is invalid.
+            UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
         self._handle.use()
         check_name(name)
@@ -192,12 +214,23 @@ class Store:
         return Topic(self, state, key_serde, value_serde)
 
     def topics(self) -> list[str]:
-        """The names of all topics, sorted, without internal ones."""
+        """List the topics.
+
+        Returns:
+            The sorted topic names, excluding internal topics.
+        """
         self._handle.use()
         return self._backend.topics.names()
 
     def delete_topic(self, name: str) -> None:
-        """Delete a topic and all its records, for everybody; raises `UnknownTopicError`."""
+        """Delete a topic and all its records.
+
+        Args:
+            name: The topic name.
+
+        Raises:
+            UnknownTopicError: The topic does not exist.
+        """
         self._handle.use_to_write()
         check_name(name)
         self._backend.topics.delete(name)
@@ -205,7 +238,23 @@ class Store:
     def read(
         self, topics: Sequence[str | Topic[Any, Any]], *, start: Position = "earliest", until: Until = "end"
     ) -> Iterator[Record[Any, Any]]:
-        """Records of several topics, without a group; like `Topic.read`. Topics given by name have bytes as values."""
+        """Read multiple topics without a consumer group.
+
+        Args:
+            topics: Topic handles or names. A topic passed by name has `bytes` keys and values.
+            start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
+                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+            until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
+                call, or `None` to keep waiting for new records.
+
+        Returns:
+            An iterator of records, ordered within each partition. It behaves like the one from `Topic.read`.
+
+        Raises:
+            UnknownTopicError: A topic does not exist.
+            OffsetOutOfRangeError: `start` is outside a partition's offsets.
+            ConfigError: `topics` is a single topic instead of a sequence, or a position is invalid.
+        """
         return Batches[Any, Any](self._reader(topics, start, until), self).records()
 
     def _reader(
@@ -213,7 +262,7 @@ class Store:
     ) -> Reader:
         self._handle.use()
         if isinstance(topics, str | bytes | Topic):
-            raise ConfigError(f"topics={topics!r} is a single topic: give [{topics!r}]")
+            raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
         sources = [self._own_topic(one)._source(None, None, start, until) for one in topics]
         return self._backend.reader(sources, follow=until is None, wait=wait)
 
@@ -231,20 +280,28 @@ class Store:
         *,
         topics: Sequence[Topic[Any, Any]] = (),
     ) -> QueryResult:
-        """Run an SQL query over topics, on DuckDB: `store.sql("SELECT item, count(*) FROM orders GROUP BY item")`.
+        """Run an SQL query over topics with DuckDB: `SELECT item, count(*) FROM orders GROUP BY item`.
 
-        Each topic is a table. Its columns are the fields of its JSON values, and `_key`, `_partition`, `_offset`,
-        `_timestamp`, `_headers` and `_error`; if the query names `_value`, also the whole value as text. A compacted
-        topic has the last record of each key. The query sees what is visible at the call. Iterate over the result, or
-        take it as a table with `.arrow()`, `.df()` (pandas) or `.pl()` (Polars).
+        Each topic is a table. Its columns are the fields of its JSON values, plus `_key`, `_partition`, `_offset`,
+        `_timestamp`, `_headers` and `_error`; `_value`, the whole value as text, is included if the query names it. A
+        compacted topic contains the latest record of each key. The query sees the records that are visible at the time
+        of the call.
 
-        A query that ends in `EMIT CHANGES` follows one topic, which it may join with compacted ones, and does not end.
-        With `INSERT INTO topic` in front, its result goes to another topic, each record once. The rows then say how far
-        it is: `read`, `written`, `lag`.
+        A query that ends in `EMIT CHANGES` follows one topic indefinitely, and may join it with compacted topics. With
+        a leading `INSERT INTO topic`, it writes each result to that topic exactly once, and its rows report progress:
+        `read`, `written` and `lag`.
 
-        `parameters` replace `?` in the query, or `$name` if they are a mapping. `topics` are handles whose types say
-        how to read their records; others are read as JSON. Raises `QueryError`, and `UnsupportedError` for a statement
-        that writes, and without the extra `sql`.
+        Args:
+            query: The SQL statement.
+            parameters: A sequence of values for `?` placeholders, or a mapping for `$name` placeholders.
+            topics: Handles whose types determine how their records are decoded. Other topics are read as JSON.
+
+        Returns:
+            The result. Iterate over it, or convert it with `arrow()`, `df()` (pandas) or `pl()` (Polars).
+
+        Raises:
+            QueryError: DuckDB rejected the query.
+            UnsupportedError: The `sql` extra is missing, or the statement is not supported, such as any other write.
         """
         self._handle.use()
         try:
@@ -256,13 +313,23 @@ class Store:
     # Users
 
     def users(self) -> list[str]:
-        """The names of the users who may log in at a server of this store (`kafkalite.serve`), sorted."""
+        """List the users who can authenticate to a server of this store.
+
+        Returns:
+            The sorted user names.
+        """
         self._handle.use()
         return self._backend.admin.users()
 
     def add_user(self, name: str, password: str) -> None:
-        """Add a user, or change the password of the one who has this name. The store does not keep the password itself,
-        only what it takes to check it. Raises `ConfigError`.
+        """Add a user, or change an existing user's password (KIP-554).
+
+        Args:
+            name: The user name.
+            password: The password. Only SCRAM credentials derived from it are stored.
+
+        Raises:
+            ConfigError: The name or password is invalid.
         """
         from kafkalite.storage.users import check_password, check_user_name
 
@@ -272,8 +339,16 @@ class Store:
         self._backend.admin.add_user(name, password)
 
     def delete_user(self, name: str) -> None:
-        """Delete a user. A client that has logged in with this name stays until it disconnects, or until its login ends
-        (`connections_max_reauth_ms`). Raises `ConfigError`.
+        """Delete a user.
+
+        Clients that have already authenticated stay connected until they disconnect or their session expires
+        (`connections_max_reauth_ms`).
+
+        Args:
+            name: The user name.
+
+        Raises:
+            ConfigError: The user does not exist.
         """
         from kafkalite.storage.users import check_user_name
 
@@ -284,39 +359,91 @@ class Store:
     # ACLs
 
     def acls(self) -> list[Acl]:
-        """What the users of a server of this store may do, sorted by resource."""
+        """List the ACLs that apply to Kafka clients of this store.
+
+        Returns:
+            The ACLs, sorted by resource.
+        """
         self._handle.use()
         return self._backend.admin.acls()
 
     def add_acls(self, *acls: Acl) -> None:
-        """Add ACLs, all or none; those that exist stay. They count at once. From the first one on, a client may do only
-        what an ACL allows, and not everything as before. Programs that open the store itself are not restricted. Raises
-        `ConfigError`.
+        """Add ACLs, effective immediately.
+
+        Adding the first ACL to a store enables authorization: from then on, Kafka clients may do only what an ACL
+        allows. Programs that open the store's files directly are not restricted. The change is atomic, except on Apache
+        Kafka.
+
+        Args:
+            *acls: The ACLs to add. Those that already exist are ignored.
+
+        Raises:
+            ConfigError: An ACL is invalid.
+            UnsupportedError: Over `kafka://`, the client library does not support an ACL's operation.
         """
         self._handle.use_to_write()
         self._backend.admin.add_acls(_checked_acls(acls))
 
     def delete_acls(self, *acls: Acl) -> None:
-        """Delete ACLs, all at once; those that do not exist are ignored. Without any ACL, clients may do nothing."""
+        """Delete ACLs. The change is atomic, except on Apache Kafka.
+
+        Deleting the last ACL leaves authorization enabled, so clients are denied everything. Use `clear_acls` to
+        disable it.
+
+        Args:
+            *acls: The ACLs to delete. Those that do not exist are ignored.
+
+        Raises:
+            ConfigError: An ACL is invalid.
+        """
         self._handle.use_to_write()
         self._backend.admin.delete_acls(_checked_acls(acls))
 
     def clear_acls(self) -> None:
-        """Delete all ACLs, and let every client do everything again."""
+        """Delete all ACLs and disable authorization, so that every client has full access.
+
+        Raises:
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         self._handle.use_to_write()
         self._backend.admin.clear_acls()
 
     # Producers
 
     def producer(self, *, config: ConfigMapping | None = None, **settings: Unpack[ProducerSettings]) -> Producer:
-        """A producer with Kafka's settings; use it as a context manager. Raises `ConfigError`."""
+        """Create a producer, which sends records in batches.
+
+        A producer with a `transactional_id` claims it here, which fences earlier producers with that id (KIP-98).
+
+        Args:
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Producer settings, such as `linger_ms`, `batch_size`, `compression_type` and `transactional_id`.
+                See "Producer settings" in the settings reference.
+
+        Returns:
+            The producer. Close it, or use it as a context manager.
+
+        Raises:
+            ConfigError: A setting is unknown or invalid.
+        """
         self._handle.use_to_write()
         producer = Producer(self._handle, self._own_topic, producer_settings(settings, config))
         producer._claim()
         return producer
 
     def transaction(self, group: "ConsumerGroup[Any, Any] | None" = None) -> "Transaction":
-        """Like `Producer.transaction`, without a producer. Any number of them may be open at once."""
+        """Create a transaction without a producer. Any number of these may be open at the same time.
+
+        Args:
+            group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
+                the records that it has delivered (KIP-447). If the transaction aborts, they are delivered again.
+
+        Returns:
+            A transaction for one `with` block, which commits when the block exits. See `Transaction` for its errors.
+
+        Raises:
+            ConfigError: `group` is not a consumer group.
+        """
         from kafkalite.api.transaction import Transaction
 
         self._handle.use_to_write()
@@ -329,18 +456,36 @@ class Store:
     # Groups
 
     def groups(self, *names: str) -> "list[GroupInfo]":
-        """These groups, or all by name: type, state, members, partitions and lag. Raises `GroupNotFoundError`."""
+        """Describe consumer groups and share groups. On Apache Kafka, share groups are not included.
+
+        Args:
+            *names: The group ids. If omitted, all groups are described, sorted by id.
+
+        Returns:
+            The type, state, members, offsets and lag of each group.
+
+        Raises:
+            GroupNotFoundError: A group does not exist.
+            InvalidGroupIdError: A group id is invalid.
+        """
         self._handle.use()
         for name in names:
             _check_group_id(name)
         return self._backend.admin.groups(names)
 
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
-        """Set the committed offsets of a group without members, in one commit: the *next* ones, where it continues.
+        """Set the committed offsets of a group that has no members (`alterConsumerGroupOffsets`, KIP-396).
 
-        A group that does not exist yet is created. Kafka's `alterConsumerGroupOffsets` (KIP-396). Raises
-        `GroupNotEmptyError`, `UnknownTopicError`, `UnknownPartitionError`, `OffsetOutOfRangeError`,
-        `InvalidGroupIdError`.
+        Args:
+            group_id: The group id. The group is created if it does not exist.
+            offsets: The next offset to read, by partition. All are set in one commit.
+
+        Raises:
+            GroupNotEmptyError: The group has members.
+            UnknownTopicError: A topic does not exist.
+            UnknownPartitionError: A partition does not exist.
+            OffsetOutOfRangeError: An offset is outside its partition's range.
+            InvalidGroupIdError: The group id is invalid.
         """
         self._handle.use_to_write()
         _check_group_id(group_id)
@@ -358,7 +503,15 @@ class Store:
         self._backend.admin.alter_offsets(group_id, wanted)
 
     def delete_group(self, group_id: str) -> None:
-        """Delete a group without members, and its offsets; raises `GroupNotFoundError`, `GroupNotEmptyError`."""
+        """Delete a group that has no members, along with its offsets.
+
+        Args:
+            group_id: The group id.
+
+        Raises:
+            GroupNotFoundError: The group does not exist.
+            GroupNotEmptyError: The group has members.
+        """
         self._handle.use_to_write()
         _check_group_id(group_id)
         self._backend.admin.delete_group(group_id)
@@ -426,11 +579,29 @@ class Store:
         config: ConfigMapping | None = None,
         **settings: Any,
     ) -> "ConsumerGroup[Any, Any]":
-        """A member of a consumer group, once it is entered. The group's members share the topics' partitions.
+        """Create a member of a consumer group. The group divides the topics' partitions among its members.
 
-        `topics` are names, topics with their types, or compiled patterns of whole names (`key` and `value` are the
-        types for these). The member's thread calls the callbacks with the group and partitions. Raises
-        `InvalidGroupIdError`, `ConfigError`; entering raises `UnknownTopicError`.
+        Callbacks run in the thread that uses the member, as `callback(group, partitions)` (Kafka's
+        `ConsumerRebalanceListener`).
+
+        Args:
+            group_id: The group id (`group.id`).
+            topics: One or more topic handles, names, or compiled regular expressions that match whole names.
+            key: The type or serde of keys, for topics passed by name or pattern; `bytes` by default.
+            value: The type or serde of values, for topics passed by name or pattern; `bytes` by default.
+            on_assigned: Called after partitions are assigned to this member.
+            on_revoked: Called before this member releases partitions.
+            on_lost: Called for partitions that already belong to other members. Defaults to `on_revoked`.
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Group settings, such as `auto_offset_reset`, `enable_auto_commit`, `group_instance_id`,
+                `on_error` and `dead_letter`. See "Group settings" in the settings reference.
+
+        Returns:
+            A member that joins the group when its `with` block is entered. See `ConsumerGroup.join` for those errors.
+
+        Raises:
+            InvalidGroupIdError: The group id is invalid.
+            ConfigError: A setting, topic or callback is invalid.
         """
         from kafkalite.api.consumer_group import ConsumerGroup
         from kafkalite.api.subscription import given_group_settings, subscription
@@ -525,9 +696,18 @@ class Store:
         config: ConfigMapping | None = None,
         **settings: Unpack[StoreSettings],
     ) -> None:
-        """Change settings of the store, for everybody who has it open.
+        """Change the store's settings for every process that has it open.
 
-        If `durability` changes to "commit", everything is flushed before the change takes effect.
+        Args:
+            durability: "commit", "interval" or "none" (see `connect`), or `None` to leave it unchanged. A change to
+                "commit" flushes the store before it takes effect.
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Store settings, such as `flush_interval_ms`, `segment_bytes` and `max_commit_bytes`. See "Store
+                settings" in the settings reference.
+
+        Raises:
+            ConfigError: No setting was passed, or one is invalid.
+            UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._handle.use_to_write()
         found = given_store_settings(durability, settings, config)
@@ -537,51 +717,61 @@ class Store:
 
     @property
     def settings(self) -> Mapping[str, Any]:
-        """The store's current settings, including `durability`."""
+        """The store's current settings, including `durability`. Raises `UnsupportedError` on Apache Kafka."""
         self._handle.use()
         return self._backend.admin.settings()
 
     @property
     def cluster_id(self) -> str:
-        """Kafka's cluster id, which clients of a served store see. A backup of the store has the same one."""
+        """The cluster id that Kafka clients see (KIP-78). A backup has the same id as its store."""
         self._handle.use()
         return self._backend.admin.cluster_id()
 
     def ping(self) -> None:
-        """Check that the store is still at its location.
+        """Check that the store is still at its location, or that the broker responds.
 
         Raises:
             StoreGoneError: The store was deleted, moved, or replaced by a backup. Connect again.
+            KafkaTimeoutError: Over `kafka://`, the broker did not respond in time.
         """
         self._handle.use()
         self._backend.admin.ping()
 
     def flush(self, timeout: float | None = 60.0) -> None:
-        """Return when everything committed so far is on the disk; raises `StoreFailedError`."""
+        """Wait until everything committed so far is on disk.
+
+        Args:
+            timeout: Seconds to wait for the store. `None` waits forever.
+
+        Raises:
+            StoreBusyError: Another process held a store lock for longer than `timeout`.
+            StoreFailedError: The flush failed. Recent records may not be on disk.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         self._handle.use()
         check_timeout(timeout)
         self._backend.admin.flush(timeout)
 
     def stats(self) -> "Stats":
-        """Current figures of the store: its contents, and what all processes together did with it."""
+        """Collect statistics about the store.
+
+        Returns:
+            The store's size and contents, and activity counters that cover all processes.
+
+        Raises:
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
         self._handle.use()
         return self._backend.admin.stats()
 
     def partition_stats(self, *topics: str) -> "list[PartitionStats]":
-        """Return the offsets, sizes and record counts of partitions.
-
-        The first call reads the header of every record batch; later calls read only new ones. Apache Kafka reports
-        only offsets.
-
-        Args:
-            *topics: The names of the topics. Without any, all topics that the user is authorized to describe.
+        """Collect statistics about every partition. After the first call, only new batches are scanned.
 
         Returns:
-            One entry for each partition, ordered by topic and partition.
+            The offsets and size of each partition.
 
         Raises:
-            UnknownTopicError: A named topic does not exist.
-            StorePermissionError: The user is not authorized to describe a named topic.
+            UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._handle.use()
         for name in topics:
@@ -589,9 +779,16 @@ class Store:
         return self._backend.admin.partition_stats(sorted(set(topics)))
 
     def check(self, *, progress: "Progress | None" = None) -> "Report":
-        """Read the whole journal and compare the index with it; see `report.ok`, `print(report)`.
+        """Verify the whole journal and compare the index with it. Other processes may keep writing.
 
-        Others may continue to write. This thread calls `progress` with the bytes done and the bytes in all.
+        Args:
+            progress: Called in this thread as `progress(done, total)`, counted in bytes. If it raises, the check stops.
+
+        Returns:
+            A report. Test `report.ok`, or print it for details.
+
+        Raises:
+            UnsupportedError: The store is a `kafka://` connection.
         """
         self._handle.use()
         from kafkalite.storage.maintenance.check import check_open_store
@@ -599,20 +796,33 @@ class Store:
         return check_open_store(self._backend.engine("check()"), progress)
 
     def backup(self, path: str | os.PathLike[str], *, progress: "Progress | None" = None) -> "BackupReport":
-        """Copy the whole store to `path`, which must not exist, while any number of processes write.
+        """Copy the whole store to a new location while it is in use.
 
-        The backup is the store at one moment: it has everything that was visible when this was called, and of each
-        later commit everything or nothing. `path` means a directory or a single file as in `connect`, whatever this
-        store is, so a backup can also change the layout. The finished backup is closed cleanly, and opens at once, also
-        for reading only. An interrupted backup leaves `path`-unfinished, which the next one removes. This thread calls
-        `progress` with the bytes done and the bytes in all; an exception that it raises ends the backup. Reading and
-        writing continue, but threads of this process that read must wait while the index (some 90 bytes a batch) is
-        copied.
+        The backup is a consistent snapshot: it contains everything that was visible at the time of the call, and each
+        later commit either entirely or not at all. It is closed cleanly, so it opens without recovery, even read-only.
+        Records are not verified; call `check()` on the backup for that.
 
-        Returns what was made: `.path`, `.segments`, `.bytes`. Raises `StoreExistsError`, `StoreBusyError` while another
-        backup to that path is made, `StoreFullError`, `StorePermissionError`, `CorruptRecordError` for a segment that
-        is missing or cut, `StoreFailedError`, `ConfigError`, `ClosedError`. It does not verify the records: call
-        `check()` on the backup.
+        Readers in this process wait while the index (about 90 bytes per batch) is copied. A crash leaves
+        `<path>-unfinished`, which the next backup removes.
+
+        Args:
+            path: The destination, which must not exist. It selects a single file or a directory as in `connect`, so a
+                backup can also convert between the two layouts.
+            progress: Called in this thread as `progress(done, total)`, counted in bytes. If it raises, the backup
+                stops.
+
+        Returns:
+            The backup's path, segment count and size.
+
+        Raises:
+            StoreExistsError: `path` already exists.
+            StoreBusyError: Another backup to `path` is in progress.
+            StoreFullError: The destination disk is full.
+            StorePermissionError: The destination is not writable.
+            CorruptRecordError: A segment is missing or truncated.
+            StoreFailedError: A flush failed.
+            ConfigError: `path` is invalid.
+            UnsupportedError: The store is a `kafka://` connection.
         """
         self._handle.use()
         from kafkalite.storage.maintenance.backup import backup
@@ -620,22 +830,36 @@ class Store:
         return backup(self._backend.engine("backup()"), path, progress)
 
     def compact(self, *, progress: "Progress | None" = None) -> "CompactReport":
-        """Clean the store now: remove old records as topics say, keep the latest record of each key in compacted ones,
-        however little is new, and give disk space back. It happens by itself as well, later.
+        """Apply retention, compact topics and reclaim disk space now, instead of waiting for the background cleaner.
 
-        `progress` is called with partitions done and partitions in all, in this thread; what it raises ends it. Reading
-        and writing go on. Returns what was done: records that retention removed (`.expired`) and compaction
-        (`.superseded`), `.freed_bytes`, `.problems`. Raises `StoreBusyError` while another process cleans, checks or
-        backs up the store, `StoreFullError`, `StoreFailedError`, `StorePermissionError`, `ClosedError`.
+        Topics are compacted regardless of `min_cleanable_dirty_ratio`. Reads and writes continue in the meantime.
+
+        Args:
+            progress: Called in this thread as `progress(done, total)`, counted in partitions. If it raises, cleaning
+                stops.
+
+        Returns:
+            The number of records removed by retention and by compaction, the bytes freed, and any problems found.
+
+        Raises:
+            StoreBusyError: Another process is cleaning, checking or backing up the store.
+            StoreFullError: The disk is full.
+            StoreFailedError: A flush failed.
+            UnsupportedError: The store is a `kafka://` connection.
         """
         self._handle.use_to_write()
         return cleaner_of(self._backend.engine("compact()")).clean(is_asked=True, progress=progress)
 
     def close(self) -> None:
-        """Flush the store's producers and close it. Idempotent. Raises what could not be delivered or flushed.
+        """Flush and close the store, along with its producers and groups. Calling it again does nothing.
 
-        In a signal handler that interrupts kafkalite, this returns immediately and wakes a call that waits for records.
-        The store is closed when the interrupted call returns or raises.
+        In a signal handler that interrupted kafkalite, this returns immediately and wakes any call that is waiting for
+        records. The store is closed when the interrupted call returns or raises.
+
+        Raises:
+            DeliveryError: A producer has failed records that were not reported yet.
+            KafkaTimeoutError: A producer still has pending records after `delivery_timeout_ms`.
+            StoreFailedError: The final flush failed.
         """
         handle = self._handle
         if handle.is_closed:
@@ -650,9 +874,12 @@ class Store:
                 stack.callback(child.close)
 
     def copy_permissions(self, source: "Store") -> None:
-        """Set the mode, group and owner of this store's files to those of `source`, before copying its records here.
+        """Set the mode, group and owner of this store's files to those of another store.
 
-        Does nothing unless both stores are files or directories.
+        Call this before copying records, so that the copy is no more accessible than the original.
+
+        Args:
+            source: The store to match. Nothing happens unless both stores are files or directories.
         """
         self._handle.use_to_write()
         self._backend.copy_permissions(source._backend)
@@ -661,7 +888,7 @@ class Store:
 def _compare_partitions(state: TopicState, partitions: int) -> None:
     if partitions != state.partition_count:
         raise TopicSettingsError(
-            f"topic {state.name!r} has {state.partition_count} partitions, not {partitions}: leave partitions= out"
+            f"topic {state.name!r} has {state.partition_count} partitions, not {partitions}: omit partitions="
             + (f", or add some with topic.alter({partitions=})" if partitions > state.partition_count else "")
         )
 
@@ -670,8 +897,8 @@ def _compare_settings(topic: str, actual: Mapping[str, Any], wanted: Mapping[str
     for name, value in wanted.items():
         if actual[name] != value:
             raise TopicSettingsError(
-                f"topic {topic!r} has {name}={actual[name]!r}, not {value!r}: leave it out to take what it has, or "
-                f"change it for all with topic.alter({name}={value!r})"
+                f"topic {topic!r} has {name}={actual[name]!r}, not {value!r}: omit it to use the current value, or "
+                f"change it with topic.alter({name}={value!r})"
             )
 
 

@@ -13,25 +13,25 @@ from kafkalite.formats.serde import BatchSerde
 from kafkalite.storage.catalogue import check_name
 
 CHOICES: Final = "on_error='skip', or dead_letter=TOPIC"
-"""What an error about a record offers."""
+"""The alternatives that an error about a record suggests."""
 _FLAGS = (("i", re.IGNORECASE), ("m", re.MULTILINE), ("s", re.DOTALL), ("x", re.VERBOSE))
 
 
 def given_group_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
-    """A member's settings, checked, with defaults for the rest."""
+    """Validate a member's settings, and add the defaults."""
     given = config.given("group", settings, dotted)
     found = config.defaults("group") | given | error_settings(given.get("on_error"), given.get("dead_letter"))
     config.check_assignor(found["partition_assignment_strategy"])
     if found["dead_letter"] is not None and not found["enable_auto_commit"]:
         raise ConfigError(
-            "dead_letter= commits offsets, and enable_auto_commit=False leaves that to you: give on_error='skip', or "
+            "dead_letter= commits offsets, and enable_auto_commit=False leaves that to you: pass on_error='skip', or "
             "catch DeserializationError and send its .record yourself"
         )
     return found
 
 
 def subscription(topics: Any, key: BatchSerde[Any], value: BatchSerde[Any]) -> Subscription:
-    """A subscription from a user's arguments; raises `ConfigError`."""
+    """Build a subscription from a user's arguments. Raises `ConfigError`."""
     given = (
         [topics] if isinstance(topics, str | re.Pattern | Topic) or not isinstance(topics, Iterable) else list(topics)
     )
@@ -46,7 +46,7 @@ def subscription(topics: Any, key: BatchSerde[Any], value: BatchSerde[Any]) -> S
         elif isinstance(one, re.Pattern) and isinstance(one.pattern, str):
             patterns.append(_text(one))
         else:
-            raise ConfigError(f"topics={one!r} is not valid: give names, topics, or compiled patterns of text")
+            raise ConfigError(f"topics={one!r} is not valid: pass names, topics, or compiled str patterns")
     if not serdes and not patterns:
         raise ConfigError("topics= is empty: a group reads at least one topic or pattern")
     if patterns:
@@ -59,24 +59,24 @@ def check_topics(backend: Backend, wanted: Subscription, dead_letter: str | None
     for name in (*wanted.serdes, *filter(None, [dead_letter])):
         backend.topics.get(name)
     if dead_letter is not None and dead_letter in wanted.names(backend.topics.names):
-        raise ConfigError(f"dead_letter={dead_letter!r} is a topic that the group itself reads: give another")
+        raise ConfigError(f"dead_letter={dead_letter!r} is a topic that the group itself reads: use a different topic")
 
 
 def _text(pattern: "re.Pattern[str]") -> str:
-    """A compiled pattern as text that can be joined to others: its flags apply to it alone."""
+    """Return a pattern's source with its flags scoped to it, so that it can be combined with others."""
     flags = "".join(letter for letter, flag in _FLAGS if pattern.flags & flag)
     return f"(?{flags}:{pattern.pattern})"
 
 
 def error_settings(on_error: str | None, topic: Any) -> dict[str, Any]:
-    """`on_error` and `dead_letter` as settings; a topic alone is enough. Raises `ConfigError`."""
+    """Convert `on_error` and `dead_letter` to settings. A topic implies the policy. Raises `ConfigError`."""
     name = getattr(topic, "name", topic)
     if name is None:
         if on_error == "dead_letter":
-            raise ConfigError("on_error='dead_letter' needs a topic: give dead_letter=TOPIC as well")
+            raise ConfigError("on_error='dead_letter' needs a topic: also pass dead_letter=TOPIC")
         return {"on_error": on_error or "raise", "dead_letter": None}
     if not isinstance(name, str):
-        raise ConfigError(f"dead_letter={topic!r} is not valid: give a topic or its name")
+        raise ConfigError(f"dead_letter={topic!r} is not valid: pass a topic or its name")
     if on_error not in (None, "dead_letter"):
-        raise ConfigError(f"on_error={on_error!r} sends nothing to dead_letter={name!r}: leave one of them out")
+        raise ConfigError(f"on_error={on_error!r} sends nothing to dead_letter={name!r}: omit one of them")
     return {"on_error": "dead_letter", "dead_letter": name}

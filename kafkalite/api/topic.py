@@ -39,7 +39,16 @@ _new = tuple.__new__
 
 @lifecycle.guarded()
 class Topic(Generic[K, V]):
-    """A topic of a store, from `Store.topic`."""
+    """A handle to a topic, returned by `Store.topic`. It is thread-safe, and can be pickled.
+
+    Methods raise `UnknownTopicError` once the topic is deleted, and `ClosedError` once the store is closed. Over
+    `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
+
+    Attributes:
+        name: The topic name.
+        key_serde: The serde that this handle uses for keys.
+        value_serde: The serde that this handle uses for values.
+    """
 
     def __init__(self, store: Owner, state: TopicState, key: BatchSerde[K], value: BatchSerde[V]) -> None:
         self._store = store
@@ -59,7 +68,7 @@ class Topic(Generic[K, V]):
 
     @property
     def partition_count(self) -> int:
-        """How many partitions there are now. They are numbered from 0."""
+        """The current number of partitions, which are numbered from 0."""
         return self._now().partition_count
 
     def _now(self) -> TopicState:
@@ -68,26 +77,34 @@ class Topic(Generic[K, V]):
 
     @property
     def topic_id(self) -> str:
-        """Kafka's topic id (KIP-516), in base64. A topic that is deleted and created again gets a new one."""
+        """The topic id (KIP-516), in base64. A topic that is deleted and recreated gets a new id."""
         return base64.urlsafe_b64encode(self._state.topic_id).decode().rstrip("=")
 
     @property
     def settings(self) -> Mapping[str, Any]:
-        """The topic's current settings, by Kafka's names with `_` for `.`."""
+        """The topic's current settings, by their Kafka names with `_` in place of `.`."""
         self._handle.use()
         return self._backend.topics.settings(self._state)
 
     def alter(
         self, *, partitions: int | None = None, config: ConfigMapping | None = None, **settings: Unpack[TopicSettings]
     ) -> None:
-        """Change settings of the topic for everybody, in one commit; `partitions` raises the number of its partitions
-        to this total.
+        """Change the topic's settings or add partitions (KIP-195). Except on Apache Kafka, this is one commit.
 
-        Partitions are only added (Kafka's createPartitions, KIP-195). Existing records stay where they are. Keys are
-        now spread over all partitions, so later records of a key may go to another partition than earlier ones:
-        `repartition` keeps them together. Followers and groups read new partitions from their beginning.
-        `key_index=True` reads the topic's records once, while others go on appending.
-        Raises `InvalidPartitionsError` unless `partitions` is more than there are, `ConfigError`, `UnknownTopicError`.
+        Adding partitions does not move existing records, so new records of a key may go to a different partition than
+        its earlier ones; use `repartition` to keep them together. Groups and readers that follow the topic read new
+        partitions from the beginning. Enabling `key_index` scans the topic once, without blocking appends.
+
+        Args:
+            partitions: The new total number of partitions, or `None` to leave it unchanged.
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Topic settings, such as `retention_ms`, `cleanup_policy`, `max_message_bytes` and `key_index`.
+                See "Topic settings" in the settings reference.
+
+        Raises:
+            InvalidPartitionsError: `partitions` is not greater than the current count.
+            ConfigError: Nothing was passed, or a setting is invalid.
+            UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
         self._handle.use_to_write()
         if partitions is not None:
@@ -101,20 +118,27 @@ class Topic(Generic[K, V]):
         self._backend.topics.alter(state, wanted, partitions)
 
     def repartition(self, partitions: int, *, progress: Callable[[int, int], object] | None = None) -> None:
-        """Give the topic more partitions, `partitions` in all, and keep the order of each key, unlike `alter`.
+        """Add partitions and move each record to its key's new partition, preserving the order per key.
 
-        Copies the records, each to the partition where its key belongs then. Others go on writing and reading.
-        One final commit switches to the new partitions, whose offsets start far above all old ones. Each consumer group
-        resumes at the first record that it has not processed. Readers without a group get an `UnknownTopicError`, an
-        old offset raises `OffsetOutOfRangeError`, and Kafka clients with `assign()` follow their `auto.offset.reset`.
-        An interrupted call has changed nothing, and the next call resumes it. Calls `progress(copied, total)`, counted
-        in records. Stop the Kafka producers of a served store first: they learn of new partitions late, and until then
-        send keys to their old partitions.
+        Reads and writes continue during the copy. A final commit switches to the new partitions, whose offsets start
+        far above all the old ones. Each consumer group resumes at its first unprocessed record. Readers without a group
+        get `UnknownTopicError`, old offsets raise `OffsetOutOfRangeError`, and Kafka clients that use `assign()` apply
+        their `auto.offset.reset`. An interrupted call changes nothing, and the next call resumes it.
 
-        Raises `InvalidPartitionsError` for fewer partitions than there are, `UnsupportedError` for a topic of a share
-        group, or for a Kafka client's transaction that does not end within 90 seconds, `GroupNotEmptyError` while Kafka
-        clients read the topic in a group, and `TopicSettingsError` when it was altered or trimmed meanwhile, or another
-        process repartitions it.
+        Stop the Kafka producers of a served store first: they send keys to the old partitions until they refresh their
+        metadata.
+
+        Args:
+            partitions: The new total number of partitions.
+            progress: Called as `progress(copied, total)`, counted in records.
+
+        Raises:
+            InvalidPartitionsError: `partitions` is less than the current count.
+            GroupNotEmptyError: Kafka clients are reading the topic in a group.
+            TopicSettingsError: The topic was altered or truncated during the copy, or another process is repartitioning
+                it.
+            UnsupportedError: The store is an Apache Kafka cluster, a share group reads the topic, or a Kafka client's
+                transaction stays open for 90 seconds.
         """
         self._handle.use_to_write()
         check_partitions(partitions)
@@ -133,14 +157,33 @@ class Topic(Generic[K, V]):
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
     ) -> RecordMetadata:
-        """Append one record; it is committed on return. Does not wait for earlier `Producer.send`s.
+        """Append one record and wait until it is committed. This does not flush records pending in a `Producer`.
 
-        With `expected_end_offset`, appends only if the partition ends there: optimistic concurrency for event stores.
-        With `expected_key_offset`, appends only if the last record of `key` has that offset (-1: there is none). The
-        topic needs `key_index=True`.
-        Without `partition`, the key chooses it (Kafka's murmur2); records without a key take the next partition in
-        turn. Raises `SerializationError`, `RecordTooLargeError`, `UnknownPartitionError`, `OffsetConflictError`,
-        `UnknownTopicError`, and what `Engine.commit` does.
+        Args:
+            value: The record's value. `None` is a tombstone, if the value type allows it.
+            key: The record's key. Required in a compacted topic.
+            partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
+                key are spread over the partitions.
+            headers: Pairs of name and value, or a mapping.
+            timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
+            expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
+            expected_key_offset: Append only if the latest record of `key` has this offset, or with -1 if there is none.
+                Requires `key_index=True`.
+
+        Returns:
+            The record's topic, partition, offset and timestamp.
+
+        Raises:
+            OffsetConflictError: An expected offset did not match. Nothing was stored.
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownPartitionError: The partition does not exist.
+            StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
+            StoreFullError: The disk is full. Nothing was stored.
+            StoreFailedError: The flush failed. The records may have been stored.
+            OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
+            UnsupportedError: An expected offset was passed for Apache Kafka.
         """
         self._handle.use_to_write()
         commit, partition = self._one(
@@ -191,10 +234,33 @@ class Topic(Generic[K, V]):
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
     ) -> dict[int, range]:
-        """Append records in one atomic commit; return the offsets of each partition's records, in order.
+        """Append records atomically and wait until they are committed. On Apache Kafka, this uses a transaction.
 
-        `keys`, `timestamps_ms` and `headers` are as long as `values`. With `expected_key_offset` all are of one key.
-        Raises as `append`, appending nothing.
+        Args:
+            values: The records' values.
+            keys: One key per value.
+            partition: The partition for all records. By default, each record's key determines it.
+            timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
+            headers: One set of headers per value.
+            expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
+            expected_key_offset: Append only if the key's latest record has this offset, or with -1 if there is none.
+                All records must have the same key. Requires `key_index=True`.
+
+        Returns:
+            The offsets of the new records, by partition.
+
+        Raises:
+            OffsetConflictError: An expected offset did not match. Nothing was stored.
+            ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownPartitionError: The partition does not exist.
+            StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
+            StoreFullError: The disk is full. Nothing was stored.
+            StoreFailedError: The flush failed. The records may have been stored.
+            OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
+            UnsupportedError: An expected offset was passed for Apache Kafka.
         """
         self._handle.use_to_write()
         commit = self._many(values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset)
@@ -242,10 +308,19 @@ class Topic(Generic[K, V]):
     # Reading
 
     def get(self, key: K, *, partition: int | None = None) -> Record[K, V] | None:
-        """The last record of a key, or None: there is none, or its value is null, which deletes the key.
+        """Look up the latest record of a key. The topic must have `key_index=True`.
 
-        For a topic with `key_index=True`. The key is looked for in the partition it belongs to; give `partition` if its
-        sender did. Raises `TopicSettingsError` without the index, `DeserializationError`, `UnknownTopicError`.
+        Args:
+            key: The key to look up.
+            partition: The partition to search. Pass it only if the record was sent to an explicit partition.
+
+        Returns:
+            The record, or `None` if the key has no record or its latest record is a tombstone.
+
+        Raises:
+            TopicSettingsError: The topic has no key index.
+            DeserializationError: The record does not match the topic's types.
+            UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._handle.use()
         encoder = self._encoder
@@ -257,9 +332,17 @@ class Topic(Generic[K, V]):
         return None if found is None else next(decode_records(found))
 
     def items(self) -> Iterator[Record[K, V]]:
-        """The last record of each key, as of the call, without keys whose last value is null: the topic as a table.
+        """Read the topic as a table: the latest record of each key, excluding tombstones.
 
-        For a topic with `key_index=True`. Takes memory for each key, none for the values. Raises as `get` and `read`.
+        The topic must have `key_index=True`, except on Apache Kafka, where it is scanned instead. On a local store,
+        memory use grows with the number of keys, not with the size of the values.
+
+        Returns:
+            An iterator over a snapshot taken at the time of the call.
+
+        Raises:
+            TopicSettingsError: The topic has no key index.
+            DeserializationError: A record does not match the topic's types. Iteration can continue after it.
         """
         return Batches[K, V](self._table_reader(), self._store).records()
 
@@ -279,17 +362,28 @@ class Topic(Generic[K, V]):
         until: Until = "end",
         timeout: float | None = None,
     ) -> Iterator[Record[K, V]]:
-        """Records of one partition, or of all, from `start` until `until` (exclusive).
+        """Read records without a consumer group.
 
-        Records are in order within a partition; partitions take turns by batch. `until="end"` ends at what is visible
-        when this is called. `until=None` follows the topic without end, and sleeps while there is nothing new. Raises
-        `OffsetOutOfRangeError`, `ConfigError` at the call; while iterating `DeserializationError` in place of a record
-        (the next `next()` continues behind it), `OffsetOutOfRangeError`, `CorruptRecordError`, `ClosedError`.
+        Args:
+            partition: The partition to read. `None` reads all of them.
+            key: Read only the records with this key. This scans all partitions, or with `key_index=True` only the key's
+                partition, up to its latest record.
+            start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
+                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+            until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
+                call, or `None` to keep waiting for new records.
+            timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
+                afterward. `None` waits forever.
 
-        With `key`, gives only the records of that key. All partitions are searched for them; with `key_index=True` only
-        the key's own partition, up to the key's last record.
+        Returns:
+            An iterator of records, ordered within each partition. Partitions are interleaved batch by batch.
 
-        With `until=None`, `timeout` ends the iteration after that many seconds without a record. It can be resumed.
+        Raises:
+            OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
+                iteration.
+            ConfigError: A position or the partition is invalid.
+            DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
+            CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
         return Batches[K, V](self._reader(partition, key, start, until), self._store, timeout).records()
@@ -303,7 +397,29 @@ class Topic(Generic[K, V]):
         until: Until = "end",
         timeout: float | None = None,
     ) -> Iterator[RecordBatch[K, V]]:
-        """Like `read`, but in batches: sequences of records, with their parts as columns."""
+        """Read record batches without a consumer group. A batch exposes its keys, values and offsets as columns.
+
+        Args:
+            partition: The partition to read. `None` reads all of them.
+            key: Read only the records with this key. This scans all partitions, or with `key_index=True` only the key's
+                partition, up to its latest record.
+            start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
+                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+            until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
+                call, or `None` to keep waiting for new records.
+            timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
+                afterward. `None` waits forever.
+
+        Returns:
+            An iterator of batches, ordered within each partition.
+
+        Raises:
+            OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
+                iteration.
+            ConfigError: A position or the partition is invalid.
+            DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
+            CorruptRecordError: During iteration, a batch failed its checksum.
+        """
         check_timeout(timeout)
         return Batches(self._reader(partition, key, start, until), self._store, timeout)
 
@@ -326,9 +442,21 @@ class Topic(Generic[K, V]):
         return Source(state, self.key_serde, self.value_serde, ranges, grows, raw_key)
 
     def to_arrow(self, *, start: Position = "earliest", until: Until = "end") -> "pa.RecordBatchReader":
-        """The topic's records as a stream of Arrow, with the columns that `Store.sql` has.
+        """Read the topic as an Arrow stream, with the same columns as in `Store.sql`.
 
-        `start` and `until` are those of `read`. Raises as `read`, and `UnsupportedError` without the extra `sql`.
+        Args:
+            start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
+                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+            until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
+                call, or `None` to keep waiting for new records.
+
+        Returns:
+            A reader of Arrow record batches.
+
+        Raises:
+            OffsetOutOfRangeError: `start` is outside a partition's offsets.
+            ConfigError: A position is invalid.
+            UnsupportedError: The `sql` extra is missing.
         """
         try:
             from kafkalite.api.arrow import to_arrow  # noqa: PLC0415  (it needs the extra)
@@ -337,7 +465,17 @@ class Topic(Generic[K, V]):
         return to_arrow(cast("StoreReader", self._store), self, start, until)
 
     def tail(self, n: int = 10) -> Iterator[Record[K, V]]:
-        """The last `n` records of each partition, oldest first."""
+        """Read the last records of each partition.
+
+        Args:
+            n: The maximum number of records per partition.
+
+        Returns:
+            An iterator of records, oldest first within each partition.
+
+        Raises:
+            ConfigError: `n` is negative or not an integer.
+        """
         _check_tail(n)
         return Batches[K, V](self._tail_reader(n), self._store).records()
 
@@ -346,15 +484,28 @@ class Topic(Generic[K, V]):
         return self._backend.reader([self._whole()._replace(ranges=list(ranges.values()))], follow=False, wait=None)
 
     def beginning_offsets(self) -> dict[int, int]:
-        """The offset of the first record, by partition."""
+        """Look up where each partition starts.
+
+        Returns:
+            The log start offset, by partition.
+        """
         found = self._backend.topics.bounds(self._state, range(self.partition_count))
         return {partition: start for partition, (start, _) in found.items()}
 
     def end_offsets(
         self, *, isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed"
     ) -> dict[int, int]:
-        """The offset after the last visible record, by partition. An open transaction of a Kafka client hides all
-        records behind its beginning.
+        """Look up where each partition ends.
+
+        Args:
+            isolation_level: "read_committed" returns the last stable offset, which an open transaction of a Kafka
+                client holds back. "read_uncommitted" returns the high watermark.
+
+        Returns:
+            The offset after the last visible record, by partition.
+
+        Raises:
+            ConfigError: `isolation_level` is invalid.
         """
         config_table.SETTINGS["group"]["isolation_level"].check(isolation_level)
         topics = self._backend.topics
@@ -362,11 +513,17 @@ class Topic(Generic[K, V]):
         return {partition: end for partition, (_, end) in bounds(self._state, range(self.partition_count)).items()}
 
     def delete_records(self, before: Mapping[int, int]) -> None:
-        """Remove the records before an offset, for everybody: `{partition: offset}`, as Kafka's DeleteRecords.
+        """Delete the oldest records of partitions by advancing their log start offsets (KIP-107).
 
-        When this returns, nobody can read them, also after a crash. Their offsets are never used again. Disk space is
-        freed later, when nothing in a segment is needed any more. Raises `UnknownPartitionError`, and
-        `OffsetOutOfRangeError` for an offset behind a partition's end; then nothing is removed.
+        Once this returns, the records cannot be read, even after a crash, and their offsets are never reused. Disk
+        space is reclaimed later.
+
+        Args:
+            before: The new log start offset, by partition number. Records before it are deleted.
+
+        Raises:
+            UnknownPartitionError: A partition does not exist. Nothing was deleted.
+            OffsetOutOfRangeError: An offset is negative or past the end of its partition. Nothing was deleted.
         """
         self._handle.use_to_write()
         if not isinstance(before, Mapping):
@@ -388,13 +545,13 @@ def _current(backend: Backend, state: TopicState) -> TopicState:
 def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
     """Return the encoder of a topic of this store. Raises `ConfigError` for anything else."""
     if not isinstance(topic, Topic) or topic._backend.identity is not backend.identity:
-        raise ConfigError(f"topic={topic!r} is not valid: give a Topic of this store, or the name of one")
+        raise ConfigError(f"topic={topic!r} is not valid: pass a Topic of this store, or the name of one")
     return topic._encoder
 
 
 def _check_tail(n: int) -> None:
     if type(n) is not int or n < 0:
-        raise ConfigError(f"tail({n!r}) is not valid: give the number of records, 0 or more")
+        raise ConfigError(f"tail({n!r}) is not valid: pass the number of records, 0 or more")
 
 
 def _check_deletion(name: str, before: Mapping[int, int], bounds: Mapping[int, tuple[int, int]]) -> None:
@@ -403,7 +560,7 @@ def _check_deletion(name: str, before: Mapping[int, int], bounds: Mapping[int, t
         if type(before[partition]) is not int or not 0 <= before[partition] <= end:
             raise OffsetOutOfRangeError(
                 f"records before offset {before[partition]!r} of topic {name!r}, partition {partition} cannot be "
-                f"removed: it ends at {end}; give 0 to {end}"
+                f"removed: it ends at {end}; pass 0 to {end}"
             )
 
 

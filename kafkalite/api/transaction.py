@@ -9,7 +9,7 @@ offsets together.
           --commit-->  UNKNOWN                        it was appended, and may or may not be on the disk
           --commit-->  OPEN                           `commit()` timed out before the store was free
 
-Every other end than COMMITTED rewinds the group to the offsets that the store has committed.
+Every outcome other than COMMITTED rewinds the group to its committed offsets.
 """
 
 import threading
@@ -68,7 +68,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 RECORD_OVERHEAD: Final = 24
-"""The most bytes that a record needs besides key, value and headers."""
+"""The maximum size of a record in bytes, excluding its key, value and headers."""
 HEADER_OVERHEAD: Final = 16
 
 
@@ -131,7 +131,7 @@ class _Batches:
         expected: int | None,
         size: int,
     ) -> list[PendingBatch]:
-        """Add whole columns as batches, behind those that their partitions already have."""
+        """Add whole columns as batches, after the existing batches of their partitions."""
         added: list[PendingBatch] = []
         for number, part in parts:
             self._open.pop((encoder.state, number), None)
@@ -171,7 +171,7 @@ class _Batches:
         call()
 
     def settle(self, commit: Commit | None, error: BaseException | None) -> None:
-        """Give all deliveries their outcome: their offsets in the commit, or an error."""
+        """Complete all deliveries with their offsets in the commit, or with an error."""
         indexes = count()
         for batch, _, _ in self.all:
             if not batch.is_sealed:
@@ -188,9 +188,17 @@ class _Batches:
 
 @lifecycle.guarded()
 class Transaction:
-    """Records that are committed atomically; from `Producer.transaction` or `Store.transaction`, for one `with` block.
+    """Records and consumer offsets that are committed atomically.
 
-    Leaving the block commits; an exception aborts, and is raised again. Records wait in memory until then.
+    Create one with `Producer.transaction` or `Store.transaction`, and use it for a single `with` block. Records are
+    buffered in memory. Exiting the block commits them; an exception aborts the transaction and propagates.
+
+    Raises:
+        OffsetConflictError: An expected offset did not match. Nothing was stored.
+        FencedMemberError: The group member lost its partitions. Nothing was stored.
+        ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
+        OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have been
+            committed.
     """
 
     def __init__(
@@ -203,7 +211,7 @@ class Transaction:
         on_begin: "Callable[[Transaction], object]" = lambda _: None,
         on_end: Callable[[], object] = lambda: None,
     ) -> None:
-        """`on_begin` and `on_end` tell the producer that the transaction has begun or ended."""
+        """`on_begin` and `on_end` notify the producer when the transaction begins and ends."""
         if group is not None and not hasattr(group, "_begin_transaction"):
             raise ConfigError(f"group={group!r} is not valid: pass a group of this store, from store.consumer_group()")
         self._backend = handle.backend
@@ -222,7 +230,7 @@ class Transaction:
         self._encoders: dict[Any, TopicEncoder[Any, Any]] = {}
         self._batches = _Batches(max(1, settings["batch_size"]), self._deliver)
         self._expectations: list[Expectation] = []
-        self._most = 0
+        self._max_bytes = 0
 
     def __repr__(self) -> str:
         return f"<Transaction that {self._phase.value}>"
@@ -231,13 +239,13 @@ class Transaction:
         self._refuse_forked()
         with self._lock:
             if self._phase is not Phase.NEW:
-                raise TransactionStateError(f"this transaction {self._phase.value}: make another for each block")
+                raise TransactionStateError(f"this transaction {self._phase.value}: create a new one for each block")
             if self._group is not None and self._group._backend.identity is not self._backend.identity:
                 raise ConfigError(
                     f"group {self._group.group_id!r} belongs to another store: a transaction is for one store"
                 )
             self._writer.claim(self._max_block)
-            self._most = self._writer.max_commit_bytes()
+            self._max_bytes = self._writer.max_commit_bytes()
             self._on_begin(self)
             try:
                 if self._group is not None:
@@ -305,14 +313,33 @@ class Transaction:
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
     ) -> Delivery[RecordMetadata]:
-        """Add a record to the transaction. The delivery is done when the transaction has ended.
+        """Add a record to the transaction. If this raises, the transaction remains open without the record.
 
-        With `expected_end_offset` the whole transaction fails with `OffsetConflictError` unless the record gets that
-        offset; records sent before it in this transaction count. With `expected_key_offset` it does unless that is the
-        offset of the last record that `key` had before this transaction (-1: it had none).
+        Args:
+            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
+            value: The record's value. `None` is a tombstone, if the value type allows it.
+            key: The record's key. Required in a compacted topic.
+            partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
+                key are spread over the partitions.
+            headers: Pairs of name and value, or a mapping.
+            timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
+            expected_end_offset: Fail the commit with `OffsetConflictError` unless the record gets this offset. Earlier
+                records in this transaction count toward it.
+            expected_key_offset: Fail the commit with `OffsetConflictError` unless the latest record of `key` before
+                this transaction has this offset, or with -1 unless there is none. Requires `key_index=True`.
 
-        Raises as `Producer.send`, and `TransactionStateError` when the transaction has ended, or `RecordTooLargeError`
-        when it would exceed the store's max_commit_bytes. The transaction then goes on without the record.
+        Returns:
+            A future for the record's metadata, which completes when the transaction ends.
+
+        Raises:
+            TransactionStateError: The transaction is not open.
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
+                `max_commit_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownTopicError: The topic does not exist.
+            UnknownPartitionError: The partition does not exist.
+            UnsupportedError: An expected offset was passed for Apache Kafka.
         """
         self._refuse_forked()
         with self._lock:
@@ -386,11 +413,34 @@ class Transaction:
         expected_key_offset: int | None = None,
         validate: bool = True,
     ) -> Delivery[dict[int, range]]:
-        """Add records to the transaction, the fast path. If this raises, none of them is added. Like `send`.
+        """Add many records to the transaction efficiently. If this raises an error, none of them is added.
 
-        `validate=False` is for copying records that another topic has accepted. It skips the client's checks of
-        `max_message_bytes`, of missing keys in a compacted topic, and of negative timestamps. A broker still applies
-        its own checks.
+        Args:
+            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
+            values: The records' values.
+            keys: One key per value.
+            partition: The partition for all records. By default, each record's key determines it.
+            timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
+            headers: One set of headers per value.
+            expected_end_offset: Fail the commit with `OffsetConflictError` unless the first record gets this offset.
+            expected_key_offset: Fail the commit with `OffsetConflictError` unless the key's latest record before this
+                transaction has this offset, or with -1 unless there is none. All records must have the same key.
+            validate: Whether to check for oversized records, missing keys in a compacted topic, and negative
+                timestamps. Pass `False` to copy records that another topic has accepted. A broker still applies its own
+                checks.
+
+        Returns:
+            A future for the records' offsets by partition, which completes when the transaction ends.
+
+        Raises:
+            TransactionStateError: The transaction is not open.
+            SerializationError: A key or value does not match the topic's type.
+            RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
+                `max_commit_bytes`.
+            InvalidRecordError: A record for a compacted topic has no key.
+            UnknownTopicError: The topic does not exist.
+            UnknownPartitionError: The partition does not exist.
+            UnsupportedError: An expected offset was passed for Apache Kafka.
         """
         self._refuse_forked()
         with self._lock:
@@ -401,7 +451,7 @@ class Transaction:
                 encoder.check_partition(partition)
             keys = keys if expected_key_offset is None or keys is None else list(keys)
             columns = encoder.columns(values, keys, headers, timestamps_ms, validate=validate)
-            self._refuse_over()  # the iterable may have ended the transaction
+            self._check_open()  # the iterable may have ended the transaction
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
             self._writer.validate(columns.stamps or (), columns.headers or (), is_conditional)
             size = columns.size + RECORD_OVERHEAD * len(columns.values) + _headers_size(columns.headers)
@@ -421,15 +471,26 @@ class Transaction:
         *,
         metadata: Mapping[TopicPartition, str] | None = None,
     ) -> None:
-        """Commit *next* offsets of a consumer with the transaction: Kafka's `sendOffsetsToTransaction` (KIP-447).
+        """Add a consumer's offsets to the transaction (`sendOffsetsToTransaction`, KIP-447).
 
-        This is for a consumer other than the transaction's `group`, whose offsets are committed anyway. `metadata` is
-        stored with the offsets. Raises `FencedMemberError`, here or at the commit, when the member has left the group,
-        or `StaleMemberEpochError` when its epoch has changed; `UnknownTopicError`, `UnknownPartitionError`,
-        `TransactionStateError`; `OffsetOutOfRangeError` for an offset from before a repartition.
+        Use this for a consumer other than the transaction's own `group`, whose offsets are included automatically.
+
+        Args:
+            offsets: The next offset to read, by partition.
+            group: The consumer's group id, member id and epoch.
+            metadata: Strings to store with the offsets, by partition.
+
+        Raises:
+            FencedMemberError: The member has left the group. The commit can also raise this.
+            StaleMemberEpochError: The member's epoch has changed. The commit can also raise this.
+            UnknownTopicError: A topic does not exist.
+            UnknownPartitionError: A partition does not exist.
+            OffsetOutOfRangeError: An offset predates a repartition.
+            TransactionStateError: The transaction is not open.
+            UnsupportedError: On Apache Kafka, the client library cannot represent this member.
         """
         with self._lock:
-            self._refuse_over()
+            self._check_open()
             if not isinstance(group, GroupMetadata):
                 raise ConfigError(f"group={group!r} is not valid: pass GroupMetadata(group_id, member_id, epoch)")
             check_group_id(group.group_id)
@@ -444,7 +505,7 @@ class Transaction:
                 self._group_offsets.append(sent)
 
     def _encoder(self, topic: Any) -> TopicEncoder[Any, Any]:
-        self._refuse_over()
+        self._check_open()
         found = self._encoders.get(topic) if isinstance(topic, str | Topic) else None
         if found is None:
             found = encoder_of(self._topics(topic) if isinstance(topic, str) else topic, self._backend)
@@ -453,10 +514,10 @@ class Transaction:
         return found
 
     def _check_room(self, more: int) -> None:
-        if self._batches.bytes + more > self._most:
+        if self._batches.bytes + more > self._max_bytes:
             raise RecordTooLargeError(
                 f"the transaction has {self._batches.bytes} bytes, and {more} more would exceed the store's "
-                f"max_commit_bytes={self._most}: commit it in parts, or raise the limit with store.alter()"
+                f"max_commit_bytes={self._max_bytes}: commit it in parts, or raise the limit with store.alter()"
             )
 
     def _deliver(self, _batch: PendingBatch, _deadline: Deadline) -> None:
@@ -468,7 +529,7 @@ class Transaction:
         if self._forks != lifecycle.forks:
             raise ForkedError("this transaction belongs to the parent process: begin one in the child")
 
-    def _refuse_over(self) -> None:
+    def _check_open(self) -> None:
         self._refuse_forked()
         if self._phase is not Phase.OPEN:
             raise TransactionStateError(
@@ -479,22 +540,35 @@ class Transaction:
     # Ending
 
     def commit(self, timeout: float | None = None) -> None:
-        """Commit the transaction before the block ends. Raises what leaving the block does.
+        """Commit the transaction before its block exits.
 
-        A `StoreBusyError` means that the store was not free within `timeout` seconds (None: max_block_ms). The
-        transaction is then still open, and this may be called again.
+        Args:
+            timeout: Seconds to wait for the store. `None` uses the producer's `max_block_ms`.
+
+        Raises:
+            StoreBusyError: The store stayed locked for `timeout`. The transaction is still open, so you can retry.
+            TransactionStateError: The transaction is not open.
+            OffsetConflictError: An expected offset did not match. Nothing was stored.
+            FencedMemberError: The group member lost its partitions. Nothing was stored.
+            ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
+            OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have
+                been committed.
         """
         self._refuse_forked()
         with self._lock:
-            self._refuse_over()
+            self._check_open()
             check_timeout(timeout)
             self._commit(self._max_block if timeout is None else timeout, may_try_again=True)
 
     def abort(self) -> None:
-        """Abort the transaction before the block ends, and rewind the group."""
+        """Abort the transaction before its block exits, and rewind its group to the committed offsets.
+
+        Raises:
+            TransactionStateError: The transaction is not open.
+        """
         self._refuse_forked()
         with self._lock:
-            self._refuse_over()
+            self._check_open()
             self._abort("the transaction was aborted")
             self._why = ""
 

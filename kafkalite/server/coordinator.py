@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from typing import Any, Final, NamedTuple, TypeVar
 
-from kafkalite.aio.threads import GROUPS, Threads, outcome, tell_loop
+from kafkalite.aio.threads import GROUPS, Threads, call_in_loop, outcome
 from kafkalite.log import Guard
 from kafkalite.server.admission import Peer
 from kafkalite.server.classic_events import Answer, Event
@@ -95,7 +95,7 @@ class Coordinator:
     def _begin(self, work: Callable[[], list[Answer]], known: "asyncio.Future[Any] | None" = None) -> None:
         """Run this in the groups' thread, then pass the resulting answers to their requests."""
         done = self._threads.start(work, GROUPS)
-        done.add_done_callback(lambda done: tell_loop(self._loop, _tell, done, known))
+        done.add_done_callback(lambda done: call_in_loop(self._loop, _tell, done, known))
 
 
 def _tell(done: "Future[list[Answer]]", known: "asyncio.Future[Any] | None") -> None:

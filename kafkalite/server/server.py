@@ -15,7 +15,7 @@ from ipaddress import ip_address
 from typing import Any, Final, Self, Unpack
 
 from kafkalite import config as settings_table
-from kafkalite.aio.threads import tell_loop
+from kafkalite.aio.threads import call_in_loop
 from kafkalite.api.connect import connect
 from kafkalite.api.store import Store, check_writable, close_with, engine_of
 from kafkalite.config import ConfigMapping, ServerSettings
@@ -32,9 +32,9 @@ from kafkalite.storage.engine import Engine
 from kafkalite.system import disk, lifecycle
 
 PORT: Final = 9092
-"""Kafka's."""
+"""Kafka's default port."""
 ANYWHERE: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  (what they stand for)
-"""Addresses that mean all interfaces of the machine, and the one at which it reaches itself."""
+"""The wildcard addresses, and the loopback address for each."""
 
 
 def serve(
@@ -48,22 +48,35 @@ def serve(
     config: ConfigMapping | None = None,
     **settings: Unpack[ServerSettings],
 ) -> "Server":
-    """Serve a store to Kafka's clients until the server is closed: `with kafkalite.serve("shop.klite") as server:`.
+    """Serve a store to Kafka clients from a background thread: `with kafkalite.serve("shop.klite") as server:`.
 
-    `store` is an open store, or a path for `connect`. Clients use `server.bootstrap` as their `bootstrap.servers`. With
-    `port=0` the system chooses a free port.
+    If the store has users (`Store.add_user`), clients must authenticate with SASL PLAIN, SCRAM-SHA-256 or
+    SCRAM-SHA-512. Every user has full access until ACLs are added (`Store.add_acls`).
 
-    If the store has users (`store.add_user`), clients log in with SASL: PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512. The
-    store's ACLs say what each user may do; without any, it is everything (`store.add_acls`). `tls_cert` is a PEM file
-    with the certificate, followed by those that lead to its authority. `tls_key` has its key, if that is not in the
-    same file. Other machines can reach the server only if it has both users and TLS, or with `insecure=True`.
+    Args:
+        store: An open local store, or a path for `connect`. A store that is opened here is closed with the server.
+        host: The address to listen on. Any address other than loopback requires both users and TLS, or `insecure`.
+        port: The TCP port. 0 selects a free one.
+        tls_cert: A PEM file with the server's certificate, followed by its intermediate certificates. Enables TLS.
+        tls_key: A PEM file with the private key, unless it is in `tls_cert`.
+        insecure: Whether to accept connections from other machines without users or TLS.
+        config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+        **settings: Server settings, such as `advertised_listeners`, `auto_create_topics_enable`, `num_partitions` and
+            `super_users`. See "Server settings" in the settings reference.
 
-    Raises `StoreBusyError` if the store is served already, `ConfigError`, `OSError` if the address is in use,
-    `UnsupportedError` without the extra `wire`, and the errors of `connect`.
+    Returns:
+        The running server. Clients use `server.bootstrap` as their `bootstrap.servers`.
+
+    Raises:
+        StoreBusyError: Another server is already serving the store.
+        ConfigError: A setting is invalid, or `host` requires users and TLS.
+        OSError: The address is in use.
+        UnsupportedError: The `wire` extra is missing, or the store is a `kafka://` connection.
+        KafkaliteError: The store cannot be opened; see `connect`.
     """
     found = settings_table.resolved("server", settings, config)
     if tls_key is not None and tls_cert is None:
-        raise ConfigError(f"tls_key={os.fspath(tls_key)!r} has no certificate: give tls_cert= as well")
+        raise ConfigError(f"tls_key={os.fspath(tls_key)!r} has no certificate: also pass tls_cert=")
     tls = None if tls_cert is None else server_context(tls_cert, tls_key)
     if isinstance(store, Store):
         return Server(store, host, port, found, tls, insecure=insecure)
@@ -76,7 +89,12 @@ def serve(
 
 
 class Server:
-    """A running server, from `kafkalite.serve`; a context manager."""
+    """A running Kafka-protocol server, returned by `kafkalite.serve`. It is a context manager.
+
+    Attributes:
+        host: The IP address that the server listens on.
+        port: The TCP port that the server listens on.
+    """
 
     def __init__(
         self,
@@ -121,18 +139,18 @@ class Server:
 
     @property
     def bootstrap(self) -> str:
-        """The server's address for clients: `host:port`."""
+        """The `host:port` that clients use as their `bootstrap.servers`."""
         host = ANYWHERE.get(self.host, self.host)
         return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
 
     @property
     def connection_count(self) -> int:
-        """Number of connected clients."""
+        """The number of open client connections."""
         return self._listener.connection_count
 
     @property
     def request_count(self) -> int:
-        """Number of answered requests."""
+        """The number of requests handled since the server started."""
         return self._broker.request_count
 
     def __enter__(self) -> Self:
@@ -144,12 +162,12 @@ class Server:
 
     @lifecycle.closing
     def close(self) -> None:
-        """Answer the requests that have come, and close all connections; idempotent."""
+        """Respond to the requests already received, and close all connections. Calling it again does nothing."""
         if self._is_closed:
             return
         self._is_closed = True
         try:
-            tell_loop(self._loop, self._ending.set)
+            call_in_loop(self._loop, self._ending.set)
             self._thread.join()
         finally:
             _let_go(self._engine)

@@ -18,6 +18,7 @@ import rich_click as click
 import kafkalite
 from kafkalite import config, errors
 from kafkalite.cli import cli
+from tests.project.docstrings import HEADING, LISTS, docstring_of, entries
 from tests.system.clients.table import CLIENTS, CODECS, KAFKA_PYTHON_FAILURES, WORKS
 
 MADE = "<!-- Made by tests/project/reference.py: change the code, then REWRITE=1 python -m pytest tests/project -->\n"
@@ -545,8 +546,16 @@ def _definition(value: Any) -> Any:
 
 
 def _docstring(value: Any) -> str:
-    found = getattr(value, "__doc__", None)
-    return inspect.cleandoc(found) if found else ""
+    """Return a Google-style docstring as Markdown."""
+    return HEADING.sub(_section, docstring_of(value)).strip()
+
+
+def _section(match: re.Match[str]) -> str:
+    title, body = match[1], textwrap.dedent(match[2])
+    if title not in LISTS:
+        return f"**{title}:** {' '.join(body.split())}\n\n"
+    items = "".join(f"- `{name}`: {text}\n" for name, text in entries(body).items())
+    return f"**{'Parameters' if title == 'Args' else title}:**\n\n{items}\n"
 
 
 def slug(heading: str) -> str:

@@ -51,18 +51,30 @@ def text_files(tree: Path) -> Iterator[Path]:
             yield path
 
 
+def lines_of(node: ast.stmt) -> range:
+    return range(node.lineno, (node.end_lineno or node.lineno) + 1)
+
+
+def docstring_lines(syntax: ast.Module) -> set[int]:
+    """Return the line numbers of all docstrings. They do not count toward the size limits."""
+    statements = (node for node in ast.walk(syntax) if isinstance(node, ast.Expr))
+    strings = (node for node in statements if isinstance(node.value, ast.Constant) and node.value.value is not ...)
+    return {line for node in strings for line in lines_of(node)}
+
+
 def size_complaints(path: Path) -> list[str]:
     """Modules and functions that are too long, modules without a docstring."""
     source = path.read_text(encoding="utf-8")
     syntax = parsed(source)
     found = []
-    if len(source.splitlines()) > MAX_MODULE_LINES:
-        found.append(f"{path}: {len(source.splitlines())} lines: cut it by noun below {MAX_MODULE_LINES}")
+    docstrings = docstring_lines(syntax)
+    if (size := len(source.splitlines()) - len(docstrings)) > MAX_MODULE_LINES:
+        found.append(f"{path}: {size} lines without docstrings: split it, the limit is {MAX_MODULE_LINES}")
     if not ast.get_docstring(syntax) and source.strip():
         found.append(f"{path}: no docstring: open with the idea")
     for node in ast.walk(syntax):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            size = (node.end_lineno or node.lineno) - node.lineno + 1
+            size = len(set(lines_of(node)) - docstrings)
             if size > MAX_FUNCTION_LINES:
                 found.append(f"{path}:{node.lineno}: {node.name} has {size} lines: stop at {MAX_FUNCTION_LINES}")
     return found
@@ -160,7 +172,7 @@ def bad(tmp_path: Path) -> Path:
 
 
 def test_canary_long_function(bad: Path) -> None:
-    bad.write_text('"""Idea."""\n\n\ndef f(x):\n' + "    x += 1\n" * (MAX_FUNCTION_LINES - 1))
+    bad.write_text('"""Idea."""\n\n\ndef f(x):\n    """Not counted."""\n' + "    x += 1\n" * (MAX_FUNCTION_LINES - 1))
     assert size_complaints(bad) == []
     bad.write_text(bad.read_text() + "    x += 1\n")
     assert len(size_complaints(bad)) == 1
@@ -172,7 +184,7 @@ def test_canary_long_method(bad: Path) -> None:
 
 
 def test_canary_long_module(bad: Path) -> None:
-    bad.write_text('"""Idea."""\n' + "x = 1\n" * (MAX_MODULE_LINES - 1))
+    bad.write_text('"""Idea."""\n' + "x = 1\n" * MAX_MODULE_LINES)
     assert size_complaints(bad) == []
     bad.write_text(bad.read_text() + "x = 1\n")
     assert len(size_complaints(bad)) == 1

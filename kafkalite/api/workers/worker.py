@@ -367,7 +367,7 @@ class ConsumerWork:
             self._end(f"{position_text(place)} {why}; there is no dead letter topic", place, lines)
             return False
         try:
-            self.group._send_letter(record.offset, why, attempts)
+            self.group._send_dead_letter(record.offset, why, attempts)
         except FencedMemberError:
             self._worker.log(logging.WARNING, f"{position_text(place)} {why}; another worker owns it now")
         except RecordTooLargeError as error:

@@ -101,6 +101,7 @@ class Report:
 
     @property
     def ok(self) -> bool:
+        """Whether the check found no problems."""
         return not self.problems
 
     def __str__(self) -> str:

@@ -115,7 +115,11 @@ class RepairReport:
         return sum(one.size for one in self.damages)
 
     def warnings(self) -> list[str]:
-        """Return the things to check in the repaired store."""
+        """List what to verify in the repaired store.
+
+        Returns:
+            One message per warning.
+        """
         lines = [f"the topic of log {name.split('-')[2]} is not known: it is {name!r} now" for name in self.recovered]
         if any(one.log_id == CATALOGUE_LOG for one in self.lost) or (self.recovered and not self.is_exact):
             lines.append("topics, users, ACLs and settings may be older than they were, and deleted topics may be back")

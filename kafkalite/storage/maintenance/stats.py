@@ -95,7 +95,11 @@ class Stats:
         return self.commits / self.flushes if self.flushes else 0.0
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the statistics by name."""
+        """Convert the statistics to a dictionary.
+
+        Returns:
+            The value of each field, by name.
+        """
         return asdict(self)
 
 
@@ -131,18 +135,17 @@ def _between(positions: Positions) -> int:
 
 
 class PartitionStats(NamedTuple):
-    """A partition at one moment. What the backend cannot report is None: Apache Kafka has only offsets.
+    """A snapshot of a partition's offsets and size, as readers see it.
 
     Attributes:
-        topic: The topic's name.
-        partition: The partition's number.
+        topic: The topic name.
+        partition: The partition number, starting at 0.
         start_offset: The log start offset.
-        end_offset: The high watermark.
-        size_bytes: Bytes of its batches in the journal: compressed, without their frames.
-        appended_bytes: Like `size_bytes`, but never decreasing: it includes what was removed since the first call.
-        records: The number of committed records. Transaction markers, aborted or open transactions, and records that
-            compaction removed have offsets, but do not count. Also None if a batch is damaged.
-        appended_records: A counter of the records appended, whether or not they are still there.
+        end_offset: The offset of the next record.
+        size_bytes: The size of its batches in the journal: compressed, without their frames.
+        appended_bytes: Like `size_bytes`, but never decreasing: it includes what was removed since the first poll.
+        skipped_offsets: The number of offsets that the partition never had, because a repartition made it start above
+            them.
     """
 
     topic: str
