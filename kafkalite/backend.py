@@ -1,8 +1,8 @@
-"""What the API needs from a store or a cluster, and the values that they exchange.
+"""The protocols that the API requires of a backend, and the values that they exchange.
 
 `local/` implements these protocols on an engine, and `remote/` on a Kafka connection. The API validates arguments and
-serializes records, so a backend receives only valid values and bytes. What a backend cannot do, it refuses with
-`UnsupportedError` before it sends anything.
+serializes records, so a backend receives only valid values and bytes. A backend raises `UnsupportedError` for an
+unsupported operation before it sends anything.
 
 A topic is a `TopicState` on both sides. On a Kafka cluster, the log id of a partition is its number.
 """
@@ -212,7 +212,7 @@ class Listener(Protocol):
 
 
 class MemberConfig(NamedTuple):
-    """What a member joins with."""
+    """The parameters for joining a consumer group."""
 
     group_id: str
     subscription: Subscription
@@ -459,7 +459,7 @@ class Topics(Protocol):
         """Update a topic's state in place, and return it."""
 
     def recent(self, topic: TopicState) -> TopicState:
-        """Like `current`, but a remote backend asks only now and then, as a Kafka producer does."""
+        """Like `current`, but a remote backend refreshes only periodically, as a Kafka producer does."""
 
     def settings(self, topic: TopicState) -> dict[str, Any]:
         """Return the current settings. A state may have defaults for those that the user is not authorized to see."""
@@ -590,7 +590,7 @@ class Backend(Protocol):
         """Return the engine, for an operation on files. A remote backend refuses that operation."""
 
     def copy_permissions(self, source: "Backend") -> None:
-        """Give the store's files the mode, group and owner of another store's, if both have files of the user's."""
+        """Copy the mode, group and owner of another store's files, if both stores have user-visible files."""
 
     def writer(self, settings: Mapping[str, Any]) -> Writer:
         """Return a writer with a producer's settings."""

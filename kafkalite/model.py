@@ -221,6 +221,13 @@ class ShareRecord(Record[K_co, V_co]):
     """A `Record` that a share group delivered (KIP-932).
 
     Attributes:
+        topic: The topic name.
+        partition: The partition number, starting at 0.
+        offset: The record's position in its partition.
+        timestamp_ms: The record's timestamp, in milliseconds since the Unix epoch.
+        key: The deserialized key, or `None`.
+        value: The deserialized value. A tombstone has `None`.
+        headers: Pairs of name and value, in order. Names may repeat.
         delivery_count: How many times the group has delivered the record, including this delivery.
     """
 

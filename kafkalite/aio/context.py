@@ -1,7 +1,7 @@
-"""What all objects of one asynchronous store share: the backend, the threads, and the event loop's watch.
+"""The state shared by all objects of an asynchronous store: the backend, the threads, and the event loop's watch.
 
-On a local store, lookups in the index take microseconds and run in the event loop, which also watches for new records.
-On a connection, every lookup may wait for the network, so threads do both.
+On a local store, index lookups take microseconds and run in the event loop, which also watches for new records. On a
+connection, any lookup may wait for the network, so both run in threads.
 """
 
 import asyncio

@@ -47,7 +47,7 @@ class _Feed(Generic[S]):
         self._batches = begin() if context.can_read_now() and not in_thread else None
 
     async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
-        """The next records or batch; waits for them when following. Raises `StopAsyncIteration` at the end."""
+        """Return the next records or batch, waiting if the topic is followed. Raises `StopAsyncIteration` at the end."""
         with self._one_task():
             self._context.use()
             await self._yield_to_loop()
@@ -99,7 +99,7 @@ class _Feed(Generic[S]):
 
 
 class ThreadFeed(_Feed[S]):
-    """Takes them in a thread of its own, from any iterator: batches of a cluster wait for the network."""
+    """A feed that reads in a dedicated thread, for sources that block, such as a network connection."""
 
     def __init__(self, context: Context, begin: Callable[[], S]) -> None:
         super().__init__(context, begin, in_thread=True)

@@ -1,9 +1,8 @@
-"""Producer: what all tasks send in one turn of the loop shares a commit; what they send during a commit shares the
-next.
+"""Producer: records sent in one event loop iteration share a commit, as do records sent during a commit.
 
-The synchronous producer does the work, with its batches, partitions and retries; only the thread that commits differs.
-`send` never commits. At the end of the turn, a thread seals the open batches and commits them, until none is left. With
-`linger_ms` it starts that much later, or when a batch is full.
+It wraps the synchronous producer, which handles batching, partitioning and retries. `send` never commits. At the end of
+the iteration, a thread seals the open batches and commits until none remain. With `linger_ms`, the thread starts after
+that delay, or when a batch is full.
 """
 
 import asyncio
@@ -104,7 +103,7 @@ class _Turns:
         self.commit_soon()
 
     def commit_soon(self) -> None:
-        """Have a thread commit everything sent so far. A thread that is already committing does this as well."""
+        """Schedule a commit of everything sent so far. If a thread is already committing, it picks up this work."""
         with self._guard:
             self._is_wanted = True
             if self._is_running:
@@ -161,7 +160,7 @@ class Producer:
         lifecycle.reset_in_child(self._begin)
 
     def _begin(self) -> None:
-        """Start without waiting tasks: at first, in another loop, and in a forked child."""
+        """Reset to no waiting tasks: initially, in a new event loop, and in a forked child."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._waiters: dict[PendingBatch, list[_Waiter]] = {}
         self._for_room: set[asyncio.Future[None]] = set()

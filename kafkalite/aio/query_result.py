@@ -1,6 +1,6 @@
-"""The result of an SQL query, for the tasks of a loop.
+"""The result of an SQL query, for asyncio.
 
-DuckDB and a query that waits for records would block the loop. So each result has a thread, which ends when it is idle.
+DuckDB and streaming queries would block the event loop, so each result has its own thread, which exits when idle.
 """
 
 from collections.abc import AsyncIterator, Iterator

@@ -78,9 +78,7 @@ class Steps:
         return done
 
     def begin_if_open(self, work: Callable[[], object]) -> None:
-        """Like `begin`, for a task that is being canceled. Does nothing if the store is being closed, which does the
-        same work.
-        """
+        """Like `begin`, for cleanup after a cancellation. Does nothing if the store is closing, which also cleans up."""
         with contextlib.suppress(ClosedError):
             self.begin(work)
 

@@ -1,7 +1,6 @@
-"""Store: one open store for the tasks of a loop.
+"""Store: an open store for asyncio, as a thin wrapper around the synchronous one.
 
-It is thin, like the synchronous store that it holds. Calls that take a lock or flush run in its threads; look-ups run
-in the loop. One loop at a time uses it; another may do so when that one has ended.
+Calls that take a lock or flush run in threads; index lookups run in the event loop. One loop at a time may use a store.
 """
 
 import asyncio
@@ -733,15 +732,22 @@ class Store:
         await self._context.threads.call(lambda: self._sync.copy_permissions(source._sync), pool=CHORES)
 
     async def partition_stats(self, *topics: str) -> list[PartitionStats]:
-        """Collect statistics about every partition. After the first call, only new batches are scanned.
+        """Return the offsets, sizes and record counts of partitions.
+
+        The first call reads the header of every record batch; later calls read only new ones. Apache Kafka reports only
+        offsets.
 
         This call changes nothing, so it is safe to cancel.
 
+        Args:
+            *topics: The topic names. If omitted, all topics that the user is authorized to describe.
+
         Returns:
-            The offsets and size of each partition.
+            One entry per partition, ordered by topic and partition.
 
         Raises:
-            UnsupportedError: The store is an Apache Kafka cluster.
+            UnknownTopicError: A named topic does not exist.
+            StorePermissionError: The user is not authorized to describe a named topic.
         """
         self._context.use()
         return await self._context.threads.call(lambda: self._sync.partition_stats(*topics), pool=CHORES)
@@ -768,10 +774,8 @@ class Store:
         This call changes nothing, so it is safe to cancel.
 
         Returns:
-            The store's size and contents, and activity counters that cover all processes.
-
-        Raises:
-            UnsupportedError: The store is an Apache Kafka cluster.
+            The store's size and contents, and activity counters that cover all processes. Fields that Apache Kafka does
+            not report are `None`.
         """
         self._context.use()
         return await self._context.threads.call(self._sync.stats, pool=CHORES)

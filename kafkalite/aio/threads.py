@@ -45,11 +45,11 @@ class Threads:
         self.begin()
 
     def begin(self) -> None:
-        """Start without threads: at first, and in a forked child, which has none of the parent's."""
+        """Reset to no threads: initially, and in a forked child, which does not inherit them."""
         self._pools: dict[str, ThreadPoolExecutor] = {}
 
     def start(self, work: Callable[[], T], pool: str = COMMITS) -> "Future[T]":
-        """Have a thread run `work`, now or when one is free; raises `ClosedError`."""
+        """Submit `work` to a pool. Raises `ClosedError` if the store is closed."""
         if self.is_closed:
             raise ClosedError("the store was closed meanwhile: open it again with aio.connect()")
         if pool not in self._pools:
@@ -76,13 +76,13 @@ class Threads:
 
 
 class OwnThread:
-    """A thread for calls that may wait long, one after another. It ends when it is idle."""
+    """A dedicated thread that runs long blocking calls in order. It exits when idle."""
 
     def __init__(self) -> None:
         self._thread = BackgroundThread(f"{COMMITS}-waits")
 
     def begin(self, work: Callable[[], T]) -> "Future[T]":
-        """Have the thread run `work` after all earlier calls."""
+        """Queue `work` after all earlier calls."""
         done: Future[T] = Future()
 
         def run() -> None:
@@ -101,7 +101,7 @@ async def outcome(done: "Future[T]") -> T:
 
 
 def _known(done: "Future[T]") -> "asyncio.Future[T]":
-    """A thread's result, as a future of the running loop."""
+    """Wrap a thread's result in a future of the running event loop."""
     loop = asyncio.get_running_loop()
     known: asyncio.Future[T] = loop.create_future()
 
@@ -119,9 +119,7 @@ def _known(done: "Future[T]") -> "asyncio.Future[T]":
 
 
 async def settled(done: "Future[T]") -> T:
-    """Like `outcome`, but wait to the end. A cancellation is raised when the outcome is known; an error is then its
-    cause.
-    """
+    """Like `outcome`, but defer a cancellation until the work completes. Any error becomes its cause."""
     cancelled: asyncio.CancelledError | None = None
     known = _known(done)
     while not known.done():

@@ -1,7 +1,6 @@
-"""Topic: appending to and reading from one topic, in tasks of a loop.
+"""Topic: appends to and reads from one topic with asyncio.
 
-Names and meanings are those of the synchronous topic. The loop serializes values during the call, so invalid values
-raise at once. A thread commits.
+Values are serialized during the call, so invalid ones raise immediately. Commits run in a thread.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping

@@ -1,8 +1,7 @@
-"""Transaction: records, and a group's offsets, that tasks of a loop commit atomically.
+"""Transaction: commits records and a group's offsets atomically with asyncio.
 
-The synchronous transaction does the work. The loop buffers what is sent. Beginning and ending take locks, so a thread
-does that, in order with the steps of the group (`steps`). A commit that has begun runs to its end: a cancellation is
-raised when the outcome is known.
+It wraps the synchronous transaction. Beginning and ending take locks, so they run in a thread, ordered with the group's
+other `steps`. A commit that has started always runs to completion.
 """
 
 import asyncio

@@ -63,7 +63,7 @@ class Watch:
             self._sleeper = None
 
     def enter(self) -> Sleeper:
-        """Open the socket, unless it is, and keep it until `leave`. It takes longer to open one than to wake a task."""
+        """Open the socket if necessary, and keep it until `leave`. Opening one costs more than waking a task."""
         if self._sleeper is None:
             self._sleeper = sleeper = self._engine.wakeup.sleeper()
             if sleeper.fileno() >= 0:

@@ -121,7 +121,7 @@ def decode_records(fetched: Fetched) -> Iterator[Record[Any, Any]]:
 
 
 class OneByOne(Iterator[Record[Any, Any]]):
-    """The records of a batch in which some cannot be decoded: each of those raises in its place."""
+    """Deserializes a batch record by record, so that only the invalid records raise an error."""
 
     def __init__(self, fetched: Fetched) -> None:
         self._source, self._partition, self._columns = fetched[:3]
@@ -210,6 +210,6 @@ class Runs(Iterator[Iterator[Record[K, V]]], Generic[K, V]):
 
 
 def _raising(error: BaseException) -> Iterator[Any]:
-    """A run that raises. `chain` ends for good when its source raises, but continues after a run that raises."""
+    """Return a run that raises. An error in its source ends a `chain` permanently; an error in a run does not."""
     yield from ()
     raise error

@@ -41,9 +41,9 @@ MIN_PRUNE_THRESHOLD: Final = 16
 
 
 class CommitQueue:
-    """Batches of one producer on their way to the store.
+    """The sealed batches of one producer that are waiting to be committed.
 
-    `lock` guards the producer's open batches, and the end of the queue. The thread that commits never takes it.
+    `lock` guards the producer's open batches and the tail of the queue. The committing thread never takes it.
     """
 
     def __init__(
@@ -100,7 +100,7 @@ class CommitQueue:
             return KafkaTimeoutError("another thread is still committing this producer's batches: allow more time")
 
     def start(self) -> bool:
-        """Have the queue's own thread commit, without waiting for it. Return False if there is no such thread."""
+        """Start a commit in the queue's own thread, without waiting. Return False if it has no thread."""
         if self._thread is not None and not self._is_scheduled:
             self._is_scheduled = True
             self._thread.after(0, self._commit_next)
@@ -120,9 +120,7 @@ class CommitQueue:
                 self._thread.after(delay, self._commit_next)
 
     def commit_until(self, is_done: Callable[[], bool], deadline: Deadline) -> KafkaliteError | None:
-        """Commit until `is_done()` or the deadline passes, and retry where that may help. Return the last retriable
-        error.
-        """
+        """Commit, with retries, until `is_done()` or the deadline. Return the last retriable error."""
         error: KafkaliteError | None = None
         while not is_done():
             error = self.commit_all(deadline)
@@ -153,7 +151,7 @@ class CommitQueue:
         return None
 
     def _next(self) -> list[PendingBatch]:
-        """The first batches of the queue, as many as go into one commit."""
+        """Return as many batches from the head of the queue as fit in one commit."""
         chosen: list[PendingBatch] = []
         size = 0
         for batch in self.waiting():
@@ -185,7 +183,7 @@ class CommitQueue:
         return self._settle(batches, None)
 
     def _sealed(self, batch: PendingBatch) -> Commit:
-        """The batch as an operation. It is kept, since an operation that is committed again is appended once."""
+        """Return the batch as an operation. Retries reuse it, so that it is appended only once."""
         operation = Commit()
         operation.is_atomic = False
         try:
@@ -198,9 +196,7 @@ class CommitQueue:
         return operation
 
     def _settle(self, batches: Sequence[PendingBatch], failure: BaseException | None) -> KafkaliteError | None:
-        """Give deliveries their outcome, where it is known. Return the error of the first batch that stays in the
-        queue.
-        """
+        """Complete the deliveries whose outcome is known. Return the error of the first batch that stays queued."""
         kept: KafkaliteError | None = None
         known: list[tuple[PendingBatch, Sequence[int], BaseException | None]] = []
         now = clock.monotonic()
@@ -227,7 +223,7 @@ class CommitQueue:
         return kept
 
     def _keep_failed(self, batch: PendingBatch) -> None:
-        """Keep a failed batch for `close`. Now and then, forget those whose failures the user has seen."""
+        """Keep a failed batch for `close`, and periodically prune those that were already reported."""
         if len(self.failed) >= self._prune_threshold:
             self.failed = [one for one in self.failed if not one.is_seen()]
             self._prune_threshold = max(MIN_PRUNE_THRESHOLD, 2 * len(self.failed))

@@ -29,7 +29,7 @@ UNKNOWN_PARTITION: Final = -1
 
 
 class Pending(Protocol):
-    """What a delivery waits for: it ends at some time, and then has an outcome for each record."""
+    """The work that a delivery waits for. Once it is done, it has an outcome for each record."""
 
     @property
     def is_done(self) -> bool: ...
@@ -137,7 +137,7 @@ def _wait(pending: Pending, deadline: Deadline) -> None:
 
 
 def delivery_of(pending: Pending, token: Any = None) -> Delivery[Any]:
-    """A delivery for the record that `token` marks, or for all records."""
+    """Return a delivery for the record that `token` identifies, or for all records."""
     delivery: Delivery[Any] = Delivery()
     delivery._pending = pending
     delivery._token = token
@@ -212,7 +212,7 @@ class PendingBatch:
         self.count = len(columns.values) if columns else len(self.rows) // ROW
 
     def sealed_columns(self) -> RawColumns:
-        """The records of a sealed batch as columns."""
+        """Return the records of a sealed batch as columns."""
         if self.columns is None:
             rows, end = self.rows, self.count * ROW
             values, keys, stamps, headers = (rows[column:end:ROW] for column in range(ROW - 1))
@@ -284,7 +284,7 @@ class PendingBatch:
         return len(self._seen) >= self.count
 
     def failures(self) -> list[tuple[Record[Any, Any], BaseException]]:
-        """The records of a failed batch whose failure the user has not seen; their offset is -1."""
+        """Return the failed records that have not been reported to the user, with offset -1."""
         if self.error is None:
             return []
         columns = self.sealed_columns()
@@ -333,7 +333,7 @@ class PendingGroup:
         return failed[0].error if failed else None
 
     def outcome_of(self, _token: None) -> dict[int, range]:
-        """Offsets by partition, from the first record to the last."""
+        """Return the offsets from the first record to the last, by partition."""
         ranges: dict[int, range] = {}
         for batch in self._batches:
             if not batch.offsets:  # acks=0: the offset is not known

@@ -1,4 +1,4 @@
-"""What a `Store` shares with the objects that it creates."""
+"""The state that a `Store` shares with the objects that it creates."""
 
 import weakref
 from typing import Final, Protocol
@@ -13,7 +13,7 @@ DEFAULT_TIMEOUT: Final = 60.0
 
 
 class Handle:
-    """One opening of a store. It is closed on its own and may be read-only, even if its backend is shared."""
+    """One handle to a store. It is closed independently and may be read-only, even if its backend is shared."""
 
     def __init__(self, backend: Backend, *, read_only: bool) -> None:
         self.backend = backend
@@ -34,7 +34,7 @@ class Handle:
         if self.is_closed or self.read_only:
             self.use()
             raise StorePermissionError(
-                f"the store {self.backend.location} was opened with read_only=True: reopen it without that option to write"
+                f"the store {self.backend.location} was opened with read_only=True: omit that option to write"
             )
 
 

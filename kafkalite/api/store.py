@@ -756,22 +756,27 @@ class Store:
         """Collect statistics about the store.
 
         Returns:
-            The store's size and contents, and activity counters that cover all processes.
-
-        Raises:
-            UnsupportedError: The store is an Apache Kafka cluster.
+            The store's size and contents, and activity counters that cover all processes. Fields that Apache Kafka does
+            not report are `None`.
         """
         self._handle.use()
         return self._backend.admin.stats()
 
     def partition_stats(self, *topics: str) -> "list[PartitionStats]":
-        """Collect statistics about every partition. After the first call, only new batches are scanned.
+        """Return the offsets, sizes and record counts of partitions.
+
+        The first call reads the header of every record batch; later calls read only new ones. Apache Kafka reports only
+        offsets.
+
+        Args:
+            *topics: The topic names. If omitted, all topics that the user is authorized to describe.
 
         Returns:
-            The offsets and size of each partition.
+            One entry per partition, ordered by topic and partition.
 
         Raises:
-            UnsupportedError: The store is an Apache Kafka cluster.
+            UnknownTopicError: A named topic does not exist.
+            StorePermissionError: The user is not authorized to describe a named topic.
         """
         self._handle.use()
         for name in topics:

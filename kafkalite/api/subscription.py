@@ -1,4 +1,4 @@
-"""What a group reads, and how: turns a user's arguments into names, patterns, serdes and checked settings."""
+"""Converts the arguments of `consumer_group` to topic names, patterns, serdes and validated settings."""
 
 import re
 from collections.abc import Iterable, Mapping

@@ -95,7 +95,7 @@ class _Batches:
         self._sticky: dict[TopicState, int] = {}
 
     def choose(self, encoder: TopicEncoder[Any, Any], key: bytes | None) -> int:
-        """The partition of a record without one: by its key, or else the next in turn as batches fill."""
+        """Choose a record's partition: by its key, or else the sticky partition, which rotates as batches fill."""
         if key is not None:
             return encoder.partition_of(key)
         if encoder.state not in self._sticky:

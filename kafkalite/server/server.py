@@ -1,7 +1,7 @@
-"""The server: lets Kafka's clients work on a store that local processes use at the same time.
+"""The server, which lets Kafka clients use a store concurrently with local processes.
 
-It runs an event loop in a thread of its own, beside any program. One server at a time serves a store: it holds the lock
-SERVER. A forked child closes the parent's sockets; the server stays in the parent.
+It runs an event loop in its own thread, so it can be embedded in any program. Only one server at a time serves a store:
+it holds the SERVER lock. A forked child closes the inherited sockets, and the server keeps running in the parent.
 """
 
 import asyncio
@@ -214,7 +214,7 @@ class Server:
 
 
 def listen(host: str, port: int, *, has_tls: bool, has_users: bool, insecure: bool) -> socket.socket:
-    """A socket at an address. Without users or TLS other machines must not reach it, unless `insecure` allows it."""
+    """Return a listening socket. A non-loopback address requires users and TLS, unless `insecure` is true."""
     needs = {"TLS (tls_cert, tls_key)": has_tls, "a user (`kafkalite user add`)": has_users}
     lacks = [] if insecure else [name for name, has in needs.items() if not has]
     family = socket.AF_INET6 if ":" in host else socket.AF_INET

@@ -102,7 +102,7 @@ def test_what_is_no_number_of_partitions_is_refused(store: Store, count: Any) ->
 
 def test_a_grown_topic_is_what_code_that_names_its_first_number_is_told(store: Store) -> None:
     store.topic("t", partitions=2).alter(partitions=3)
-    with pytest.raises(TopicSettingsError, match=r"has 3 partitions, not 2: leave partitions= out$"):
+    with pytest.raises(TopicSettingsError, match=r"has 3 partitions, not 2: omit partitions=$"):
         store.topic("t", partitions=2)
     with pytest.raises(TopicSettingsError, match=r"or add some with topic.alter\(partitions=4\)"):
         store.topic("t", partitions=4)

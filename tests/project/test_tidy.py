@@ -11,8 +11,8 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "kafkalite"
 CODE = ("kafkalite", "tests", "examples")
-MAX_FUNCTION_LINES = 70
-MAX_MODULE_LINES = 800
+MAX_FUNCTION_LINES = 66
+MAX_MODULE_LINES = 710
 
 PRINTING = ("cli",)
 """Packages that talk to a terminal; the rest of a library has nothing to print."""

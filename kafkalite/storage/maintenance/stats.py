@@ -135,17 +135,18 @@ def _between(positions: Positions) -> int:
 
 
 class PartitionStats(NamedTuple):
-    """A snapshot of a partition's offsets and size, as readers see it.
+    """A partition at one moment. What the backend cannot report is None: Apache Kafka has only offsets.
 
     Attributes:
-        topic: The topic name.
-        partition: The partition number, starting at 0.
+        topic: The topic's name.
+        partition: The partition's number.
         start_offset: The log start offset.
-        end_offset: The offset of the next record.
-        size_bytes: The size of its batches in the journal: compressed, without their frames.
-        appended_bytes: Like `size_bytes`, but never decreasing: it includes what was removed since the first poll.
-        skipped_offsets: The number of offsets that the partition never had, because a repartition made it start above
-            them.
+        end_offset: The high watermark.
+        size_bytes: Bytes of its batches in the journal: compressed, without their frames.
+        appended_bytes: Like `size_bytes`, but never decreasing: it includes what was removed since the first call.
+        records: The number of committed records. Transaction markers, aborted or open transactions, and records that
+            compaction removed have offsets, but do not count. Also None if a batch is damaged.
+        appended_records: A counter of the records appended, whether or not they are still there.
     """
 
     topic: str

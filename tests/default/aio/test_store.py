@@ -95,7 +95,7 @@ async def test_a_store_reads_several_topics(path: Path) -> None:
         await (await store.topic("raw")).append(b"3")
         assert sorted([str(record.value) async for record in store.read([numbers, "raw"])]) == ["1", "2", "b'3'"]
         assert [record.value async for record in store.read(["raw"], start="latest")] == []
-        with pytest.raises(ConfigError, match=r"give \['raw'\]"):
+        with pytest.raises(ConfigError, match=r"pass \['raw'\]"):
             store.read("raw")
         with pytest.raises(UnknownTopicError):
             store.read(["nowhere"])

@@ -99,9 +99,9 @@ def test_failed_commit_of_a_letter_loses_nothing(store: Store, spoiled: Topic[An
     ("settings", "message"),
     [
         ({"on_error": "ignore"}, "use one of 'raise', 'skip', 'dead_letter'"),
-        ({"on_error": "dead_letter"}, "give dead_letter=TOPIC"),
-        ({"on_error": "skip", "dead_letter": "dead"}, "leave one of them out"),
-        ({"dead_letter": 5}, "give a topic or its name"),
+        ({"on_error": "dead_letter"}, "pass dead_letter=TOPIC"),
+        ({"on_error": "skip", "dead_letter": "dead"}, "omit one of them"),
+        ({"dead_letter": 5}, "pass a topic or its name"),
         ({"dead_letter": "dead", "enable_auto_commit": False}, "enable_auto_commit=False"),
         ({"dead_letter": "t"}, "the group itself reads"),
     ],

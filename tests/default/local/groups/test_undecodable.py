@@ -49,7 +49,7 @@ def test_a_new_loop_goes_on_behind_the_record_that_was_raised(store: Store, spoi
     with store.consumer_group("g", spoiled) as group:
         found: list[Any] = []
         for position in (1, 3):
-            with pytest.raises(DeserializationError, match=r"one behind it.*on_error='skip', or dead_letter=TOPIC"):
+            with pytest.raises(DeserializationError, match=r"the next record.*on_error='skip', or dead_letter=TOPIC"):
                 found.extend(record.value for record in group.records(until="end"))
             assert group.position() == {FIRST: position}
         assert [record.value for record in group.records(until="end")] == [5]

@@ -185,7 +185,7 @@ def test_times_after_all_records_are_the_end(store: Store, start: Any) -> None:
 @pytest.mark.parametrize("name", ["start", "until"])
 @pytest.mark.parametrize("position", [datetime(2024, 1, 1), datetime.max], ids=str)  # noqa: DTZ001, DTZ901
 def test_a_naive_datetime_is_refused(store: Store, name: str, position: datetime) -> None:
-    with pytest.raises(ConfigError, match=r"has no time zone: give an aware datetime") as caught:
+    with pytest.raises(ConfigError, match=r"has no time zone: pass an aware datetime") as caught:
         numbered(store).read(**{name: position})
     assert f"{name}={position!r}" in str(caught.value)
 
@@ -324,7 +324,7 @@ def test_the_tail_is_of_ten_records_and_of_an_empty_topic_empty(store: Store) ->
 
 @pytest.mark.parametrize("n", [-1, 1.0, "10", None])
 def test_a_tail_of_no_number_is_refused(store: Store, n: Any) -> None:
-    with pytest.raises(ConfigError, match=r"tail\(.*\) is not valid: give the number of records"):
+    with pytest.raises(ConfigError, match=r"tail\(.*\) is not valid: pass the number of records"):
         numbered(store).tail(n)
 
 

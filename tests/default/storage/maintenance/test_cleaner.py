@@ -124,7 +124,7 @@ def test_deleted_records_are_gone_for_every_reader_and_offsets_go_on(path: Path,
 def test_records_that_are_not_there_cannot_be_deleted(open_store: Open, tmp_path: Path, offset: Any) -> None:
     topic = open_store(tmp_path / "s.klite").topic("t")
     topic.append_many([b"a", b"b"])
-    with pytest.raises(OffsetOutOfRangeError, match="ends at 2; give 0 to 2"):
+    with pytest.raises(OffsetOutOfRangeError, match="ends at 2; pass 0 to 2"):
         topic.delete_records({0: offset})
     assert topic.beginning_offsets() == {0: 0}
 
