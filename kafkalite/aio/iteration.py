@@ -47,7 +47,7 @@ class _Feed(Generic[S]):
         self._batches = begin() if context.can_read_now() and not in_thread else None
 
     async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
-        """Return the next records or batch, waiting if the topic is followed. Raises `StopAsyncIteration` at the end."""
+        """Return the next records or batch, waiting if necessary. Raises `StopAsyncIteration` at the end."""
         with self._one_task():
             self._context.use()
             await self._yield_to_loop()

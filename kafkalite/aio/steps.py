@@ -78,7 +78,7 @@ class Steps:
         return done
 
     def begin_if_open(self, work: Callable[[], object]) -> None:
-        """Like `begin`, for cleanup after a cancellation. Does nothing if the store is closing, which also cleans up."""
+        """Like `begin`, for cleanup after a cancellation. Does nothing if the store is closing."""
         with contextlib.suppress(ClosedError):
             self.begin(work)
 
