@@ -1,7 +1,7 @@
-"""Threads that do for a loop what would block it: locks, commits and flushes; and apart from these, checks and backups.
+"""Thread pools for work that would block an event loop: locks, commits, flushes, checks and backups.
 
 There are few threads. They start when they are needed, and all tasks share them, so a task that waits costs none. A
-thread finishes its work even if the task that asked for it is cancelled.
+thread finishes its work even if the task that requested it is canceled.
 
     COMMITS   what takes a lock of the store for a moment: appends, flushes, the catalogue
     CHORES    what may take minutes, and must not delay commits
@@ -45,11 +45,11 @@ class Threads:
         self.begin()
 
     def begin(self) -> None:
-        """Start without threads: at first, and in a forked child, which has none of the parent's."""
+        """Reset to no threads: initially, and in a forked child, which does not inherit them."""
         self._pools: dict[str, ThreadPoolExecutor] = {}
 
     def start(self, work: Callable[[], T], pool: str = COMMITS) -> "Future[T]":
-        """Have a thread run `work`, now or when one is free; raises `ClosedError`."""
+        """Submit `work` to a pool. Raises `ClosedError` if the store is closed."""
         if self.is_closed:
             raise ClosedError("the store was closed meanwhile: open it again with aio.connect()")
         if pool not in self._pools:
@@ -57,7 +57,7 @@ class Threads:
         return self._pools[pool].submit(work)
 
     async def call(self, work: Callable[[], T], pool: str = COMMITS) -> T:
-        """Run `work` in a thread, and return or raise its outcome. Cancelling the task does not stop it."""
+        """Run `work` in a thread, and return or raise its outcome. Canceling the task does not stop it."""
         return await outcome(self.start(work, pool))
 
     async def call_unless_canceled(self, work: Callable[[], T], pool: str) -> T:
@@ -69,20 +69,20 @@ class Threads:
             done.cancel()
 
     def close(self, *, waits: bool = False) -> None:
-        """Let the threads end after the work that they were given; with `waits`, return when they have ended."""
+        """Stop the threads after their queued work. With `waits`, block until they have exited."""
         self.is_closed = True
         for pool in self._pools.values():
             pool.shutdown(wait=waits)
 
 
 class OwnThread:
-    """A thread for calls that may wait long, one after another. It ends when it is idle."""
+    """A dedicated thread that runs long blocking calls in order. It exits when idle."""
 
     def __init__(self) -> None:
         self._thread = BackgroundThread(f"{COMMITS}-waits")
 
     def begin(self, work: Callable[[], T]) -> "Future[T]":
-        """Have the thread run `work` after all earlier calls."""
+        """Queue `work` after all earlier calls."""
         done: Future[T] = Future()
 
         def run() -> None:
@@ -96,16 +96,16 @@ class OwnThread:
 
 
 async def outcome(done: "Future[T]") -> T:
-    """Wait in the loop for a thread's result. Cancelling this does not stop the thread."""
+    """Wait in the loop for a thread's result. Canceling this does not stop the thread."""
     return await _known(done)
 
 
 def _known(done: "Future[T]") -> "asyncio.Future[T]":
-    """A thread's result, as a future of the running loop."""
+    """Wrap a thread's result in a future of the running event loop."""
     loop = asyncio.get_running_loop()
     known: asyncio.Future[T] = loop.create_future()
 
-    def tell() -> None:
+    def resolve() -> None:
         if known.done():
             return
         error = done.exception()
@@ -114,14 +114,12 @@ def _known(done: "Future[T]") -> "asyncio.Future[T]":
         else:
             known.set_exception(error)
 
-    done.add_done_callback(lambda _: tell_loop(loop, tell))
+    done.add_done_callback(lambda _: call_in_loop(loop, resolve))
     return known
 
 
 async def settled(done: "Future[T]") -> T:
-    """Like `outcome`, but wait to the end. A cancellation is raised when the outcome is known; an error is then its
-    cause.
-    """
+    """Like `outcome`, but defer a cancellation until the work completes. Any error becomes its cause."""
     cancelled: asyncio.CancelledError | None = None
     known = _known(done)
     while not known.done():
@@ -134,8 +132,8 @@ async def settled(done: "Future[T]") -> T:
     return known.result()
 
 
-def tell_loop(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *arguments: Any) -> None:
-    """Have a loop call a function, from any thread. Does nothing if the loop is closed: no task waits there."""
+def call_in_loop(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *arguments: Any) -> None:
+    """Schedule a call in an event loop, from any thread. Does nothing if the loop is closed."""
     try:
         loop.call_soon_threadsafe(call, *arguments)
     except RuntimeError:

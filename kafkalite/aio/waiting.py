@@ -1,7 +1,7 @@
 """Waiting in a loop until a log grows: the loop watches the wake-up socket, and no thread waits.
 
 All tasks of a loop that wait for one store share a socket, which exists while any of them waits, or a server runs. A
-wake-up does not say which logs grew. So it wakes all tasks, and each looks again.
+wake-up does not say which logs grew. So it wakes all tasks, and each checks again.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ class Watch:
             self.leave()
 
     def wake_all(self) -> None:
-        """Have all tasks look again."""
+        """Wake all tasks, so that they check again."""
         for asleep in self._asleep:
             _wake(asleep)
 
@@ -63,7 +63,7 @@ class Watch:
             self._sleeper = None
 
     def enter(self) -> Sleeper:
-        """Open the socket, unless it is, and keep it until `leave`. It takes longer to open one than to wake a task."""
+        """Open the socket if necessary, and keep it until `leave`. Opening one costs more than waking a task."""
         if self._sleeper is None:
             self._sleeper = sleeper = self._engine.wakeup.sleeper()
             if sleeper.fileno() >= 0:

@@ -25,10 +25,18 @@ TimestampType = Literal["create", "log_append"]
 
 
 class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
-    """Records of one partition that were committed together: a sequence of `Record`, with their parts as columns.
+    """Consecutive records of one partition: a sequence of `Record` that also exposes each field as a column.
 
-    `offsets`, `timestamps_ms`, `keys`, `values` and `headers` are as long as the batch. `timestamp_type` is "create" or
-    "log_append"; `leader_epoch` is the epoch in which the batch was appended.
+    Attributes:
+        topic: The topic name.
+        partition: The partition number.
+        offsets: The offset of each record.
+        timestamps_ms: The timestamp of each record, in milliseconds since the Unix epoch.
+        keys: The key of each record.
+        values: The value of each record.
+        headers: The headers of each record.
+        timestamp_type: "create" if the producer set the timestamps, or "log_append" if the store did (KIP-32).
+        leader_epoch: The leader epoch in which the batch was appended (KIP-101).
     """
 
     __slots__ = (
@@ -113,7 +121,7 @@ def decode_records(fetched: Fetched) -> Iterator[Record[Any, Any]]:
 
 
 class OneByOne(Iterator[Record[Any, Any]]):
-    """The records of a batch in which some cannot be decoded: each of those raises in its place."""
+    """Deserializes a batch record by record, so that only the invalid records raise an error."""
 
     def __init__(self, fetched: Fetched) -> None:
         self._source, self._partition, self._columns = fetched[:3]
@@ -202,6 +210,6 @@ class Runs(Iterator[Iterator[Record[K, V]]], Generic[K, V]):
 
 
 def _raising(error: BaseException) -> Iterator[Any]:
-    """A run that raises. `chain` ends for good when its source raises, but continues after a run that raises."""
+    """Return a run that raises. An error in its source ends a `chain` permanently; an error in a run does not."""
     yield from ()
     raise error

@@ -1,6 +1,6 @@
-"""The queue behind a producer: sealed batches in order, and one thread at a time that commits them.
+"""A producer's commit queue: sealed batches in order, and one thread at a time that commits them.
 
-The thread that commits takes all that are there, up to `COMMIT_BYTES`. Each batch is a commit of its own; together they
+The committing thread takes all queued batches, up to `COMMIT_BYTES`. Each batch is a commit of its own; together they
 share a flush or a request (`Writer.commit_all`). A batch leaves the queue when its outcome is known, so an
 interrupt loses none. After a retriable failure the batches stay until `delivery_timeout_ms` is over. Committing them
 again is safe: a `Commit` is appended once.
@@ -37,13 +37,13 @@ from kafkalite.system.locks import Lock
 
 COMMIT_BYTES: Final = 16 * 1024 * 1024
 RETRY_SECONDS: Final = 0.1
-LEAST_FAILED: Final = 16
+MIN_PRUNE_THRESHOLD: Final = 16
 
 
 class CommitQueue:
-    """Batches of one producer on their way to the store.
+    """The sealed batches of one producer that are waiting to be committed.
 
-    `lock` guards the producer's open batches, and the end of the queue. The thread that commits never takes it.
+    `lock` guards the producer's open batches and the tail of the queue. The committing thread never takes it.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class CommitQueue:
         self.lock = threading.RLock()
         self._bytes_added = self._bytes_settled = 0
         self.failed: list[PendingBatch] = []
-        self._most_failed = LEAST_FAILED
+        self._prune_threshold = MIN_PRUNE_THRESHOLD
         self._writer = writer
         self._thread = BackgroundThread("kafkalite-sender") if is_remote else None
         self._is_scheduled = False
@@ -100,7 +100,7 @@ class CommitQueue:
             return KafkaTimeoutError("another thread is still committing this producer's batches: allow more time")
 
     def start(self) -> bool:
-        """Have the queue's own thread commit, without waiting for it. Return False if there is no such thread."""
+        """Start a commit in the queue's own thread, without waiting. Return False if it has no thread."""
         if self._thread is not None and not self._is_scheduled:
             self._is_scheduled = True
             self._thread.after(0, self._commit_next)
@@ -120,9 +120,7 @@ class CommitQueue:
                 self._thread.after(delay, self._commit_next)
 
     def commit_until(self, is_done: Callable[[], bool], deadline: Deadline) -> KafkaliteError | None:
-        """Commit until `is_done()` or the deadline passes, and retry where that may help. Return the last retriable
-        error.
-        """
+        """Commit, with retries, until `is_done()` or the deadline. Return the last retriable error."""
         error: KafkaliteError | None = None
         while not is_done():
             error = self.commit_all(deadline)
@@ -153,7 +151,7 @@ class CommitQueue:
         return None
 
     def _next(self) -> list[PendingBatch]:
-        """The first batches of the queue, as many as go into one commit."""
+        """Return as many batches from the head of the queue as fit in one commit."""
         chosen: list[PendingBatch] = []
         size = 0
         for batch in self.waiting():
@@ -185,7 +183,7 @@ class CommitQueue:
         return self._settle(batches, None)
 
     def _sealed(self, batch: PendingBatch) -> Commit:
-        """The batch as an operation. It is kept, since an operation that is committed again is appended once."""
+        """Return the batch as an operation. Retries reuse it, so that it is appended only once."""
         operation = Commit()
         operation.is_atomic = False
         try:
@@ -198,9 +196,7 @@ class CommitQueue:
         return operation
 
     def _settle(self, batches: Sequence[PendingBatch], failure: BaseException | None) -> KafkaliteError | None:
-        """Give deliveries their outcome, where it is known. Return the error of the first batch that stays in the
-        queue.
-        """
+        """Complete the deliveries whose outcome is known. Return the error of the first batch that stays queued."""
         kept: KafkaliteError | None = None
         known: list[tuple[PendingBatch, Sequence[int], BaseException | None]] = []
         now = clock.monotonic()
@@ -227,10 +223,10 @@ class CommitQueue:
         return kept
 
     def _keep_failed(self, batch: PendingBatch) -> None:
-        """Keep a failed batch for `close`. Now and then, forget those whose failures the user has seen."""
-        if len(self.failed) >= self._most_failed:
+        """Keep a failed batch for `close`, and periodically prune those that were already reported."""
+        if len(self.failed) >= self._prune_threshold:
             self.failed = [one for one in self.failed if not one.is_seen()]
-            self._most_failed = max(LEAST_FAILED, 2 * len(self.failed))
+            self._prune_threshold = max(MIN_PRUNE_THRESHOLD, 2 * len(self.failed))
         self.failed.append(batch)
 
     # Callbacks

@@ -95,7 +95,11 @@ class Stats:
         return self.commits / self.flushes if self.flushes else 0.0
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the statistics by name."""
+        """Convert the statistics to a dictionary.
+
+        Returns:
+            The value of each field, by name.
+        """
         return asdict(self)
 
 
