@@ -10,6 +10,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from kafkalite.api.store import engine_of
 from kafkalite import (
     ConfigError,
     ConsumerGroup,
@@ -204,7 +205,7 @@ def test_timeout_counts_the_seconds_without_a_record(
     with store.consumer_group("g", topic) as group:
         found = group.records(until=None, timeout=5 * hour)
         assert offsets(itertools.islice(found, 6)) == [0, 1, 2, 3, 4, 5]
-        monkeypatch.setattr(group, "_wait", wait)
+        monkeypatch.setattr(engine_of(store).wakeup, "wait", wait)
         assert offsets(found) == [6, 7]  # together more than the timeout
         assert hours_to_next == []
 
