@@ -227,7 +227,7 @@ def open_to_all() -> Iterator[Path]:
 def _no_hook_is_left() -> Iterator[None]:
     yield
     assert disk.on_step is None
-    assert disk.on_look is None
+    assert disk.on_read_step is None
 
 
 OpenStore = Callable[..., kafkalite.Store]

@@ -43,7 +43,7 @@ class Watch:
                 if deadline.passed():
                     return False
                 checked_at = self.loop.time()
-                await self._sleep(min(deadline.left(), sleeper.longest))
+                await self._sleep(min(deadline.left(), sleeper.max_sleep))
                 if len(log_ids) > MANY_LOGS:
                     pause = checked_at + len(log_ids) * SECONDS_PER_LOG - self.loop.time()
                     await asyncio.sleep(min(pause, deadline.left()))

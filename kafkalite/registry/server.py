@@ -19,9 +19,9 @@ from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAIL
 from kafkalite.registry.schema import parse_json
 from kafkalite.registry.schema_log import TOPIC, SchemaLog
 from kafkalite.registry.subjects import Subjects
-from kafkalite.server.authorizer import Client
+from kafkalite.server.authorizer import ClientIdentity
 from kafkalite.server.gate import gate_of
-from kafkalite.server.http_server import Access, Handler, HttpError, HttpServer, Response
+from kafkalite.server.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
 from kafkalite.server.tls import server_context
 
 PORT: Final = 8081
@@ -69,7 +69,7 @@ class Registry:
                 "use a kafkalite store or server, or that cluster's own registry"
             )
         schemas = SchemaLog(store)
-        self._server = _Server((host, port), _Handler, Access(tls, insecure, gate))
+        self._server = _Server((host, port), _Handler, HttpAccess(tls, insecure, gate))
         self._server.schemas = schemas
         self.host, self.port = self._server.host, self._server.port
         self._server.start()
@@ -103,7 +103,7 @@ class _Handler(Handler):
     server: _Server
     log = logging.getLogger("kafkalite.registry")
 
-    def answer(self, client: Client, body: bytes) -> Response:
+    def answer(self, client: ClientIdentity, body: bytes) -> Response:
         """Handle a request."""
         try:
             return _response(200, self._dispatch(client, body))
@@ -119,7 +119,7 @@ class _Handler(Handler):
         """Format an error as Confluent's registry does."""
         return _error(error.status, error.status, error)
 
-    def _dispatch(self, client: Client, body: bytes) -> Any:
+    def _dispatch(self, client: ClientIdentity, body: bytes) -> Any:
         self._authorize(client, "READ")
         address = urlsplit(self.path)
         handler, path = route(self.command, address.path)
@@ -133,7 +133,7 @@ class _Handler(Handler):
 
         return self.server.schemas.run(decide)
 
-    def _authorize(self, client: Client, operation: Literal["READ", "WRITE"]) -> None:
+    def _authorize(self, client: ClientIdentity, operation: Literal["READ", "WRITE"]) -> None:
         if message := self.missing_right(client, operation, "TOPIC", TOPIC):
             raise ApiError(FORBIDDEN, message)
 

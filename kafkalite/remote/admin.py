@@ -10,16 +10,16 @@ from kafkalite import model
 from kafkalite.backend import Topics
 from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
 from kafkalite.model import Acl, GroupInfo, GroupMember, GroupPartition
-from kafkalite.remote.cluster import Cluster
+from kafkalite.remote.cluster import KafkaCluster
 from kafkalite.remote.failure import failure, unsupported
-from kafkalite.remote.reader import Place
+from kafkalite.remote.reader import PartitionKey
 from kafkalite.storage.acls import sorted_acls
 from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 from kafkalite.storage.offsets import group_not_found
 from kafkalite.storage.users import ITERATIONS
 
 NO_EPOCH: Final = -1
-"""Clients are not told a group's epoch."""
+"""Kafka does not report a group's epoch to clients."""
 
 
 SCRAM_MECHANISMS: Final = (kafka.ScramMechanism.SCRAM_SHA_256, kafka.ScramMechanism.SCRAM_SHA_512)
@@ -31,14 +31,14 @@ RESOURCE_TYPES: Final = {
 }
 
 
-MetadataOf = Callable[[str], Mapping[Place, str]]
+MetadataOf = Callable[[str], Mapping[PartitionKey, str]]
 """Returns the metadata of a group's committed offsets."""
 
 
 class KafkaAdmin:
     """The `Admin` of a Kafka cluster."""
 
-    def __init__(self, cluster: Cluster, topics: Topics, metadata_of: MetadataOf) -> None:
+    def __init__(self, cluster: KafkaCluster, topics: Topics, metadata_of: MetadataOf) -> None:
         self._metadata_of = metadata_of
         self._cluster = cluster
         self._topics = topics
@@ -103,17 +103,18 @@ class KafkaAdmin:
         """Set the committed offsets of a group without members; raises `GroupNotEmptyError`."""
         if not offsets:
             return
-        places = [TopicPartition(*place, offset) for place, offset in offsets.items()]
-        wanted = ConsumerGroupTopicPartitions(group_id, places)
+        topic_partitions = [TopicPartition(*topic_partition, offset) for topic_partition, offset in offsets.items()]
+        wanted = ConsumerGroupTopicPartitions(group_id, topic_partitions)
         what = f"altering offsets of group {group_id!r}"
         try:
             (found,) = self._cluster.ask(what, "alter_consumer_group_offsets", [wanted]).values()
-        except FencedMemberError as error:  # the number that Kafka has for it
-            raise GroupNotEmptyError(f"{self._cluster.name}: group {group_id!r} has members: end them first") from error
-        for place in found.topic_partitions:
-            if place.error is not None:
+        except FencedMemberError as error:  # Kafka's error code for this case
+            raise GroupNotEmptyError(f"{self._cluster.name}: group {group_id!r} has members: stop them") from error
+        for result in found.topic_partitions:
+            if result.error is not None:
                 raise failure(
-                    place.error, f"{self._cluster.name}: {what}, topic {place.topic!r}, partition {place.partition}"
+                    result.error,
+                    f"{self._cluster.name}: {what}, topic {result.topic!r}, partition {result.partition}",
                 )
 
     def delete_group(self, group_id: str) -> None:
@@ -162,15 +163,15 @@ class KafkaAdmin:
         self._cluster.await_change(lambda: name not in self._credentials(), f"user {name!r}")
 
     def _alter_user(self, name: str, changes: Sequence[object]) -> None:
-        """Kafka takes one change for a user in each request. kafkalite takes all, which may end this connection."""
+        """Send one change per request to Kafka, but all together to kafkalite, which may then close the connection."""
         for some in [changes] if self._cluster.is_kafkalite else [[change] for change in changes]:
             self._cluster.ask_once(f"changing user {name!r}", "alter_user_scram_credentials", some)
 
     # ACLs
 
     def acls(self) -> list[Acl]:
-        anything: Any = (kafka.ResourceType.ANY, None, kafka.ResourcePatternType.ANY, None, None)
-        wanted = kafka.AclBindingFilter(*anything, kafka.AclOperation.ANY, kafka.AclPermissionType.ANY)  # type: ignore[call-arg]
+        match_any: Any = (kafka.ResourceType.ANY, None, kafka.ResourcePatternType.ANY, None, None)
+        wanted = kafka.AclBindingFilter(*match_any, kafka.AclOperation.ANY, kafka.AclPermissionType.ANY)  # type: ignore[call-arg]
         admin = self._cluster.admin  # as above
         found = [_acl(one) for one in self._cluster.outcome(admin.describe_acls(wanted), "listing ACLs")]
         return sorted_acls(acl for acl in found if acl is not None)
@@ -211,24 +212,26 @@ def _acl(binding: Any) -> Acl | None:
     )  # fmt: skip
 
 
-def _names(cluster: Cluster, seconds: float) -> set[str]:
-    """The groups of all brokers. If one does not answer, some may be missing: that is an error."""
+def _names(cluster: KafkaCluster, seconds: float) -> set[str]:
+    """Return the groups of all brokers. It is an error if one does not respond, because groups may be missing."""
     listed: Any = cluster.outcome(cluster.admin.list_consumer_groups(request_timeout=seconds), "listing groups")
     if listed.errors:
         raise failure(listed.errors[0], f"{cluster.name}: listing groups")
     return {one.group_id for one in listed.valid}
 
 
-def _info(cluster: Cluster, topics: Topics, group: Any, metadata_of: MetadataOf) -> GroupInfo:
+def _info(cluster: KafkaCluster, topics: Topics, group: Any, metadata_of: MetadataOf) -> GroupInfo:
     members = tuple(_member(one) for one in group.members)
-    owners = {tuple(place): one.member_id for one in members for place in one.partitions}
-    asked = [ConsumerGroupTopicPartitions(group.group_id)]
-    (found,) = cluster.ask(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", asked).values()
+    owners = {tuple(topic_partition): one.member_id for one in members for topic_partition in one.partitions}
+    request = [ConsumerGroupTopicPartitions(group.group_id)]
+    (found,) = cluster.ask(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", request).values()
     committed = {(one.topic, one.partition): one.offset for one in found.topic_partitions if one.offset >= 0}
     metadata = metadata_of(group.group_id) if committed else {}
-    offsets = {place: (offset, metadata.get(place, "")) for place, offset in committed.items()}
+    offsets = {
+        topic_partition: (offset, metadata.get(topic_partition, "")) for topic_partition, offset in committed.items()
+    }
     partitions = []
-    for name in sorted({place[0] for place in (*owners, *offsets)}):
+    for name in sorted({topic_partition[0] for topic_partition in (*owners, *offsets)}):
         partitions += _partitions(topics, name, owners, offsets)
     state, kind = group.state.name.capitalize(), group.type.name.capitalize()
     return GroupInfo(
@@ -238,14 +241,24 @@ def _info(cluster: Cluster, topics: Topics, group: Any, metadata_of: MetadataOf)
 
 
 def _member(member: Any) -> GroupMember:
-    places = tuple(sorted(model.TopicPartition(one.topic, one.partition) for one in member.assignment.topic_partitions))
+    topic_partitions = tuple(
+        sorted(model.TopicPartition(one.topic, one.partition) for one in member.assignment.topic_partitions)
+    )
     return GroupMember(
-        member.member_id, member.client_id, member.host, member.group_instance_id, NO_EPOCH, places, places
+        member.member_id,
+        member.client_id,
+        member.host,
+        member.group_instance_id,
+        NO_EPOCH,
+        topic_partitions,
+        topic_partitions,
     )
 
 
-def _partitions(topics: Topics, name: str, owners: dict[Any, str], offsets: dict[Place, Any]) -> list[GroupPartition]:
-    """A topic's partitions; none if it was deleted."""
+def _partitions(
+    topics: Topics, name: str, owners: dict[Any, str], offsets: dict[PartitionKey, Any]
+) -> list[GroupPartition]:
+    """Return a topic's partitions, or none if it was deleted."""
     try:
         topic = topics.get(name)
     except UnknownTopicError:

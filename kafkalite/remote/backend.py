@@ -31,8 +31,8 @@ from kafkalite.formats.schemas.apis.share_fetch import SHARE_FETCH
 from kafkalite.log import log
 from kafkalite.remote import extensions
 from kafkalite.remote.admin import KafkaAdmin
-from kafkalite.remote.cluster import Cluster, hosts_of
-from kafkalite.remote.commit import Claim, CommitWriter
+from kafkalite.remote.cluster import KafkaCluster, hosts_of
+from kafkalite.remote.commit import CommitWriter, SharedClaim
 from kafkalite.remote.connection import Connection
 from kafkalite.remote.failure import unsupported
 from kafkalite.remote.member import KafkaMember
@@ -52,7 +52,7 @@ SHARE_FETCH_VERSION: Final = 2
 
 def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[str, Any]) -> Backend:
     """Connect to the cluster at `kafka://HOST:PORT`, with the settings of the connection."""
-    cluster = Cluster(url, settings)
+    cluster = KafkaCluster(url, settings)
     cluster.reach()
     connection = Connection(hosts_of(url), settings)
     try:
@@ -85,7 +85,7 @@ class RemoteBackend:
 
     is_remote = True
 
-    def __init__(self, cluster: Cluster, connection: Connection, opener: Callable[[], Backend]) -> None:
+    def __init__(self, cluster: KafkaCluster, connection: Connection, opener: Callable[[], Backend]) -> None:
         server = connection if cluster.is_kafkalite else None
         self.identity = self._cluster = cluster
         self.location = cluster.name
@@ -96,7 +96,7 @@ class RemoteBackend:
         self._server = server
         self._opener = opener
         self._transactional: dict[str, TransactionalClients] = {}
-        self._claims: dict[str, Claim] = {}
+        self._claims: dict[str, SharedClaim] = {}
         """This handle's claims of transactional ids, on a cluster and on a server. Its producers share them."""
 
     @property
@@ -129,7 +129,7 @@ class RemoteBackend:
         if self._server is not None:
             claim = self._claims.get(name)
             if name is not None and (claim is None or claim.is_fenced):
-                claim = self._claims[name] = Claim()
+                claim = self._claims[name] = SharedClaim()
             return CommitWriter(self._server, settings, claim)
         clients = self._transactional.get(name)
         if clients is None or clients.is_fenced():

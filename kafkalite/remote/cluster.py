@@ -1,4 +1,4 @@
-"""Cluster: creates the confluent-kafka clients of one connection, and sends administrative requests with retries."""
+"""KafkaCluster: creates a connection's confluent-kafka clients, and sends admin requests with retries."""
 
 import ctypes
 import re
@@ -37,13 +37,13 @@ DEFAULT_PORT: Final = 9092
 CALL_SECONDS: Final = 60.0
 """How long a call waits for the cluster: Kafka's `default.api.timeout.ms`."""
 FIRST_TRY_SECONDS: Final = 2.0
-LOOK_SECONDS: Final = 0.02
-"""The time between looks for a topic that was just created or deleted: brokers learn of it one after another."""
+POLL_SECONDS: Final = 0.02
+"""The interval between checks for a topic that was just created or deleted. Brokers learn of it one by one."""
 CONNECTING_SECONDS: Final = 0.5
-"""How long a new client is taken to be connecting."""
+"""How long a new client is assumed to be connecting."""
 _HOST: Final = re.compile(r"(\[[0-9a-fA-F:]+\]|[^\s:/@\[\]]+)(:\d{1,5})?")
-_HOPELESS: Final = {client_code("AUTHENTICATION"), KafkaError.SASL_AUTHENTICATION_FAILED, client_code("SSL")}
-"""Errors of a connection that trying again does not mend."""
+_FATAL_CODES: Final = {client_code("AUTHENTICATION"), KafkaError.SASL_AUTHENTICATION_FAILED, client_code("SSL")}
+"""Connection errors that a retry cannot fix."""
 
 
 _clients: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
@@ -51,12 +51,12 @@ _connecting: Final[list[Deadline]] = []
 """The end of the newest client's `CONNECTING_SECONDS`, if there was a client."""
 
 
-class Producer(confluent_kafka.Producer):
-    """The library's producer, which can be referenced weakly."""
+class ProducerClient(confluent_kafka.Producer):
+    """The library's producer, subclassed to allow weak references."""
 
 
-class Consumer(confluent_kafka.Consumer):
-    """The library's consumer, likewise."""
+class ConsumerClient(confluent_kafka.Consumer):
+    """The library's consumer, subclassed to allow weak references."""
 
 
 def _let_clients_connect() -> None:
@@ -69,29 +69,29 @@ def _let_clients_connect() -> None:
             clock.sleep(min(deadline.left(), CONNECTING_SECONDS))
 
 
-def _keep_for_ever() -> None:
-    """In a forked child, never delete the parent's clients: the library would wait for threads that are not there."""
+def _leak_clients() -> None:
+    """Keep the parent's clients alive in a forked child: deleting one would wait for threads that do not exist."""
     for client in list(_clients):
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(client))
 
 
-lifecycle.at_fork(before=_let_clients_connect, in_child=_keep_for_ever)
+lifecycle.at_fork(before=_let_clients_connect, in_child=_leak_clients)
 
 
 def hosts_of(target: str) -> str:
-    """The cluster's hosts with their ports, as clients take them; raises `ConfigError`."""
+    """Return the URL's hosts and ports as `bootstrap.servers`. Raises `ConfigError`."""
     hosts = target.partition("://")[2].rstrip("/").split(",")
     if not all(map(_HOST.fullmatch, hosts)):
         shown = re.sub(r"//.*@", "//…@", target)  # without a password
         raise ConfigError(
-            f"{shown!r} is not the address of a cluster: give kafka://HOST:PORT, and further hosts behind commas; "
-            "a user's name and password go into config="
+            f"{shown!r} is not the address of a cluster: use kafka://HOST:PORT, with commas between hosts; "
+            "pass the username and password in config="
         )
     return ",".join(host if re.search(r":\d+$", host) else f"{host}:{DEFAULT_PORT}" for host in hosts)
 
 
-class Cluster:
-    """A connection to a cluster. Threads may share it; a forked child connects anew."""
+class KafkaCluster:
+    """A connection to a cluster. Threads may share it; a forked child reconnects."""
 
     def __init__(self, target: str, settings: Mapping[str, Any]) -> None:
         self.name = target
@@ -108,7 +108,7 @@ class Cluster:
         }
         self._settings["bootstrap.servers"] = hosts_of(target)
         self._admins: dict[int, AdminClient] = {}
-        self._trouble: KafkaError | None = None
+        self._connection_error: KafkaError | None = None
 
     # Clients
 
@@ -118,29 +118,29 @@ class Cluster:
         on_error: Callable[[KafkaError], object] | None = None,
         **settings: Any,
     ) -> T:
-        """A client of the cluster, with Kafka's settings, `_` for `.`; raises `ConfigError`.
+        """Create a client from Kafka's settings, spelled with `_` for `.`. Raises `ConfigError`.
 
         `on_error` is called with the errors of its connections.
         """
         self.use()
-        own = {"logger": log(), "error_cb": on_error or self._note}
-        given = {name.replace("_", "."): value for name, value in settings.items()}
+        own = {"logger": log(), "error_cb": on_error or self._record_error}
+        overrides = {name.replace("_", "."): value for name, value in settings.items()}
         try:
-            client = kind(self._settings | own | given)
+            client = kind(self._settings | own | overrides)
         except KafkaException as error:
             raise failure(error, f"{self.name}: connecting") from error
         _clients.add(client)
         _connecting[:] = [Deadline(CONNECTING_SECONDS)]
         return client
 
-    def _note(self, error: KafkaError) -> None:
-        """Keep the reason why a connection fails: later errors say only that there is none."""
-        if self._trouble is None or error.code() in _HOPELESS:
-            self._trouble = error
+    def _record_error(self, error: KafkaError) -> None:
+        """Record why a connection failed. Later errors say only that there is no connection."""
+        if self._connection_error is None or error.code() in _FATAL_CODES:
+            self._connection_error = error
 
     @property
     def admin(self) -> AdminClient:
-        """This process's client for administration."""
+        """This process's admin client."""
         self.use()
         process = lifecycle.forks
         if process not in self._admins:
@@ -158,58 +158,58 @@ class Cluster:
         self._admins.clear()
 
     def reach(self) -> None:
-        """Wait for the first answer; raises `KafkaTimeoutError`, `AuthenticationError`."""
+        """Wait for the first response. Raises `KafkaTimeoutError` or `AuthenticationError`."""
         seconds = self._settings["socket.connection.setup.timeout.ms"] / 1000
         deadline = Deadline(seconds)
-        answer = self.admin.describe_cluster(request_timeout=seconds)
-        while not answer.done() and not deadline.passed():
-            self.admin.poll(LOOK_SECONDS)
-            if self._trouble is not None and _is_refusal(self._trouble):
-                raise failure(self._trouble, f"{self.name} refuses the connection")
-        if not answer.done() or answer.exception() is not None:
-            if self._trouble is None:  # if this process stood still, the reason may have come meanwhile
-                self.admin.poll(LOOK_SECONDS)
-            why = self._trouble.str() if self._trouble is not None else "it does not answer"
+        future = self.admin.describe_cluster(request_timeout=seconds)
+        while not future.done() and not deadline.passed():
+            self.admin.poll(POLL_SECONDS)
+            if self._connection_error is not None and _is_refusal(self._connection_error):
+                raise failure(self._connection_error, f"{self.name} refuses the connection")
+        if not future.done() or future.exception() is not None:
+            if self._connection_error is None:  # if this process was paused, the reason may have arrived since
+                self.admin.poll(POLL_SECONDS)
+            reason = self._connection_error.str() if self._connection_error is not None else "it does not respond"
             raise KafkaTimeoutError(
-                f"no broker of {self.name} could be reached within {seconds:g} s: {why}. Check host and port, and "
-                "whether the cluster asks for TLS or a login (security.protocol in config=)"
+                f"no broker of {self.name} could be reached within {seconds:g} s: {reason}. Check host and port, and "
+                "whether the cluster requires TLS or a login (security.protocol in config=)"
             )
-        self.cluster_id = str(answer.result().cluster_id)
+        self.cluster_id = str(future.result().cluster_id)
 
-    def outcome(self, answer: "Future[T]", what: str) -> T:
-        """The answer to a request; raises it as an error of kafkalite."""
-        _held = self._admins.get(lifecycle.forks)  # another thread may replace the client that has to answer
+    def outcome(self, future: "Future[T]", what: str) -> T:
+        """Wait for a request's result, and raise its failure as a kafkalite error."""
+        _held = self._admins.get(lifecycle.forks)  # another thread may replace the client that is waiting
         try:
-            return answer.result(CALL_SECONDS)
+            return future.result(CALL_SECONDS)
         except KafkaException as error:
             raise failure(error, f"{self.name}: {what}") from error
         except TimeoutError as error:
-            raise KafkaTimeoutError(f"{self.name}: {what}: no answer within {CALL_SECONDS:g} s") from error
+            raise KafkaTimeoutError(f"{self.name}: {what}: no response within {CALL_SECONDS:g} s") from error
 
-    def outcomes(self, answers: Mapping[Any, "Future[T]"], what: str) -> list[T]:
+    def outcomes(self, futures: Mapping[Any, "Future[T]"], what: str) -> list[T]:
         """Wait for the results of a request that must not be repeated."""
-        return [self.outcome(answer, what) for answer in answers.values()]
+        return [self.outcome(future, what) for future in futures.values()]
 
     def ask(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
-        """The answers to a method of `admin` that may be repeated, by their keys."""
+        """Call an idempotent method of `admin` with retries, and return its results by key."""
         return self.retried(lambda seconds: self.ask_once(what, method, *arguments, request_timeout=seconds, **options))
 
     def ask_once(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
         """Like `ask`, without retries."""
-        admin = self.admin  # held until all answers are there
-        answers = getattr(admin, method)(*arguments, **options)
-        return {key: self.outcome(answer, what) for key, answer in answers.items()}
+        admin = self.admin  # held until all responses arrive
+        futures = getattr(admin, method)(*arguments, **options)
+        return {key: self.outcome(future, what) for key, future in futures.items()}
 
-    def retried(self, look: Callable[[float], T]) -> T:
-        """Call `look` with growing time limits: the library would wait for a broker that is gone, and ask no other."""
-        began = clock.monotonic()
+    def retried(self, attempt: Callable[[float], T]) -> T:
+        """Call `attempt` with increasing timeouts. The library would keep waiting for a broker that is gone."""
+        started = clock.monotonic()
 
         def once() -> T:
-            passed = clock.monotonic() - began
+            elapsed = clock.monotonic() - started
             try:
-                return look(max(FIRST_TRY_SECONDS, min(passed, CALL_SECONDS - passed)))
+                return attempt(max(FIRST_TRY_SECONDS, min(elapsed, CALL_SECONDS - elapsed)))
             except KafkaTimeoutError:
-                if clock.monotonic() - began > FIRST_TRY_SECONDS / 2:
+                if clock.monotonic() - started > FIRST_TRY_SECONDS / 2:
                     self._renew_admin()
                 else:
                     self._brokers()
@@ -218,7 +218,7 @@ class Cluster:
         return self.until(once, KafkaTimeoutError)
 
     def _brokers(self) -> list[str]:
-        """The brokers' addresses, if the cluster answers soon. By this the library learns who leads partitions now."""
+        """Return the brokers' addresses if the cluster responds quickly. This also refreshes the partition leaders."""
         try:
             found = self.admin.list_topics(timeout=FIRST_TRY_SECONDS).brokers.values()
         except KafkaException:
@@ -248,24 +248,24 @@ class Cluster:
 
         self.until(check, KafkaTimeoutError)
 
-    def until(self, look: Callable[[], T], passing: type[KafkaliteError]) -> T:
-        """Look again until all brokers know of a change, and an error passes."""
+    def until(self, attempt: Callable[[], T], transient: type[KafkaliteError]) -> T:
+        """Retry `attempt` while it raises `transient`, for example until all brokers know of a change."""
         deadline = Deadline(CALL_SECONDS)
         while True:
             try:
-                return look()
-            except passing:
+                return attempt()
+            except transient:
                 if deadline.passed():
                     raise
-            clock.sleep(LOOK_SECONDS)
+            clock.sleep(POLL_SECONDS)
 
 
 def topic_id_of(description: Any) -> bytes:
-    """A topic's id, as the bytes that a store has for it."""
+    """Return a topic's id as bytes, as a store represents it."""
     found = description.topic_id
     return struct.pack(">qq", found.get_most_significant_bits(), found.get_least_significant_bits())
 
 
 def _is_refusal(error: KafkaError) -> bool:
     """Return whether a login was refused. librdkafka uses the same code if a broker restarts during the exchange."""
-    return error.code() in _HOPELESS and "Broker transport failure" not in error.str()
+    return error.code() in _FATAL_CODES and "Broker transport failure" not in error.str()

@@ -46,7 +46,7 @@ from kafkalite.formats.schemas.encoder import MAX_STRING_SIZE
 from kafkalite.formats.schemas.extension import error_of
 from kafkalite.formats.schemas.message import encode
 from kafkalite.remote import extensions
-from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, Leader, Retries
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, LeaderInfo, Retries
 from kafkalite.remote.member import KafkaMember
 from kafkalite.storage.commit import Append, moved, new_producer_id
 from kafkalite.system import disk
@@ -79,7 +79,7 @@ class _Claiming(Commit):
     granted: TransactionalClaim | None = None
 
 
-class Claim:
+class SharedClaim:
     """A store handle's claim of a transactional id, which its producers share until another handle claims the id."""
 
     def __init__(self) -> None:
@@ -90,11 +90,11 @@ class Claim:
 class CommitWriter:
     """Commits to a kafkalite server; see `backend.Writer`. `settings` are a producer's."""
 
-    def __init__(self, connection: Connection, settings: Mapping[str, Any], claim: Claim | None = None) -> None:
+    def __init__(self, connection: Connection, settings: Mapping[str, Any], claim: SharedClaim | None = None) -> None:
         self._connection = connection
         self.codec: int = compression.CODECS[settings["compression_type"]]
         self._transactional_id: str | None = settings["transactional_id"]
-        self._claim = claim or Claim()
+        self._claim = claim or SharedClaim()
         self._claims = self._claim.by_process
         self._has_claimed = False
         self._free: dict[int, list[tuple[int, int]]] = {}
@@ -131,7 +131,7 @@ class CommitWriter:
             self._has_claimed = True
 
     def check_offsets(self, offsets: GroupOffsets) -> None:
-        """Raise what a commit of these offsets would raise now."""
+        """Raise the error, if any, that committing these offsets would raise now."""
         data = CommitData(producer_id=0, producer_epoch=0, validate_only=True, groups=[_group(offsets)])
         for result in self._connection.call(COMMIT, CommitRequest(commits=[data])).results:
             if result.failure is not None:
@@ -205,7 +205,7 @@ class CommitWriter:
         return next((error for error in errors if error is not None and not _is_stale(error)), None)
 
     def _fitting(
-        self, pending: Sequence[Commit], claim: TransactionalClaim | None, leader: Leader
+        self, pending: Sequence[Commit], claim: TransactionalClaim | None, leader: LeaderInfo
     ) -> Iterator[tuple[Commit, _Flight]]:
         """Yield the first commits that fit into one request. Those that can never be sent fail."""
         limit = leader.max_request_bytes - REQUEST_OVERHEAD
@@ -331,10 +331,10 @@ def _group(sent: GroupOffsets) -> CommitGroup:
         raise ConfigError(f"the metadata of an offset is too long: use at most {MAX_STRING_SIZE} bytes")
     offsets = [
         CommitOffset(
-            name=place.topic, topic_id=sent.topics[place.topic].topic_id, partition=place.partition, offset=offset,
-            metadata=sent.metadata.get(place, ""),
+            name=topic_partition.topic, topic_id=sent.topics[topic_partition.topic].topic_id,
+            partition=topic_partition.partition, offset=offset, metadata=sent.metadata.get(topic_partition, ""),
         )
-        for place, offset in sent.offsets.items()
+        for topic_partition, offset in sent.offsets.items()
     ]  # fmt: skip
     group_id, member_id, epoch = sent.group
     return CommitGroup(group_id=group_id, member_id=member_id, member_epoch=epoch, offsets=offsets)
@@ -345,7 +345,7 @@ def _member_group(own: MemberOffsets) -> CommitGroup:
     for key, offset in own.offsets.items():
         if key not in member.owned:
             raise FencedMemberError(
-                f"a partition of group {member.group_id!r} is no longer this member's: nothing was committed"
+                f"a partition of group {member.group_id!r} is no longer assigned to this member: nothing was committed"
             )
         topic, partition = member.owned[key]
         metadata = (own.metadata or {}).get(key, "")

@@ -61,8 +61,8 @@ METADATA_VERSION: Final = 4
 _SIZE: Final = Layout(">i")
 
 
-class Leader(NamedTuple):
-    """What a kafkalite leader reports when a link is opened."""
+class LeaderInfo(NamedTuple):
+    """The epoch and limits that a kafkalite leader reports when a link is opened."""
 
     epoch: int = -1
     max_commit_bytes: int = 0
@@ -74,7 +74,7 @@ class Link:
 
     def __init__(self, address: Address, connected: socket.socket, client_id: str) -> None:
         self.address = address
-        self.leader = Leader()
+        self.leader = LeaderInfo()
         self.expiry = Deadline(None)
         self._socket = connected
         self._client_id = client_id
@@ -107,13 +107,13 @@ class Link:
             raise ConnectionError(f"the broker's {api.response.__name__} cannot be read: {error}") from error
 
     def is_usable(self) -> bool:
-        """Whether an idle link is still logged in, and the broker has not closed it."""
+        """Return whether an idle link is still authenticated, and the broker has not closed it."""
         poll = select.poll()
         poll.register(self._socket, select.POLLIN)
         return not self.expiry.passed() and not poll.poll(0)
 
     def interrupt(self) -> None:
-        """Make the call that another thread is in fail."""
+        """Make another thread's current call fail."""
         with contextlib.suppress(OSError):
             socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # `SSLSocket`'s own would drop its TLS state
 
@@ -142,8 +142,8 @@ class Connection:
 
     def __init__(self, bootstrap: str, settings: Mapping[str, Any]) -> None:
         self.bootstrap = bootstrap
-        self.leader: Leader | None = None
-        """What the leader reported most recently."""
+        self.leader: LeaderInfo | None = None
+        """The leader's most recent report."""
         self._settings = settings
         hosts = [one.rpartition(":") for one in bootstrap.split(",")]
         self._seeds: list[Address] = [(host.strip("[]"), int(port)) for host, _, port in hosts]
@@ -312,7 +312,7 @@ class Connection:
         except BaseException:
             link.close()
             raise
-        self.leader = link.leader = Leader(found.leader_epoch, found.max_commit_bytes, found.max_request_bytes)
+        self.leader = link.leader = LeaderInfo(found.leader_epoch, found.max_commit_bytes, found.max_request_bytes)
         return link
 
     def _open(self, address: Address, deadline: Deadline) -> Link:

@@ -155,7 +155,7 @@ def groups(connection: Connection, group_ids: Sequence[str]) -> list[GroupInfo]:
 
 
 def _group(group: GroupDescription) -> GroupInfo:
-    def places(names: Sequence[PartitionName]) -> tuple[TopicPartition, ...]:
+    def topic_partitions(names: Sequence[PartitionName]) -> tuple[TopicPartition, ...]:
         return tuple(TopicPartition(one.topic, one.partition) for one in names)
 
     def optional(value: int) -> int | None:
@@ -163,8 +163,8 @@ def _group(group: GroupDescription) -> GroupInfo:
 
     members = tuple(
         GroupMember(
-            one.member_id, one.client_id, one.host, one.instance_id, one.epoch, places(one.partitions),
-            places(one.target),
+            one.member_id, one.client_id, one.host, one.instance_id, one.epoch, topic_partitions(one.partitions),
+            topic_partitions(one.target),
         )
         for one in group.members
     )  # fmt: skip

@@ -1,6 +1,6 @@
-"""Turns errors of a cluster, or of the client library, into those of `errors.py`.
+"""Translates errors of a cluster or of the client library into those of `errors.py`.
 
-Kafka's numbers lead to the class that has the number. The library's own errors have negative numbers.
+A Kafka error code maps to the class with that code. The library's own errors have negative codes.
 """
 
 from typing import Final
@@ -41,9 +41,9 @@ MOVING: Final = (
     KafkaError.FENCED_LEADER_EPOCH,
     KafkaError.UNKNOWN_LEADER_EPOCH,
 )
-"""A partition or a group is just getting another broker: the same request soon succeeds."""
+"""A partition or a group is moving to another broker, so a retry will soon succeed."""
 _FIRST: Final = {kind.code: kind for kind in reversed(ERRORS) if kind.code is not None}
-"""The first class of the table with each number."""
+"""The first error class with each code."""
 KINDS: Final[dict[int, type[KafkaliteError]]] = _FIRST | {
     **dict.fromkeys(MOVING, KafkaTimeoutError),
     KafkaError.REQUEST_TIMED_OUT: KafkaTimeoutError,
@@ -85,6 +85,6 @@ def unsupported(what: str, instead: str) -> UnsupportedError:
 
 
 def failure(error: KafkaError | KafkaException, what: str) -> KafkaliteError:
-    """The error to raise; `what` says what failed, and where."""
+    """Return the kafkalite error to raise. `what` describes the operation that failed."""
     found: KafkaError = error.args[0] if isinstance(error, KafkaException) else error
     return KINDS.get(found.code(), KafkaliteError)(f"{what}: {found.str()}")

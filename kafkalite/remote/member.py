@@ -1,8 +1,8 @@
 """`KafkaMember`: a member of a consumer group of a Kafka cluster. The key of a partition is its topic and number.
 
-Confirmed positions are *stored* in the client library, which commits them at intervals, and before it gives up a
-partition. The library speaks to the cluster only while it is asked for records. So a run of records ends after
-`SERVE_SECONDS`, and what is left of it is handed out by the next run.
+Confirmed positions are *stored* in the client library, which commits them at intervals, and before it revokes a
+partition. The library runs its callbacks only while it is polled. So a run of records ends after `SERVE_SECONDS`, and
+the next run delivers the rest.
 """
 
 from bisect import bisect_left
@@ -28,18 +28,18 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.log import log
-from kafkalite.remote.cluster import CALL_SECONDS, Cluster, Consumer
+from kafkalite.remote.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
 from kafkalite.remote.failure import client_code, failure
-from kafkalite.remote.reader import GROWTH_SECONDS, IDENTITY_SECONDS, Place, fetched, place_of, run_of
+from kafkalite.remote.reader import GROWTH_SECONDS, IDENTITY_SECONDS, PartitionKey, fetched, partition_key_of, run_of
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
 SERVE_SECONDS: Final = 1.0
 MAX_POLL_INTERVAL_MS: Final = 86_400_000
-"""The most that librdkafka accepts."""
+"""The maximum that librdkafka accepts."""
 HEARTBEAT_MS: Final = 1000
-"""How often a member asks whether the group has changed; with Kafka's 3000 a new member waits longer for partitions."""
+"""The heartbeat interval. With Kafka's default of 3000, a new member would wait longer for partitions."""
 JOIN_SECONDS: Final = 2.0
 JOIN_POLL_SECONDS: Final = 0.005
 WAIT_SECONDS: Final = 0.1
@@ -49,7 +49,7 @@ WAIT_SECONDS: Final = 0.1
 class KafkaMember:
     """A `Member` on a Kafka cluster."""
 
-    def __init__(self, cluster: Cluster, topics: Topics, config: MemberConfig, writer: Writer | None) -> None:
+    def __init__(self, cluster: KafkaCluster, topics: Topics, config: MemberConfig, writer: Writer | None) -> None:
         """`writer` commits explicit offsets on a kafkalite server: atomically, and with their exact metadata."""
         group_id, subscription, settings = config[:3]
         protocol_settings = _protocol_settings(cluster, settings)
@@ -63,53 +63,53 @@ class KafkaMember:
         self._subscription = subscription
         self._reset = settings["auto_offset_reset"]
         self._commits = settings["enable_auto_commit"]
-        self._most = settings["max_poll_records"]
+        self._max_poll_records = settings["max_poll_records"]
         self._is_cooperative = protocol_settings.get("partition_assignment_strategy") not in ("range", "roundrobin")
-        self.owned: dict[Place, tuple[TopicState, int]] = {}
-        self.positions: dict[Place, int] = {}
-        self.paused: set[Place] = set()
-        self._sought: dict[Place, int] = {}
-        """Where a seek led, or where a partition without an offset began, until something is committed."""
-        self._committed: dict[Place, int] = {}
-        self._ends: dict[Place, int] = {}
-        """Where the cluster had nothing more, behind all records that were fetched."""
+        self.owned: dict[PartitionKey, tuple[TopicState, int]] = {}
+        self.positions: dict[PartitionKey, int] = {}
+        self.paused: set[PartitionKey] = set()
+        self._sought: dict[PartitionKey, int] = {}
+        """The target of a seek, or the start of a partition without an offset, until something is committed."""
+        self._committed: dict[PartitionKey, int] = {}
+        self._ends: dict[PartitionKey, int] = {}
+        """The offset at which each partition reached its end, after all fetched records."""
         self._runs: deque[Fetched] = deque()
-        self._given: dict[Place, Fetched] = {}
-        """The records of each partition that were handed out last."""
+        self._delivered: dict[PartitionKey, Fetched] = {}
+        """The most recently delivered records of each partition."""
         self._topics: dict[str, TopicState] = {}
         self._names: tuple[str, ...] = ()
-        self._held_back: set[Place] = set()
+        self._applied_pauses: set[PartitionKey] = set()
         self._error: BaseException | None = None
         self._corrupt: CorruptRecordError | None = None
-        """Why fetched records were dropped. No later ones may be handed out."""
-        self._unbegun: list[TopicPartition] = []
-        """Partitions of which the cluster did not say where to begin: the next `fetch` asks again."""
+        """Why fetched records were dropped. No later ones may be delivered."""
+        self._unstarted: list[TopicPartition] = []
+        """Partitions whose starting offset could not be looked up. The next fetch retries."""
         self.epoch = 0
         """How many assignments the cluster has sent."""
-        self._served = self._looked = self._identified = clock.monotonic()
+        self._polled_at = self._subscribed_at = self._identified = clock.monotonic()
         names = "client_id", "auto_commit_interval_ms", "isolation_level", "enable_auto_commit"
-        given = {name: settings[name] for name in names} | protocol_settings
+        values = {name: settings[name] for name in names} | protocol_settings
         if settings["group_instance_id"] is not None:
-            given["group_instance_id"] = settings["group_instance_id"]
+            values["group_instance_id"] = settings["group_instance_id"]
         poll_interval_ms = max(settings["max_poll_interval_ms"], protocol_settings.get("session_timeout_ms", 0))
         self._consumer: Any = cluster.client(
-            Consumer,
+            ConsumerClient,
             group_id=group_id,
             enable_auto_offset_store=False,
             enable_partition_eof=True,
             auto_offset_reset=self._reset,
             max_poll_interval_ms=min(poll_interval_ms, MAX_POLL_INTERVAL_MS),
-            **given,
+            **values,
         )
-        self._first_assignment = Deadline(JOIN_SECONDS if given.get("group_protocol") else 0)
+        self._first_assignment = Deadline(JOIN_SECONDS if values.get("group_protocol") else 0)
         self._subscribe()
 
     def _subscribe(self) -> None:
-        """Subscribe to the topics; the cluster assigns partitions while records are asked for.
+        """Subscribe to the topics; the cluster assigns partitions during a poll.
 
         Raises `UnknownTopicError`.
         """
-        self._looked = clock.monotonic()
+        self._subscribed_at = clock.monotonic()
         names = self._subscription.names(self._catalog.names)
         if names == self._names:
             return
@@ -127,14 +127,14 @@ class KafkaMember:
 
     @property
     def member_id(self) -> str:
-        """The id that the cluster gave; before that, another text."""
+        """The member id that the cluster assigned, or a placeholder until then."""
         return self._consumer.memberid() or "joining"
 
     def group_metadata(self) -> object:
         """Return the member's identity, for a Kafka transaction that commits its offsets."""
         return self._consumer.consumer_group_metadata()
 
-    # What the cluster decides, told by the library in the thread that asks for records
+    # Rebalance callbacks, which the library calls in the polling thread
 
     def _on_assign(self, consumer: Any, partitions: list[TopicPartition]) -> None:
         self.epoch += 1
@@ -142,105 +142,103 @@ class KafkaMember:
         try:
             starts = self._starts(partitions)
         except Exception as error:  # noqa: BLE001  (raised by `fetch`: not through the library)
-            self._error, self._unbegun = error, partitions
-            assign([])  # or else the library would begin them itself
+            self._error, self._unstarted = error, partitions
+            assign([])  # otherwise the library would start them itself
             return
         try:
             for one in partitions:
                 one.offset = starts[one.topic, one.partition]
             assign(partitions)
-            for place, offset in starts.items():
-                self.owned[place] = (self._topics[place[0]], place[1])
-                self.positions[place] = self._committed[place] = offset
-                self._store(place, offset)
+            for key, offset in starts.items():
+                self.owned[key] = (self._topics[key[0]], key[1])
+                self.positions[key] = self._committed[key] = offset
+                self._store(key, offset)
             self._config.listener.on_assigned(_names(starts))
         except Exception as error:  # noqa: BLE001  (as above)
             self._error = error
 
-    def _starts(self, partitions: Iterable[TopicPartition]) -> dict[Place, int]:
-        """Where to begin: at the committed offsets, or else where `auto_offset_reset` says."""
-        asked = list(partitions)
+    def _starts(self, partitions: Iterable[TopicPartition]) -> dict[PartitionKey, int]:
+        """Return the starting offsets: the committed ones, or else according to `auto_offset_reset`."""
+        requested = list(partitions)
         try:
-            found = self._consumer.committed(asked, CALL_SECONDS) if asked else []
+            found = self._consumer.committed(requested, CALL_SECONDS) if requested else []
         except KafkaException as error:
             raise failure(error, f"{self._cluster.name}: committed offsets of group {self.group_id!r}") from error
-        starts: dict[Place, int] = {}
+        starts: dict[PartitionKey, int] = {}
         for one in found:
-            place = (one.topic, one.partition)
+            key = (one.topic, one.partition)
             first, end = self._catalog.stable_bounds(self._topics[one.topic], [one.partition])[one.partition]
             if one.offset >= 0 and first <= one.offset:
-                starts[place] = one.offset
+                starts[key] = one.offset
                 continue
             if self._reset == "error":
                 raise OffsetOutOfRangeError(
                     f"there is no valid offset for {one.topic!r}, partition {one.partition}, and "
-                    "auto_offset_reset='error': commit one, or give 'earliest' or 'latest'"
+                    "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
                 )
-            starts[place] = self._sought[place] = first if self._reset == "earliest" else end
+            starts[key] = self._sought[key] = first if self._reset == "earliest" else end
         return starts
 
     def _on_revoke(self, _: Any, partitions: list[TopicPartition]) -> None:
-        places = [(one.topic, one.partition) for one in partitions]
+        keys = [(one.topic, one.partition) for one in partitions]
         if self._commits:
-            with suppress(KafkaliteError):  # it is another member's already
-                self._commit({place: at for place, at in self.uncommitted(self.positions).items() if place in places})
-        self._give_up(self._config.listener.on_revoked, places)
+            with suppress(KafkaliteError):  # already reassigned
+                self._commit({key: at for key, at in self.uncommitted(self.positions).items() if key in keys})
+        self._release(self._config.listener.on_revoked, keys)
 
     def _on_lost(self, _: Any, partitions: list[TopicPartition]) -> None:
-        self._give_up(self._config.listener.on_lost, [(one.topic, one.partition) for one in partitions])
+        self._release(self._config.listener.on_lost, [(one.topic, one.partition) for one in partitions])
 
-    def _give_up(self, report: Callable[[list[model.TopicPartition]], None], places: list[Place]) -> None:
+    def _release(self, report: Callable[[list[model.TopicPartition]], None], keys: list[PartitionKey]) -> None:
         try:
-            if places and not self._is_leaving:
-                report(_names(places))
+            if keys and not self._is_leaving:
+                report(_names(keys))
         except Exception as error:  # noqa: BLE001  (as above)
             self._error = error
-        self.has_forfeited |= not self.uncommitted(self.positions).keys().isdisjoint(places)
-        for place in places:
-            for table in (self.owned, self.positions, self._sought, self._committed, self._ends, self._given):
-                table.pop(place, None)
-        self.paused.difference_update(places)
-        self._runs = deque(run for run in self._runs if _place(run) not in places)
-        self._unbegun = [one for one in self._unbegun if (one.topic, one.partition) not in places]
+        self.has_forfeited |= not self.uncommitted(self.positions).keys().isdisjoint(keys)
+        for key in keys:
+            for table in (self.owned, self.positions, self._sought, self._committed, self._ends, self._delivered):
+                table.pop(key, None)
+        self.paused.difference_update(keys)
+        self._runs = deque(run for run in self._runs if _key_of_run(run) not in keys)
+        self._unstarted = [one for one in self._unstarted if (one.topic, one.partition) not in keys]
 
     # Records
 
     def sync(self) -> None:
-        """Let the library work, if it is time. A new member waits briefly for its first partitions."""
+        """Poll the library if that is due. A new member waits briefly for its first partitions."""
         while self._names and not self.epoch and not self._first_assignment.passed():
-            with suppress(KafkaTimeoutError):  # the next fetch asks again
+            with suppress(KafkaTimeoutError):  # the next fetch retries
                 self._fetch(JOIN_POLL_SECONDS)
-        if clock.monotonic() - self._served > SERVE_SECONDS:
+        if clock.monotonic() - self._polled_at > SERVE_SECONDS:
             self._fetch(0)
 
     def _fetch(self, seconds: float) -> None:
-        """Take what the library has, or gets within that time."""
+        """Queue the library's fetched messages, waiting at most `seconds` for the first."""
         self._cluster.use()
         if self._corrupt is not None:
             raise self._corrupt
-        self._hold_back()
-        if self._unbegun:
-            again, self._unbegun = self._unbegun, []
+        self._apply_pauses()
+        if self._unstarted:
+            again, self._unstarted = self._unstarted, []
             self._on_assign(self._consumer, again)
-        if self._subscription.patterns and clock.monotonic() - self._looked > GROWTH_SECONDS:
+        if self._subscription.patterns and clock.monotonic() - self._subscribed_at > GROWTH_SECONDS:
             self._subscribe()
-        messages = fetched(self._consumer, self._most, seconds)
-        self._served = clock.monotonic()
-        for place, some in groupby(messages, place_of):
+        messages = fetched(self._consumer, self._max_poll_records, seconds)
+        self._polled_at = clock.monotonic()
+        for key, some in groupby(messages, partition_key_of):
             for is_record, found in groupby(some, lambda message: message.error() is None):
-                if is_record and place in self.positions:
+                if is_record and key in self.positions:
                     try:
-                        self._runs.append(
-                            run_of(self._subscription.source(self._topics[place[0]]), place[1], list(found))
-                        )
+                        self._runs.append(run_of(self._subscription.source(self._topics[key[0]]), key[1], list(found)))
                     except CorruptRecordError as corrupt:
                         self._corrupt = corrupt
                         raise
                 elif not is_record:
-                    self._note(place, list(found))
-        if messages and self._served - self._identified > IDENTITY_SECONDS:
+                    self._handle_events(key, list(found))
+        if messages and self._polled_at - self._identified > IDENTITY_SECONDS:
             self._restart_replaced({message.topic() for message in messages} & self._topics.keys())
-        self._pass_control_records()
+        self._skip_control_records()
         if self._error is not None:  # last, so that no record is lost
             error, self._error = self._error, None
             raise error
@@ -258,48 +256,50 @@ class KafkaMember:
     def _restart(self, topic: TopicState) -> None:
         numbers = [number for name, number in self.owned if name == topic.name and number < topic.partition_count]
         for number, (first, _) in self._catalog.stable_bounds(topic, numbers).items():
-            place = topic.name, number
-            self.owned[place] = topic, number
-            self._given.pop(place, None)
-            self._go_to(place, first)
-            self._sought[place] = first
-            self._store(place, first)
+            key = topic.name, number
+            self.owned[key] = topic, number
+            self._delivered.pop(key, None)
+            self._go_to(key, first)
+            self._sought[key] = first
+            self._store(key, first)
         self._topics[topic.name] = topic
 
-    def _note(self, place: Place, events: Collection[Any]) -> None:
+    def _handle_events(self, key: PartitionKey, events: Collection[Any]) -> None:
         for event in events:
             error: KafkaError = event.error()
             if error.code() == client_code("PARTITION_EOF"):
-                self._ends[place] = event.offset()
+                self._ends[key] = event.offset()
             elif error.code() == client_code("MAX_POLL_EXCEEDED"):
-                log().warning("group %r: this member was away for too long, and joins again", self.group_id)
+                log().warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
             else:
                 self._error = self._error or failure(error, f"{self._cluster.name}: group {self.group_id!r}")
 
-    def _pass_control_records(self) -> None:
-        """Move the positions of partitions that were read to their end behind records that no user sees."""
-        waiting = {_place(run) for run in self._runs}
-        for place, end in self._ends.items():
-            if place not in waiting and self.positions.get(place, end) < end:
-                self.positions[place] = end
-                self._store(place, end)
+    def _skip_control_records(self) -> None:
+        """Advance the positions of fully read partitions past records that are never delivered."""
+        waiting = {_key_of_run(run) for run in self._runs}
+        for key, end in self._ends.items():
+            if key not in waiting and self.positions.get(key, end) < end:
+                self.positions[key] = end
+                self._store(key, end)
 
-    def _hold_back(self) -> None:
-        """Tell the library which partitions are paused."""
-        if self.paused != self._held_back:
-            self._consumer.pause([TopicPartition(*place) for place in self.paused - self._held_back])
-            resumed = (self._held_back - self.paused) & self.owned.keys()
-            self._consumer.resume([TopicPartition(*place) for place in resumed])
-            self._held_back = set(self.paused)
+    def _apply_pauses(self) -> None:
+        """Apply the paused partitions to the library."""
+        if self.paused != self._applied_pauses:
+            self._consumer.pause([TopicPartition(*key) for key in self.paused - self._applied_pauses])
+            resumed = (self._applied_pauses - self.paused) & self.owned.keys()
+            self._consumer.resume([TopicPartition(*key) for key in resumed])
+            self._applied_pauses = set(self.paused)
 
-    def ready(self, ends: Mapping[Place, int] | None) -> Place | None:
-        """The partition whose records come next, before its end if there are `ends`; None if nothing was fetched."""
+    def ready(self, ends: Mapping[PartitionKey, int] | None) -> PartitionKey | None:
+        """Return the next partition with fetched records before its end in `ends`, or None."""
         for run in self._runs:
-            if _place(run) not in self.paused and (ends is None or run.columns.offsets[0] < ends.get(_place(run), 0)):
-                return _place(run)
+            if _key_of_run(run) not in self.paused and (
+                ends is None or run.columns.offsets[0] < ends.get(_key_of_run(run), 0)
+            ):
+                return _key_of_run(run)
         return None
 
-    def end_offsets(self) -> dict[Place, int]:
+    def end_offsets(self) -> dict[PartitionKey, int]:
         topics = [self._catalog.get(name) for name in self._subscription.names(self._catalog.names)]
         if any(topic.name not in self._names for topic in topics):
             self._subscribe()
@@ -309,7 +309,7 @@ class KafkaMember:
             for number, (_, end) in self._catalog.stable_bounds(topic, range(topic.partition_count)).items()
         }
 
-    def wait(self, ends: dict[Place, int] | None, deadline: Deadline) -> bool:
+    def wait(self, ends: dict[PartitionKey, int] | None, deadline: Deadline) -> bool:
         if (ends is not None and self._is_at(ends)) or (deadline.passed() and self._has_tried):
             self._has_tried = False
             self.commit_confirmed()
@@ -323,9 +323,9 @@ class KafkaMember:
     def wake(self) -> None:
         """No wait takes longer than `WAIT_SECONDS`."""
 
-    def _is_at(self, ends: Mapping[Place, int]) -> bool:
+    def _is_at(self, ends: Mapping[PartitionKey, int]) -> bool:
         """Return whether all records before these ends were delivered, and no partition is still to come."""
-        if self._unbegun or any(at < ends.get(place, 0) for place, at in self.positions.items()):
+        if self._unstarted or any(at < ends.get(key, 0) for key, at in self.positions.items()):
             return False
         return (bool(self.owned) and not self._config.is_worker) or self._is_settled()
 
@@ -338,108 +338,112 @@ class KafkaMember:
         except GroupNotFoundError:  # this is its first member, and it has not joined yet
             return False
         others = [one.assignment.topic_partitions for one in group.members if one.member_id != self.member_id]
-        taken = {*self.owned, *((one.topic, one.partition) for places in others for one in places)}
+        taken = {*self.owned, *((one.topic, one.partition) for keys in others for one in keys)}
         wanted = ((name, number) for name in self._names for number in range(self._topics[name].partition_count))
         has_joined = len(others) < len(group.members)
         return has_joined and group.state is ConsumerGroupState.STABLE and taken.issuperset(wanted)
 
-    def take(self, partition: Place, max_records: int | None, ends: Mapping[Place, int] | None) -> Fetched | None:
-        run = next(run for run in self._runs if _place(run) == partition)
+    def take(
+        self, partition: PartitionKey, max_records: int | None, ends: Mapping[PartitionKey, int] | None
+    ) -> Fetched | None:
+        run = next(run for run in self._runs if _key_of_run(run) == partition)
         self._runs.remove(run)
-        self._given[partition] = run
+        self._delivered[partition] = run
         count = len(run.columns.offsets) if max_records is None else max_records
         if ends is not None:
             count = min(count, bisect_left(run.columns.offsets, ends[partition]))
         return self.shorten(partition, run, count)
 
-    def shorten(self, partition: Place, fetched: Fetched, count: int) -> Fetched:
+    def shorten(self, partition: PartitionKey, fetched: Fetched, count: int) -> Fetched:
         if count >= len(fetched.columns.offsets):
             return fetched
         self._runs.appendleft(fetched.part(count, None))
         return fetched.part(0, count)
 
-    def tracker(self, partition: Place) -> Callable[[int], None]:
+    def tracker(self, partition: PartitionKey) -> Callable[[int], None]:
         def track(offset: int) -> None:
             self._store(partition, offset)
-            if clock.monotonic() - self._served > SERVE_SECONDS:
+            if clock.monotonic() - self._polled_at > SERVE_SECONDS:
                 self._config.listener.interrupt()
 
         return track
 
     # Positions
 
-    def settle(self, partition: Place, position: int, *, is_consumed: bool) -> None:
+    def settle(self, partition: PartitionKey, position: int, *, is_consumed: bool) -> None:
         if is_consumed:
             self.positions[partition] = position
         else:
             self._go_to(partition, position)
         self._store(partition, position)
 
-    def seek(self, partition: Place, offset: int) -> None:
+    def seek(self, partition: PartitionKey, offset: int) -> None:
         self._go_to(partition, offset)
         self._sought[partition] = offset
         self._store(partition, offset)
         if self._commits:
-            with suppress(FencedMemberError):  # it is another member's by now
+            with suppress(FencedMemberError):  # already reassigned
                 self._commit({partition: offset})
 
     def hold(self, is_held: bool) -> None:
         """Kafka's protocol cannot postpone a revocation. It sets `has_forfeited`, which fails the transaction."""
 
     def rewind(self) -> None:
-        for place in list(self.positions):
-            offset = self._sought[place] if place in self._sought else self.committed(place)
+        for key in list(self.positions):
+            offset = self._sought[key] if key in self._sought else self.committed(key)
             if offset is not None:
-                self._go_to(place, offset)
+                self._go_to(key, offset)
 
-    def _store(self, place: Place, position: int) -> None:
+    def _store(self, key: PartitionKey, position: int) -> None:
         """Confirm the records before a position."""
         if self._commits:
             with suppress(KafkaException):  # the partition was lost: the next fetch says so
-                self._consumer.store_offsets(offsets=[TopicPartition(*place, position)])
+                self._consumer.store_offsets(offsets=[TopicPartition(*key, position)])
 
-    def _go_to(self, place: Place, offset: int) -> None:
+    def _go_to(self, key: PartitionKey, offset: int) -> None:
         """Continue a partition at another offset."""
-        given = self._given.pop(place, None)
-        self.positions[place] = offset
-        offsets = given.columns.offsets if given is not None else ()
-        if given is not None and offset in offsets:  # what was fetched is still good
+        values = self._delivered.pop(key, None)
+        self.positions[key] = offset
+        offsets = values.columns.offsets if values is not None else ()
+        if values is not None and offset in offsets:  # the fetched records are still valid
             self._runs = deque(
-                run for run in self._runs if _place(run) != place or run.columns.offsets[0] not in offsets
+                run for run in self._runs if _key_of_run(run) != key or run.columns.offsets[0] not in offsets
             )
-            self._runs.appendleft(given.part(offsets.index(offset), None))
+            self._runs.appendleft(values.part(offsets.index(offset), None))
             return
-        self._runs = deque(run for run in self._runs if _place(run) != place)
-        self._ends.pop(place, None)
-        self._cluster.until(lambda: self._seek(place, offset), KafkaTimeoutError)
+        self._runs = deque(run for run in self._runs if _key_of_run(run) != key)
+        self._ends.pop(key, None)
+        self._cluster.until(lambda: self._seek(key, offset), KafkaTimeoutError)
 
-    def _seek(self, place: Place, offset: int) -> None:
+    def _seek(self, key: PartitionKey, offset: int) -> None:
         try:
-            self._consumer.seek(TopicPartition(*place, offset))
+            self._consumer.seek(TopicPartition(*key, offset))
         except KafkaException as error:
             if error.args[0].code() != client_code("STATE"):
-                raise failure(error, f"{self._cluster.name}: seeking in {place}") from error
-            raise KafkaTimeoutError(f"{self._cluster.name}: partition {place} has not begun yet") from error
+                raise failure(error, f"{self._cluster.name}: seeking in {key}") from error
+            raise KafkaTimeoutError(f"{self._cluster.name}: partition {key} has not started yet") from error
 
-    def bounds(self, partition: Place) -> tuple[int, int]:
-        """A partition's first offset, and its end for readers."""
+    def bounds(self, partition: PartitionKey) -> tuple[int, int]:
+        """Return a partition's log start offset and last stable offset."""
         return self._catalog.stable_bounds(self._topics[partition[0]], [partition[1]])[partition[1]]
 
-    def lag(self, partition: Place, position: int) -> int:
-        """How many offsets a partition has beyond this position."""
+    def lag(self, partition: PartitionKey, position: int) -> int:
+        """Return the number of offsets after this position."""
         return max(0, self.bounds(partition)[1] - position)
 
     # Offsets
 
-    def uncommitted(self, offsets: Mapping[Place, int]) -> dict[Place, int]:
-        return {place: at for place, at in offsets.items() if self._committed.get(place) != at}
+    def uncommitted(self, offsets: Mapping[PartitionKey, int]) -> dict[PartitionKey, int]:
+        return {key: at for key, at in offsets.items() if self._committed.get(key) != at}
 
-    def commit(self, offsets: Mapping[Place, int], metadata: Mapping[Place, str], *, is_explicit: bool) -> None:
+    def commit(
+        self, offsets: Mapping[PartitionKey, int], metadata: Mapping[PartitionKey, str], *, is_explicit: bool
+    ) -> None:
         if self._writer is None or not is_explicit or not offsets:
             self._commit(offsets, metadata)
             return
-        for place, offset in offsets.items():
-            self._catalog.current(self.owned[place][0]).refuse_stale(place[1], offset)
+        for key, offset in offsets.items():
+            self._catalog.current(self.owned[key][0]).refuse_stale(key[1], offset)
         commit = Commit()
         commit.member_offsets = MemberOffsets(self, offsets, metadata)
         self._writer.commit_transaction(commit, CALL_SECONDS)
@@ -453,26 +457,24 @@ class KafkaMember:
             return False
         return True
 
-    def _commit(self, offsets: Mapping[Place, int], metadata: Mapping[Place, str] | None = None) -> None:
+    def _commit(self, offsets: Mapping[PartitionKey, int], metadata: Mapping[PartitionKey, str] | None = None) -> None:
         if not offsets:
             return
         self.refuse_replaced(offsets)
-        said = metadata or {}
-        asked = [TopicPartition(*place, offset, said.get(place, "")) for place, offset in offsets.items()]
+        texts = metadata or {}
+        requested = [TopicPartition(*key, offset, texts.get(key, "")) for key, offset in offsets.items()]
         try:
-            answers = self._consumer.commit(offsets=asked, asynchronous=False)
+            results = self._consumer.commit(offsets=requested, asynchronous=False)
         except KafkaException as error:
             raise failure(error, f"{self._cluster.name}: committing offsets of group {self.group_id!r}") from error
-        for answer in answers:
-            if answer.error is not None:
-                raise failure(answer.error, f"{self._cluster.name}: committing offsets of group {self.group_id!r}")
+        for result in results:
+            if result.error is not None:
+                raise failure(result.error, f"{self._cluster.name}: committing offsets of group {self.group_id!r}")
         self.record_commit(offsets)
 
-    def refuse_replaced(self, places: Iterable[Place]) -> None:
-        """Raise `FencedMemberError` if a topic was created again since it was read. The cluster would take its old
-        offsets.
-        """
-        read = {name: self._topics[name] for name, _ in places if name in self._topics}
+    def refuse_replaced(self, keys: Iterable[PartitionKey]) -> None:
+        """Raise `FencedMemberError` if a topic was recreated since it was read. Kafka would accept stale offsets."""
+        read = {name: self._topics[name] for name, _ in keys if name in self._topics}
         identified = self._identified
         self._restart_replaced(read)
         self._identified = identified  # other topics may still be due
@@ -483,20 +485,20 @@ class KafkaMember:
                     "was committed, and the group continues at the beginning of the new topic"
                 )
 
-    def record_commit(self, offsets: Mapping[Place, int]) -> None:
-        """Note that offsets were committed."""
+    def record_commit(self, offsets: Mapping[PartitionKey, int]) -> None:
+        """Record that offsets were committed."""
         self._committed |= offsets
-        for place, offset in offsets.items():
-            self._sought.pop(place, None)
-            self._store(place, offset)
+        for key, offset in offsets.items():
+            self._sought.pop(key, None)
+            self._store(key, offset)
 
-    def committed(self, partition: Place) -> int | None:
-        """The group's committed offset of a partition."""
+    def committed(self, partition: PartitionKey) -> int | None:
+        """Return the group's committed offset for a partition."""
         (found,) = self._consumer.committed([TopicPartition(*partition)], CALL_SECONDS)
         return found.offset if found.offset >= 0 else None
 
     def members(self) -> dict[str, list[model.TopicPartition]]:
-        """All members, with their partitions."""
+        """Return all members, with their partitions."""
         return {
             member.member_id: sorted(
                 model.TopicPartition(one.topic, one.partition) for one in member.assignment.topic_partitions
@@ -509,7 +511,7 @@ class KafkaMember:
         return self._cluster.ask(f"group {name!r}", "describe_consumer_groups", [name])[name]
 
 
-def _protocol_settings(cluster: Cluster, settings: Mapping[str, Any]) -> dict[str, Any]:
+def _protocol_settings(cluster: KafkaCluster, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Choose the rebalance protocol, and return librdkafka's settings for it.
 
     The consumer protocol (KIP-848) has no round-robin assignor, and the broker sets its session timeout. So on Kafka,
@@ -542,9 +544,9 @@ def _protocol_settings(cluster: Cluster, settings: Mapping[str, Any]) -> dict[st
     return {"group_protocol": "consumer", "group_remote_assignor": "range" if strategy == "range" else "uniform"}
 
 
-def _place(run: Fetched) -> Place:
+def _key_of_run(run: Fetched) -> PartitionKey:
     return run.source.topic.name, run.partition
 
 
-def _names(places: Iterable[Place]) -> list[model.TopicPartition]:
-    return sorted(model.TopicPartition(*place) for place in places)
+def _names(keys: Iterable[PartitionKey]) -> list[model.TopicPartition]:
+    return sorted(model.TopicPartition(*key) for key in keys)

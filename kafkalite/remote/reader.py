@@ -1,11 +1,11 @@
 """Reads topics of a cluster without a group: a `Reader`.
 
-It has a consumer of its own, which is assigned the partitions and joins no group. What the consumer has fetched comes
-in runs of one partition. A partition is finished with its last record, or with the first one
-behind its end, or when the cluster has nothing more: the last offsets may be those of control records.
+It has a consumer of its own, which is assigned the partitions and joins no group. Fetched messages come in runs of one
+partition. A partition is finished with its last record, or with the first one past its end, or when the cluster has
+nothing more: the last offsets may be those of control records.
 
-The client library would continue at its offset in whatever log the topic's name means now. So the reader compares the
-topic's id before it hands out records. After a lost connection it also fetches the last record of each partition
+The client library would continue at its offset in whatever log the topic's name refers to now. So the reader compares
+the topic's id before it delivers records. After a lost connection it also fetches the last record of each partition
 again, and compares it: a restored backup has the same id, and reuses offsets.
 """
 
@@ -27,31 +27,31 @@ from kafkalite.errors import (
     OffsetOutOfRangeError,
 )
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
-from kafkalite.remote.cluster import CALL_SECONDS, Cluster, Consumer
+from kafkalite.remote.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
 from kafkalite.remote.failure import client_code, failure
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 
 T = TypeVar("T")
 
-MOST_RECORDS: Final = 1000
+MAX_RECORDS: Final = 1000
 WAIT_SECONDS: Final = 0.5
-"""How long one wait for records takes, at most: then a closed store is noticed."""
+"""The longest single wait for records. After it, a closed store is noticed."""
 MIN_WAIT_SECONDS: Final = 0.002
 FOLLOW_MS: Final = 500
-"""How long the cluster holds a request for records that are not there yet."""
+"""How long the broker may delay a fetch that finds no records."""
 GROWTH_SECONDS: Final = 5.0
-"""How often a reader of whole topics without an end looks for new partitions."""
+"""How often a reader of whole topics without an end checks for new partitions."""
 IDENTITY_SECONDS: Final = 0.1
 """How long a comparison of topic ids is valid: less than the client takes to find a topic that was created again."""
 DISCONNECTED: Final = frozenset({client_code("TRANSPORT"), client_code("ALL_BROKERS_DOWN")})
 
-Place = tuple[str, int]
+PartitionKey = tuple[str, int]
 """A topic's name and a partition."""
 
 
 def run_of(source: Source, partition: int, messages: Sequence[Any]) -> Fetched:
-    """Messages of one partition as columns."""
+    """Convert messages of one partition to columns."""
     stamps = [message.timestamp() for message in messages]
     columns = Columns(
         [message.offset() for message in messages],
@@ -80,43 +80,43 @@ def _headers(messages: Sequence[Any]) -> list[HeaderTuple]:
     return found
 
 
-def fetched(consumer: Consumer, most: int, seconds: float) -> list[Any]:
-    """What a consumer has, or gets first within that time."""
+def fetched(consumer: ConsumerClient, max_records: int, seconds: float) -> list[Any]:
+    """Return up to `max_records` messages, waiting at most `seconds` for the first."""
     first = consumer.poll(seconds)
-    return [] if first is None else [first, *consumer.consume(most - 1, 0)] if most > 1 else [first]
+    return [] if first is None else [first, *consumer.consume(max_records - 1, 0)] if max_records > 1 else [first]
 
 
-def place_of(message: Any) -> Place:
-    """Where a message, or an error, comes from."""
+def partition_key_of(message: Any) -> PartitionKey:
+    """Return the topic and partition of a message or an error."""
     return message.topic(), message.partition()
 
 
 class KafkaReader:
     """A `Reader` on a Kafka cluster."""
 
-    def __init__(self, cluster: Cluster, topics: Topics, sources: Sequence[Source], *, follow: bool) -> None:
+    def __init__(self, cluster: KafkaCluster, topics: Topics, sources: Sequence[Source], *, follow: bool) -> None:
         self._topics = topics
         self._cluster = cluster
         self._forks = lifecycle.forks
         self._follow = follow
         self._sources = {source.topic.name: source for source in sources}
-        self._left: dict[Place, tuple[int, int | None]] = {
+        self._unfinished: dict[PartitionKey, tuple[int, int | None]] = {
             (source.topic.name, one.partition): (one.start, one.end)
             for source in sources
             for one in source.ranges
             if one.end is None or one.start < one.end
         }
-        """The partitions that are not finished: where each begins and ends."""
-        self._consumer: Consumer | None = None
+        """The start and end offsets of the unfinished partitions."""
+        self._consumer: ConsumerClient | None = None
         self._runs: deque[Fetched] = deque()
-        self._reached: set[Place] = set()
+        self._reached: set[PartitionKey] = set()
         """The partitions whose end the consumer has reached at least once."""
-        self._heard = self._looked = self._identified = clock.monotonic()
+        self._received_at = self._checked_growth_at = self._identified = clock.monotonic()
         self._is_unidentified = False
-        """Whether records were fetched since the last one was handed out."""
-        self._last: dict[Place, Any] = {}
+        """Whether records were fetched since the last one was delivered."""
+        self._last: dict[PartitionKey, Any] = {}
         """The last message that was fetched of each partition."""
-        self._unverified: set[Place] = set()
+        self._unverified: set[PartitionKey] = set()
         """Partitions whose last message is being fetched again."""
         self._failure: KafkaliteError | None = None
         """Why the reader cannot continue."""
@@ -138,14 +138,14 @@ class KafkaReader:
         while not self._runs:
             if self._forks != lifecycle.forks:
                 raise ForkedError("this iterator belongs to the parent process: read again in the child")
-            if not self._left:
+            if not self._unfinished:
                 self._close()
                 raise StopIteration
             if self._failure is not None:
                 raise self._failure
             self._cluster.use()
             lifecycle.before_waiting()
-            self._fetch(self._consumer or self._begin(), min(WAIT_SECONDS, max(deadline.left(), MIN_WAIT_SECONDS)))
+            self._fetch(self._consumer or self._start(), min(WAIT_SECONDS, max(deadline.left(), MIN_WAIT_SECONDS)))
             if not self._runs and deadline.passed() and self._is_idle():
                 raise StopIteration
         if self._is_unidentified and clock.monotonic() - self._identified > IDENTITY_SECONDS:
@@ -156,14 +156,14 @@ class KafkaReader:
 
     def _is_idle(self) -> bool:
         """Return whether a timeout may end the wait: not before the records that existed at the start were fetched."""
-        return self._reached.issuperset(self._left) or clock.monotonic() - self._heard > CALL_SECONDS
+        return self._reached.issuperset(self._unfinished) or clock.monotonic() - self._received_at > CALL_SECONDS
 
-    def _begin(self) -> Consumer:
+    def _start(self) -> ConsumerClient:
         starts = self._starts()
         codes = self._codes = set()
         self._consumer = consumer = self._cluster.client(
-            Consumer,
-            group_id="kafkalite",  # the client wants one; it joins no group
+            ConsumerClient,
+            group_id="kafkalite",  # required by the client, but never joined
             enable_auto_commit=False,
             enable_partition_eof=True,
             auto_offset_reset="error",
@@ -178,21 +178,24 @@ class KafkaReader:
             self._consumer.close()
             self._consumer = None
 
-    def _fetch(self, consumer: Consumer, seconds: float) -> None:
-        messages = fetched(consumer, MOST_RECORDS, seconds)
+    def _fetch(self, consumer: ConsumerClient, seconds: float) -> None:
+        messages = fetched(consumer, MAX_RECORDS, seconds)
         if messages:
-            self._heard = clock.monotonic()
-        elif not self._follow and clock.monotonic() - self._heard > CALL_SECONDS:
+            self._received_at = clock.monotonic()
+        elif not self._follow and clock.monotonic() - self._received_at > CALL_SECONDS:
             raise KafkaTimeoutError(f"{self._cluster.name} has sent nothing for {CALL_SECONDS:g} s: is it reachable?")
-        if messages and self._codes & DISCONNECTED and self._last:  # it is back: start again at the last messages
+        if messages and self._codes & DISCONNECTED and self._last:  # reconnected: restart at the last messages
             self._close()
             return
         if messages:
             self._codes.clear()
-        if self._follow and clock.monotonic() - self._looked > GROWTH_SECONDS:
+        if self._follow and clock.monotonic() - self._checked_growth_at > GROWTH_SECONDS:
             self._grow(consumer)
         try:
-            errors = [self._take(consumer, place, list(some)) for place, some in groupby(messages, place_of)]
+            errors = [
+                self._take(consumer, partition_key, list(some))
+                for partition_key, some in groupby(messages, partition_key_of)
+            ]
         except CorruptRecordError as corrupt:  # the other messages are dropped, so no later call may continue
             self._failure = corrupt
             raise
@@ -200,8 +203,8 @@ class KafkaReader:
             raise error
 
     def _starts(self) -> list[TopicPartition]:
-        """Where a new consumer starts: at the last message of a partition, unless retention has removed that."""
-        starts = {place: start for place, (start, _) in self._left.items()}
+        """Return a new consumer's starting offsets: each partition's last message, unless retention removed it."""
+        starts = {partition_key: start for partition_key, (start, _) in self._unfinished.items()}
         self._unverified.clear()
         for name, source in self._sources.items():
             numbers = [number for topic, number in self._last.keys() & starts.keys() if topic == name]
@@ -210,85 +213,89 @@ class KafkaReader:
                 starts[name, number] = offset if offset >= first else offset + 1
                 if offset >= first:
                     self._unverified.add((name, number))
-        return [TopicPartition(*place, start) for place, start in starts.items()]
+        return [TopicPartition(*partition_key, start) for partition_key, start in starts.items()]
 
-    def _verified(self, place: Place, messages: list[Any]) -> list[Any] | None:
-        """These messages without the one that was fetched again; None if another record has its offset now."""
-        first, last = messages[0], self._last[place]
+    def _verified(self, partition_key: PartitionKey, messages: list[Any]) -> list[Any] | None:
+        """Return these messages without the refetched one, or None if another record now has its offset."""
+        first, last = messages[0], self._last[partition_key]
         if first.offset() > last.offset():
-            is_same = self._sources[place[0]].topic.is_compacted
+            is_same = self._sources[partition_key[0]].topic.is_compacted
         else:
             is_same = (first.timestamp(), first.key(), first.value()) == (last.timestamp(), last.key(), last.value())
         if not is_same:
             return None
-        self._unverified.remove(place)
+        self._unverified.remove(partition_key)
         return messages[first.offset() == last.offset() :]
 
-    def _take(self, consumer: Consumer, place: Place, messages: list[Any]) -> KafkaliteError | None:
-        """Queue a partition's next records, up to its end; return what is wrong with the partition."""
-        if place not in self._left:
+    def _take(
+        self, consumer: ConsumerClient, partition_key: PartitionKey, messages: list[Any]
+    ) -> KafkaliteError | None:
+        """Queue a partition's next records, up to its end. Return the partition's error, if any."""
+        if partition_key not in self._unfinished:
             return None
-        end = self._left[place][1]
+        end = self._unfinished[partition_key][1]
         errors = [error for message in messages if (error := message.error()) is not None]
         reached = [
             one.offset() for one in messages if one.error() and one.error().code() == client_code("PARTITION_EOF")
         ]
         messages = [message for message in messages if message.error() is None]
         if reached:
-            self._reached.add(place)
-        if messages and place in self._unverified:
-            if (verified := self._verified(place, messages)) is None:
+            self._reached.add(partition_key)
+        if messages and partition_key in self._unverified:
+            if (verified := self._verified(partition_key, messages)) is None:
                 self._failure = OffsetOutOfRangeError(
-                    f"{self._cluster.name}: topic {place[0]!r}, partition {place[1]} no longer has the record that was "
-                    f"read at offset {self._last[place].offset()}: it was restored from a backup, or lost records. "
-                    "Read it again"
+                    f"{self._cluster.name}: topic {partition_key[0]!r}, partition {partition_key[1]} no longer has "
+                    f"the record that was read at offset {self._last[partition_key].offset()}: it was restored from a "
+                    "backup, or lost records. Read it again"
                 )
                 return self._failure
             messages = verified
         if messages:
-            self._last[place], self._is_unidentified = messages[-1], True
+            self._last[partition_key], self._is_unidentified = messages[-1], True
         wanted = messages if end is None else [message for message in messages if message.offset() < end]
         if wanted:
-            self._queue(place, wanted)
-        is_over = bool(reached) and not self._follow and self._is_end(place, reached[-1])
-        if is_over or (end is not None and messages and messages[-1].offset() >= end - 1):
-            del self._left[place]
-            consumer.pause([TopicPartition(*place)])
+            self._queue(partition_key, wanted)
+        is_finished = bool(reached) and not self._follow and self._is_end(partition_key, reached[-1])
+        if is_finished or (end is not None and messages and messages[-1].offset() >= end - 1):
+            del self._unfinished[partition_key]
+            consumer.pause([TopicPartition(*partition_key)])
         for error in errors:
             if error.code() != client_code("PARTITION_EOF"):
-                return failure(error, f"{self._cluster.name}: reading topic {place[0]!r}, partition {place[1]}")
+                return failure(
+                    error, f"{self._cluster.name}: reading topic {partition_key[0]!r}, partition {partition_key[1]}"
+                )
         return None
 
-    def _is_end(self, place: Place, offset: int) -> bool:
-        """Whether a partition really ends here: a new leader may not know yet what was committed."""
-        end = self._left[place][1]
+    def _is_end(self, partition_key: PartitionKey, offset: int) -> bool:
+        """Return whether a partition really ends here. A new leader may not know the high watermark yet."""
+        end = self._unfinished[partition_key][1]
         if end is None or offset >= end:
             return True
-        name, number = place
+        name, number = partition_key
         return offset >= self._topics.stable_bounds(self._sources[name].topic, [number])[number][1]
 
-    def _queue(self, place: Place, messages: list[Any]) -> None:
-        if (key := self._sources[place[0]].only_key) is not None:
+    def _queue(self, partition_key: PartitionKey, messages: list[Any]) -> None:
+        if (key := self._sources[partition_key[0]].only_key) is not None:
             messages = [message for message in messages if message.key() == key]
         if messages:
-            self._runs.append(run_of(self._sources[place[0]], place[1], messages))
+            self._runs.append(run_of(self._sources[partition_key[0]], partition_key[1], messages))
 
-    def _grow(self, consumer: Consumer) -> None:
+    def _grow(self, consumer: ConsumerClient) -> None:
         """Follow partitions that were added to whole topics, from their beginning."""
-        self._looked = clock.monotonic()
+        self._checked_growth_at = clock.monotonic()
         for name, source in self._sources.items():
             if source.grows:
                 count = self._topics.current(source.topic).partition_count
-                added = [(name, number) for number in range(count) if (name, number) not in self._left]
-                self._left |= dict.fromkeys(added, (0, None))
+                added = [(name, number) for number in range(count) if (name, number) not in self._unfinished]
+                self._unfinished |= dict.fromkeys(added, (0, None))
                 if added:
-                    consumer.incremental_assign([TopicPartition(*place, 0) for place in added])
+                    consumer.incremental_assign([TopicPartition(*partition_key, 0) for partition_key in added])
 
 
 class TableReader:
     """A `Reader` of the latest record of each key. It scans the topic, and keeps those records in memory."""
 
-    def __init__(self, cluster: Cluster, topics: Topics, source: Source) -> None:
+    def __init__(self, cluster: KafkaCluster, topics: Topics, source: Source) -> None:
         self._latest: dict[int, dict[bytes, tuple[Any, ...]]] = {}
         partitions = range(topics.current(source.topic).partition_count)
         starts: dict[int, int] = {}
@@ -302,10 +309,10 @@ class TableReader:
                     reader.take(self._add, None)
             starts = {one.partition: one.end or 0 for one in ranges}
         self._runs = deque(
-            Fetched(source, partition, Columns(*zip(*rows[start : start + MOST_RECORDS], strict=True)), -1, False)
+            Fetched(source, partition, Columns(*zip(*rows[start : start + MAX_RECORDS], strict=True)), -1, False)
             for partition, latest in sorted(self._latest.items())
             for rows in [list(latest.values())]
-            for start in range(0, len(rows), MOST_RECORDS)
+            for start in range(0, len(rows), MAX_RECORDS)
         )
         self._latest.clear()
 

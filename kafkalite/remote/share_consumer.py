@@ -17,7 +17,7 @@ from confluent_kafka import admin as kafka
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, ShareConfig, ShareEnds
 from kafkalite.errors import InvalidRequestError, StorePermissionError, UnsupportedError
 from kafkalite.model import TopicPartition
-from kafkalite.remote.cluster import CALL_SECONDS, Cluster
+from kafkalite.remote.cluster import CALL_SECONDS, KafkaCluster
 from kafkalite.remote.failure import failure, unsupported
 from kafkalite.remote.reader import run_of
 from kafkalite.system import clock, lifecycle
@@ -29,7 +29,7 @@ WAIT_SECONDS: Final = 0.1
 LOCK_DURATION: Final = "share.record.lock.duration.ms"
 DELIVERY_LIMIT: Final = "share.delivery.count.limit"
 GROUP_CONFIGS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
-"""What makes a group read as it does in a store. A value that an operator has set for the group is kept."""
+"""The settings that make a group read as it does in a store. Values that an operator has set are kept."""
 TYPES: Final = {
     AcknowledgeType.ACCEPT: confluent_kafka.AcknowledgeType.ACCEPT,
     AcknowledgeType.RELEASE: confluent_kafka.AcknowledgeType.RELEASE,
@@ -49,7 +49,7 @@ class KafkaShareMember:
 
     member_id = ""
 
-    def __init__(self, cluster: Cluster, config: ShareConfig) -> None:
+    def __init__(self, cluster: KafkaCluster, config: ShareConfig) -> None:
         if not cluster.offers_share_groups:  # 4.1 rejects about half of the member ids that the client generates
             raise UnsupportedError(
                 f"share groups on {cluster.name} require Apache Kafka 4.2 or later: upgrade it, {_INSTEAD}"

@@ -29,7 +29,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.model import INTERNAL_TOPICS
-from kafkalite.remote.cluster import CALL_SECONDS, Cluster, topic_id_of
+from kafkalite.remote.cluster import CALL_SECONDS, KafkaCluster, topic_id_of
 from kafkalite.remote.failure import failure, unsupported
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.system import clock
@@ -66,12 +66,12 @@ class TopicStates:
 class KafkaTopics:
     """The `Topics` of a Kafka cluster."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: KafkaCluster) -> None:
         self._cluster = cluster
         self._states = TopicStates(METADATA_SECONDS)
 
     def names(self) -> list[str]:
-        """All topics but Kafka's internal ones, sorted."""
+        """Return the sorted names of all topics except Kafka's internal ones."""
         try:
             found = self._cluster.admin.list_topics(timeout=CALL_SECONDS).topics
         except KafkaException as error:
@@ -94,7 +94,7 @@ class KafkaTopics:
             ) from error
         try:
             (entries,) = self._cluster.ask(f"settings of topic {name!r}", "describe_configs", [resource]).values()
-        except StorePermissionError:  # this user may write and read all the same
+        except StorePermissionError:  # this user may still be allowed to read and write
             if needs_settings:
                 raise
             entries = {}
@@ -122,31 +122,31 @@ class KafkaTopics:
     def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
         """Create a topic, or return the one that another program has just created.
 
-        As in a store it has one partition, and keeps its records for ever, unless the caller says otherwise.
+        As in a store it has one partition, and keeps its records forever, unless the caller says otherwise.
         """
-        written = _written({"retention_ms": SETTINGS["topic"]["retention_ms"].default} | dict(settings))
-        new = NewTopic(name, num_partitions=partitions or 1, replication_factor=-1, config=written)
-        admin = self._cluster.admin  # held until the answer is there
-        (answer,) = admin.create_topics([new]).values()
-        error = answer.exception(CALL_SECONDS)
+        configs = _kafka_configs({"retention_ms": SETTINGS["topic"]["retention_ms"].default} | dict(settings))
+        new = NewTopic(name, num_partitions=partitions or 1, replication_factor=-1, config=configs)
+        admin = self._cluster.admin  # held until the response arrives
+        (future,) = admin.create_topics([new]).values()
+        error = future.exception(CALL_SECONDS)
         if error is not None and _code(error) != KafkaError.TOPIC_ALREADY_EXISTS:
-            self._cluster.outcome(answer, f"creating topic {name!r}")
+            self._cluster.outcome(future, f"creating topic {name!r}")
         return self._cluster.until(lambda: self.get(name), UnknownTopicError)
 
     def choose_partitions(self, topic: TopicState, partitions: int) -> None:
         """Do nothing: a cluster's topic has its partitions when it is created."""
 
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
-        """Change settings, and raise the number of partitions; raises as an engine's."""
+        """Change settings, and increase the partition count. Raises the same errors as an engine."""
         if partitions is not None:
             self._cluster.outcomes(
                 self._cluster.admin.create_partitions([NewPartitions(topic.name, partitions)]),
                 f"altering {topic.name!r}",
             )
-        if _written(settings):
+        if _kafka_configs(settings):
             entries = [
                 ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
-                for name, value in _written(settings).items()
+                for name, value in _kafka_configs(settings).items()
             ]
             resource = ConfigResource(ResourceType.TOPIC, topic.name, incremental_configs=entries)
             self._cluster.outcomes(
@@ -154,29 +154,29 @@ class KafkaTopics:
             )
         wanted = partitions or 0
 
-        def altered() -> None:
+        def check_altered() -> None:
             now = self.current(topic)
             if now.partition_count < wanted or any(now.settings[name] != value for name, value in settings.items()):
                 raise KafkaTimeoutError(
                     f"{self._cluster.name}: topic {topic.name!r} does not show its new settings yet"
                 )
 
-        self._cluster.until(altered, KafkaTimeoutError)
+        self._cluster.until(check_altered, KafkaTimeoutError)
 
     def delete(self, name: str) -> None:
         """Delete a topic; raises `UnknownTopicError`."""
         self._cluster.outcomes(self._cluster.admin.delete_topics([name]), f"deleting topic {name!r}")
 
-        def gone() -> None:
+        def check_deleted() -> None:
             if name in self.names():
-                raise KafkaTimeoutError(f"{self._cluster.name}: topic {name!r} is still there")
+                raise KafkaTimeoutError(f"{self._cluster.name}: topic {name!r} still exists")
 
-        self._cluster.until(gone, KafkaTimeoutError)
+        self._cluster.until(check_deleted, KafkaTimeoutError)
 
     def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
         """Remove the records before an offset, by partition."""
-        places = [TopicPartition(topic.name, partition, offset) for partition, offset in before.items()]
-        self._cluster.outcomes(self._cluster.admin.delete_records(places), f"deleting records of topic {topic.name!r}")
+        offsets = [TopicPartition(topic.name, partition, offset) for partition, offset in before.items()]
+        self._cluster.outcomes(self._cluster.admin.delete_records(offsets), f"deleting records of topic {topic.name!r}")
 
     def _offsets(
         self,
@@ -185,16 +185,16 @@ class KafkaTopics:
         wanted: OffsetSpec,
         isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
     ) -> dict[int, int]:
-        asked = {TopicPartition(topic.name, number): wanted for number in partitions}
-        if not asked:
+        request = {TopicPartition(topic.name, number): wanted for number in partitions}
+        if not request:
             return {}
         what = f"offsets of topic {topic.name!r}"
         try:
-            found = self._cluster.ask(what, "list_offsets", asked, isolation_level=isolation)
+            found = self._cluster.ask(what, "list_offsets", request, isolation_level=isolation)
         except UnknownPartitionError:  # librdkafka's cached metadata may predate partitions that were added
             self._cluster.ask(what, "describe_topics", TopicCollection([topic.name]))
-            found = self._cluster.ask(what, "list_offsets", asked, isolation_level=isolation)
-        return {place.partition: one.offset for place, one in found.items()}
+            found = self._cluster.ask(what, "list_offsets", request, isolation_level=isolation)
+        return {topic_partition.partition: one.offset for topic_partition, one in found.items()}
 
     def _known_offsets(
         self, topic: TopicState, partitions: Sequence[int], wanted: OffsetSpec, level: IsolationLevel
@@ -223,7 +223,7 @@ class KafkaTopics:
         return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
 
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
-        """For each partition the offset of the first record since then; its end when there is none."""
+        """Return each partition's first offset at or after a timestamp, or its end offset if there is none."""
         ends = self._known_offsets(topic, partitions, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)
         found = self._known_offsets(
             topic, partitions, OffsetSpec.for_timestamp(max(0, timestamp_ms)), IsolationLevel.READ_COMMITTED
@@ -241,13 +241,13 @@ def _code(error: BaseException) -> int | None:
     return error.args[0].code() if isinstance(error, KafkaException) else None
 
 
-def _written(settings: Mapping[str, Any]) -> dict[str, str]:
-    """Settings of a topic as the cluster takes them."""
+def _kafka_configs(settings: Mapping[str, Any]) -> dict[str, str]:
+    """Convert topic settings to Kafka's names and values."""
     return {name.replace("_", "."): config.as_text(value) for name, value in settings.items() if name != "key_index"}
 
 
 def _known_settings(entries: Mapping[str, str | None]) -> dict[str, Any]:
-    """A cluster's settings of a topic, those that a store has too. A codec that no store has stays text."""
+    """Return the cluster's topic settings that a store also has. An unsupported codec is kept as text."""
     found: dict[str, Any] = {}
     for name, row in SETTINGS["topic"].items():
         text = entries.get(dotted := name.replace("_", "."))
@@ -258,8 +258,8 @@ def _known_settings(entries: Mapping[str, str | None]) -> dict[str, Any]:
         except ConfigError:
             found[name] = text
             if row.type is int:  # a store has narrower limits
-                least, greatest = row.valid
-                found[name] = min(max(int(text), least), greatest)
-    if found.get("cleanup_policy") == "":  # Kafka's word for keeping everything
+                minimum, maximum = row.valid
+                found[name] = min(max(int(text), minimum), maximum)
+    if found.get("cleanup_policy") == "":  # in Kafka, this keeps everything
         found |= {"cleanup_policy": "delete", "retention_ms": -1, "retention_bytes": -1}
     return found

@@ -29,7 +29,7 @@ from kafkalite.formats.records import compression
 from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.model import GroupMetadata
-from kafkalite.remote.cluster import Cluster, Consumer, Producer
+from kafkalite.remote.cluster import ConsumerClient, KafkaCluster, ProducerClient
 from kafkalite.remote.failure import client_code, failure, unsupported
 from kafkalite.remote.member import KafkaMember
 from kafkalite.storage.catalogue import TopicState
@@ -37,7 +37,7 @@ from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 
 POLL_SECONDS: Final = 0.002
-"""How long one wait for delivery reports takes, at most. Another thread's records may keep the client busy."""
+"""The longest single wait for delivery reports. Another thread's records may keep the client busy."""
 MAX_MESSAGE_BYTES: Final = 1_000_000_000
 """The client's own limit, at its maximum: the topic's `max_message_bytes` decides."""
 TRANSACTION_TIMEOUT_MS: Final = 60_000
@@ -47,7 +47,7 @@ VISIBLE_SECONDS: Final = 1.0
 BATCH_OVERHEAD: Final = 61
 RECORD_OVERHEAD: Final = 32
 HEADER_OVERHEAD: Final = 10
-"""The most bytes that Kafka's format adds to a record batch, to a record, and to a header."""
+"""The maximum bytes that Kafka's format adds to a record batch, to a record, and to a header."""
 
 
 class _Sent:
@@ -76,10 +76,10 @@ class _Sent:
 class _Client:
     """A confluent-kafka producer of this process."""
 
-    def __init__(self, cluster: Cluster, settings: Mapping[str, Any], transactional_id: str | None = None) -> None:
+    def __init__(self, cluster: KafkaCluster, settings: Mapping[str, Any], transactional_id: str | None = None) -> None:
         acks = str(settings["acks"])
         timeout_ms = min(settings["delivery_timeout_ms"], TRANSACTION_TIMEOUT_MS if transactional_id else 2**31 - 1)
-        given = {
+        client_settings = {
             "linger_ms": min(5, timeout_ms - 1),  # a flush ends it
             "batch_size": max(1, settings["batch_size"]),
             "queue_buffering_max_messages": 0,
@@ -91,8 +91,8 @@ class _Client:
             "allow_auto_create_topics": False,
         }
         if transactional_id is not None:
-            given |= {"transactional_id": transactional_id, "enable_idempotence": True, "acks": "all"}
-        self.producer = cluster.client(Producer, **given)
+            client_settings |= {"transactional_id": transactional_id, "enable_idempotence": True, "acks": "all"}
+        self.producer = cluster.client(ProducerClient, **client_settings)
         self.forks = lifecycle.forks
         self.is_broken = False
         """Whether the client had a fatal error, and sends nothing anymore."""
@@ -165,7 +165,7 @@ class TransactionalClients:
     With a transactional id there is one client. Without one, each client makes up its own, and any number may be used.
     """
 
-    def __init__(self, cluster: Cluster, settings: Mapping[str, Any]) -> None:
+    def __init__(self, cluster: KafkaCluster, settings: Mapping[str, Any]) -> None:
         self._cluster = cluster
         self._settings = settings
         self._name: str | None = settings["transactional_id"]
@@ -217,7 +217,7 @@ class KafkaWriter:
     codec = compression.NONE
 
     def __init__(
-        self, cluster: Cluster, topics: Topics, settings: Mapping[str, Any], transactional: TransactionalClients
+        self, cluster: KafkaCluster, topics: Topics, settings: Mapping[str, Any], transactional: TransactionalClients
     ) -> None:
         self._cluster = cluster
         self._topics = topics
@@ -347,9 +347,11 @@ class KafkaWriter:
         """Abort the open transaction, and return the error to raise."""
         try:
             client.producer.abort_transaction(self._settings["max_block_ms"] / 1000)
-        except KafkaException as again:  # the cluster aborts it at its timeout, or for the next claimant of the id
+        except (
+            KafkaException
+        ) as abort_error:  # the cluster aborts it at its timeout, or for the next claimant of the id
             client.is_broken = True
-            reason = failure(again, f"{self._cluster.name}: committing a transaction")
+            reason = failure(abort_error, f"{self._cluster.name}: committing a transaction")
             if isinstance(reason, ProducerFencedError) and isinstance(error, KafkaliteError):
                 error = reason
         client.is_fenced |= isinstance(error, ProducerFencedError)
@@ -372,7 +374,7 @@ class KafkaWriter:
     def _metadata(self, group: GroupMetadata) -> bytes:
         """Return librdkafka's serialized form of a group's metadata. Only a consumer of the group can create one."""
         if group.group_id not in self._templates:
-            consumer = self._cluster.client(Consumer, group_id=group.group_id, enable_auto_commit=False)
+            consumer = self._cluster.client(ConsumerClient, group_id=group.group_id, enable_auto_commit=False)
             self._templates[group.group_id] = bytes(consumer.consumer_group_metadata())
             consumer.close()
         template, name = self._templates[group.group_id], group.group_id.encode()

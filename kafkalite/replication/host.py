@@ -51,7 +51,7 @@ from kafkalite.replication.node import MANAGE_SECONDS, POLL_SECONDS, Node
 from kafkalite.replication.record import RECORD, ClusterRecord, host_of
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import ask, ask_host, peer_problems
-from kafkalite.server.brokers import Brokers, Cluster, Envelope
+from kafkalite.server.brokers import Brokers, ForwardedRequest, Replication
 from kafkalite.server.server import Server
 from kafkalite.storage import superblock
 from kafkalite.storage.opening import new_copy
@@ -482,10 +482,10 @@ class Host:
         me = self.members[self.name]
         is_leading = node.is_leading
 
-        def on_start(answer: Callable[[Envelope], "Future[bytes]"]) -> None:
+        def on_start(answer: Callable[[ForwardedRequest], "Future[bytes]"]) -> None:
             node.answer = answer if is_leading else None
 
-        cluster = Cluster(is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect)
+        cluster = Replication(is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect)
         tls = None if self._secret is None else self._secret.for_clients
         try:
             server = Server(store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster)

@@ -3,6 +3,33 @@
 One thread polls the record in etcd. A follower takes over when the leader is silent: a timeout decides when it tries,
 and etcd's compare-and-set decides whether it succeeds. Another thread accepts connections from leaders. `_turn` is held
 for each follower step and each role change.
+
+etcd holds one record: the leader and the in-sync replicas. Journal bytes go directly from the leader to its followers.
+Time decides when something is tried, never what is allowed. The rules:
+
+1. Publish. A commit is published when all in-sync replicas, at least two and including the leader, have it on disk.
+   Only then are its index rows written.
+2. Follow. A follower checks that the bytes continue its chain, flushes them, and acknowledges. Its index follows the
+   published position.
+3. In-sync replicas. A lagging replica is removed in etcd before the leader stops waiting for it, and at least two
+   always remain. A replica that has caught up is waited for before it is added, and must have everything that the
+   leader had when it took over.
+4. Takeover. An in-sync replica whose leader is silent stops acknowledging to it, writes the next epoch and its own name
+   to etcd, and starts a segment of that era. It accepts appends once all in-sync replicas have its journal.
+5. Epoch. A replica writes an epoch to its superblock before acting in it, and rejects lower ones.
+6. Reconnect. The follower lists the ends of the commits in its tail. The leader picks the last one that it also has,
+   and the follower truncates its journal there.
+7. Never destroy the better replica. A host creates a replicated store only after all peers have confirmed that they
+   have no epoch. A replica with published data that the leader lacks is never replaced: its host stops with an error.
+8. Step down. A leader that reaches neither etcd nor a follower ends its epoch, even when idle. An isolated host names
+   no leader, and closes a connection after Metadata or FindCoordinator, so that the client tries another broker.
+
+Each replica has a random id in its superblock. A host that lost its disk, or reverted to an older one, joins as a
+different replica, so nothing relies on the old one's data. The leader periodically records a published position in
+etcd, and a replica that lacks it may not lead.
+
+`tests/default/replication/model.py` simulates these rules, and shows that breaking any of them causes harm. Keep it in
+step with them.
 """
 
 import contextlib
@@ -41,7 +68,7 @@ from kafkalite.replication.leader import ISOLATION_SECONDS, LATE, Leader, new_te
 from kafkalite.replication.member import Member, addresses
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, ClusterRecord, host_of
 from kafkalite.replication.scrubber import Scrubber
-from kafkalite.server.brokers import Envelope
+from kafkalite.server.brokers import ForwardedRequest
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.leadership import write_leader
@@ -85,7 +112,7 @@ class Node:
         """Whether it stopped because this store has to be replaced by a copy of the leader's."""
         self.is_ahead = False
         """Whether it stopped because this store has published commits that the leader lacks."""
-        self.answer: Callable[[Envelope], Future[bytes]] | None = None
+        self.answer: Callable[[ForwardedRequest], Future[bytes]] | None = None
         """While this host leads: handles a request that a follower forwarded."""
         self.ended = threading.Event()
         self.changed = threading.Event()
@@ -475,7 +502,7 @@ class Node:
 
     # Forwarding
 
-    def forward(self, envelope: Envelope) -> bytes | None:
+    def forward(self, envelope: ForwardedRequest) -> bytes | None:
         """Send a client's request to the leader; see `Cluster.forward`."""
         record, is_heard = self.record, clock.monotonic() - self._heard[1] < LATE
         leader = None if record is None else self.others.get(host_of(record.leader))
@@ -496,7 +523,9 @@ class Node:
         if leader is None or answer is None or not hmac.compare_digest(greeting.facts["token"], leader.token):
             return
         api_key, version, client_id, principal, host = connection.receive(MAX_FORWARDED_BYTES).facts["sender"]
-        envelope = Envelope(api_key, version, client_id, principal, host, connection.receive(MAX_FORWARDED_BYTES).body)
+        envelope = ForwardedRequest(
+            api_key, version, client_id, principal, host, connection.receive(MAX_FORWARDED_BYTES).body
+        )
         with contextlib.suppress(RuntimeError, CancelledError, KafkaliteError):  # the server is closing
             connection.send(Message(DATA, body=answer(envelope).result(2 * LATE)))
 

@@ -1,1 +1,1 @@
-"""The Kafka protocol over a store: answers to Kafka's clients, from the engine and the state machines of groups."""
+"""The Kafka protocol server: handles Kafka clients' requests with the engine and the group state machines."""

@@ -1,8 +1,8 @@
 """Admission of group members: how many members, and how many bytes of their metadata, connections may leave behind.
 
 A member outlives its connection until its session expires, so a limit per connection is not enough. When the server is
-full, it removes the members of a closed connection, or else those of the connection with the most. Real clients have
-one member per connection. The newcomer gets a retriable error, and finds room at its next attempt.
+full, it removes the members of a closed connection, or else those of the connection that has the most. Real clients
+have one member per connection. The new member gets a retriable error, and succeeds on its next attempt.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,7 +17,7 @@ MAX_MEMBERS: Final = 10_000
 MAX_MEMBER_BYTES: Final = 64 * MIB
 """Subscriptions and assignments of all members of one group protocol."""
 NAME_BYTES: Final = 64
-"""Memory of a subscribed name besides its characters."""
+"""The memory overhead of a subscribed name, in bytes."""
 COORDINATOR_LOAD_IN_PROGRESS: Final = 14
 GROUP_MAX_SIZE_REACHED: Final = 81
 
@@ -37,12 +37,12 @@ class _Held(NamedTuple):
 
 
 def subscription_bytes(names: Sequence[str]) -> int:
-    """The memory that the topic names of a subscription take."""
+    """Return the memory used by the topic names of a subscription."""
     return sum(map(len, names)) + NAME_BYTES * len(names)
 
 
 class Admission:
-    """The members of one group protocol, by connection. For one thread at a time."""
+    """The members of one group protocol, by connection. Not thread-safe."""
 
     def __init__(
         self, is_member: Callable[[MemberKey], bool], evict: Callable[[MemberKey], None], max_members: int = MAX_MEMBERS
@@ -53,7 +53,7 @@ class Admission:
         self._held: dict[MemberKey, _Held] = {}
 
     def admit(self, key: MemberKey, peer: Peer | None, size: int = 0) -> None:
-        """Count a member with `size` bytes, in place of what it had. Raises `RefusalError` if there is no room."""
+        """Account `size` bytes to a member, replacing its previous size. Raises `RefusalError` if there is no room."""
         if peer is None:
             return
         self._held = {other: held for other, held in self._held.items() if self._is_member(other)}

@@ -1,10 +1,10 @@
-"""The authorizer: what the store says about Kafka's clients. It applies ACLs as Kafka's StandardAuthorizer does.
+"""The authorizer: applies the store's ACLs to Kafka clients, as Kafka's StandardAuthorizer does.
 
-At first every client may do everything. From the first ACL on, a client may do only what an ACL allows; see
-`storage.acls`. A ban counts more than a permission. The users of the setting `super_users` may always do everything.
+Initially every client may do everything. Once there is an ACL, a client may do only what an ACL allows (see
+`storage.acls`). DENY takes precedence over ALLOW. The users in `super_users` may always do everything.
 
-An ACL or a quota counts from its commit on, whichever process made it: each change of the catalogue has a new epoch,
-and the server compares that with the one of the rules that it knows. It reads the ACLs again only if they changed.
+An ACL or a quota takes effect when it is committed, by any process. Each change of the catalog increments its epoch,
+which the server compares with that of its cached rules. It reloads the ACLs only if they changed.
 """
 
 from collections import defaultdict
@@ -26,16 +26,16 @@ IMPLIED_BY: Final[Mapping[AclOperation, Sequence[AclOperation]]] = {
     "DESCRIBE": ("READ", "WRITE", "DELETE", "ALTER"),
     "DESCRIBE_CONFIGS": ("ALTER_CONFIGS",),
 }
-"""The operations that imply another one, if they are allowed. ALL implies each."""
+"""The operations whose permission implies another one. ALL implies every operation."""
 EVERYONE: Final = "User:*"
-MOST_ANSWERS: Final = 10_000
-"""How many answers are remembered until the next change."""
-LONGEST_NAME: Final = 249
-"""That of a topic. Answers about longer names are not remembered: a client chooses them, and may fill the memory."""
+MAX_CACHED_DECISIONS: Final = 10_000
+"""The number of decisions that are cached until the next change."""
+MAX_CACHED_NAME_LENGTH: Final = 249
+"""The maximum topic name length. Decisions about longer names are not cached, because a client could exhaust memory."""
 
 
-class Client(NamedTuple):
-    """Who asks: `User:` with a name, and an IP address."""
+class ClientIdentity(NamedTuple):
+    """A client's identity: its principal (`User:` and a name) and its IP address."""
 
     principal: str
     host: str
@@ -47,7 +47,7 @@ class Client(NamedTuple):
 
 
 class Rules:
-    """The ACLs and quotas of one epoch; with None as ACLs everything is allowed."""
+    """The ACLs and quotas of one epoch. If `acls` is None, everything is allowed."""
 
     def __init__(
         self, epoch: int, acls: Iterable[Acl] | None, super_users: Iterable[str] = (), restriction: bytes | None = b""
@@ -56,50 +56,50 @@ class Rules:
         self.quotas: Quotas = {}
         self.is_open = acls is None
         self.restriction = restriction
-        """The store's when its ACLs were read; see `storage.acls`."""
+        """The store's restriction when its ACLs were read; see `storage.acls`."""
         self._acls: defaultdict[str, list[Acl]] = defaultdict(list)  # by principal: a store may have very many
         for acl in acls or ():
             self._acls[acl.principal].append(acl._replace(host=address_of(acl.host) or acl.host))
         self._super_users = frozenset(super_users)
-        self._remembered = lru_cache(MOST_ANSWERS)(self._allows)
+        self._cached_allows = lru_cache(MAX_CACHED_DECISIONS)(self._allows)
 
     @property
     def remembered(self) -> int:
-        """How many answers are remembered."""
-        return self._remembered.cache_info().currsize
+        """The number of cached decisions."""
+        return self._cached_allows.cache_info().currsize
 
     def at(self, epoch: int, quotas: Quotas) -> "Rules":
-        """The same ACLs at a later epoch."""
+        """Return the same ACLs at a later epoch."""
         found = copy(self)
         found.epoch, found.quotas = epoch, quotas
         return found
 
-    def allows(self, client: Client, operation: AclOperation, kind: ResourceType, name: str) -> bool:
-        """Whether a client may do something with a resource."""
-        found = self._remembered if len(name) <= LONGEST_NAME else self._allows
+    def allows(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, name: str) -> bool:
+        """Return whether a client may perform an operation on a resource."""
+        found = self._cached_allows if len(name) <= MAX_CACHED_NAME_LENGTH else self._allows
         return found(client, operation, kind, name)
 
-    def allows_some(self, client: Client, operation: AclOperation, kind: ResourceType) -> bool:
-        """Whether there may be a resource of this type with which the client may do this."""
+    def allows_some(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType) -> bool:
+        """Return whether the client may be allowed this operation on some resource of this type."""
         if self.is_open or client.principal in self._super_users:
             return True
-        found = self._about(client, operation, kind)
-        bans = [acl for acl in found if acl.permission == "DENY"]
-        return any(acl.permission == "ALLOW" and not any(_covers(ban, acl) for ban in bans) for acl in found)
+        found = self._applicable(client, operation, kind)
+        denials = [acl for acl in found if acl.permission == "DENY"]
+        return any(acl.permission == "ALLOW" and not any(_covers(denial, acl) for denial in denials) for acl in found)
 
-    def _allows(self, client: Client, operation: AclOperation, kind: ResourceType, name: str) -> bool:
+    def _allows(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, name: str) -> bool:
         if self.is_open or client.principal in self._super_users:
             return True
-        return {acl.permission for acl in self._about(client, operation, kind) if has_name(acl, name)} == {"ALLOW"}
+        return {acl.permission for acl in self._applicable(client, operation, kind) if has_name(acl, name)} == {"ALLOW"}
 
-    def _about(self, client: Client, operation: AclOperation, kind: ResourceType) -> list[Acl]:
-        """The ACLs that say something about this, for resources of some name."""
+    def _applicable(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType) -> list[Acl]:
+        """Return the ACLs that apply to this client, operation and resource type, for any name."""
         acls = chain.from_iterable(self._acls.get(principal, ()) for principal in (client.principal, EVERYONE))
-        return [acl for acl in acls if acl.resource_type == kind and _is_about(acl, client, operation)]
+        return [acl for acl in acls if acl.resource_type == kind and _applies_to(acl, client, operation)]
 
 
 class Authorizer:
-    """The rules that a server knows. For any number of threads."""
+    """A server's cached rules. Thread-safe."""
 
     def __init__(self, engine: Engine, super_users: str) -> None:
         self._engine = engine
@@ -107,14 +107,14 @@ class Authorizer:
         self.had_users = False
         """Whether the store had a user at any call of `rules`. Deleting the last one does not open a running server."""
         self.known = Rules(-1, None)
-        """The rules at the last look."""
-        self.rules()  # now, and not while clients wait
+        """The most recently loaded rules."""
+        self.rules()  # load them before any client is waiting
 
     def rules(self, epoch: int | None = None) -> Rules:
-        """The rules now. A caller that has just read the catalogue's epoch passes it on, which saves a look-up."""
+        """Return the current rules. Pass the catalog's epoch if it was just read, which saves a lookup."""
         if epoch is None:
             epoch = self._engine.positions().catalogue
-        known = self.known  # another thread may replace it meanwhile, even by an older one
+        known = self.known  # another thread may replace it, even with an older one
         if epoch != known.epoch:
             known = self.known = self._engine.read(lambda snapshot: self._reload(snapshot, known))
         return known
@@ -128,13 +128,13 @@ class Authorizer:
         return known.at(epoch, read_quotas(snapshot))
 
     def requires_login(self) -> bool:
-        """Whether peers must log in now: from the commit of the first user on, whichever process added it."""
+        """Return whether peers must log in. That is true once any process has committed the first user."""
         if not self.had_users:
             self.rules()
         return self.had_users
 
-    def locks_out(self, client: Client, acls: Iterable[Acl]) -> bool:
-        """Whether these would be the first ACLs, and keep the client from changing them again."""
+    def locks_out(self, client: ClientIdentity, acls: Iterable[Acl]) -> bool:
+        """Return whether these would be the first ACLs, and would prevent the client from changing them."""
         if not self.rules().is_open:
             return False
         return not Rules(-1, acls, self._super_users).allows(client, "ALTER", "CLUSTER", CLUSTER)
@@ -149,13 +149,13 @@ def parse_super_users(super_users: str) -> list[str]:
     return names
 
 
-def _is_about(acl: Acl, client: Client, operation: AclOperation) -> bool:
+def _applies_to(acl: Acl, client: ClientIdentity, operation: AclOperation) -> bool:
     implied_by = IMPLIED_BY.get(operation, ()) if acl.permission == "ALLOW" else ()
     return acl.host in (client.host, ANY) and (acl.operation in (operation, "ALL") or acl.operation in implied_by)
 
 
-def _covers(ban: Acl, acl: Acl) -> bool:
-    """Whether a ban has every name that another ACL has."""
-    if ban.pattern_type == "LITERAL":
-        return ban.resource_name == ANY or (ban.resource_name, "LITERAL") == (acl.resource_name, acl.pattern_type)
-    return acl.resource_name != ANY and acl.resource_name.startswith(ban.resource_name)
+def _covers(denial: Acl, acl: Acl) -> bool:
+    """Return whether a DENY entry covers every name that another ACL matches."""
+    if denial.pattern_type == "LITERAL":
+        return denial.resource_name == ANY or (denial.resource_name, "LITERAL") == (acl.resource_name, acl.pattern_type)
+    return acl.resource_name != ANY and acl.resource_name.startswith(denial.resource_name)

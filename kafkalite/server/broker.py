@@ -1,4 +1,4 @@
-"""The broker: what all connections to a store share."""
+"""The broker: the state that all connections to a store share."""
 
 import asyncio
 from collections.abc import Sequence
@@ -11,25 +11,29 @@ from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import ConfigError
 from kafkalite.formats.schemas.apis.api_versions import ApiVersion
 from kafkalite.server.authorizer import Authorizer
-from kafkalite.server.brokers import Cluster
+from kafkalite.server.brokers import Replication
 from kafkalite.server.commits import Commits
-from kafkalite.server.coordinator import Coordinator
+from kafkalite.server.coordinator import GroupCoordinator
 from kafkalite.server.error_code import NOT_COORDINATOR, RefusalError
 from kafkalite.server.leader_epoch import NOT_LEADING
 from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.share_groups import ShareGroups
 from kafkalite.server.throttle import Throttle
-from kafkalite.server.topics import Topics
+from kafkalite.server.topics import ServedTopics
 
 READ_TURNS: Final = 3
 """Event loop iterations that a read waits for the index before a thread waits instead. Only a backup holds it long."""
 
 
 class Broker:
-    """A store as Kafka's clients see it. Made and used in one loop, by the process that holds SERVER."""
+    """A store as Kafka clients see it. It is created and used in one event loop, by the process that holds SERVER."""
 
     def __init__(
-        self, store: Store, settings: dict[str, Any], api_versions: Sequence[ApiVersion], cluster: Cluster | None = None
+        self,
+        store: Store,
+        settings: dict[str, Any],
+        api_versions: Sequence[ApiVersion],
+        cluster: Replication | None = None,
     ) -> None:
         self.store = store
         self.settings = settings
@@ -37,7 +41,7 @@ class Broker:
         self.engine = engine_of(store)
         self.threads = Threads()
         self.watch = Watch(self.engine, asyncio.get_running_loop())
-        self.topics = Topics(store)
+        self.topics = ServedTopics(store)
         self.authorizer = Authorizer(self.engine, settings["super_users"])
         self.throttle = Throttle(self.authorizer)
         self.logs = PartitionLogs(self.engine, None if cluster is None else cluster.on_damage)
@@ -45,10 +49,12 @@ class Broker:
         self.produce_queue = BatchQueue(self.logs.append_requests, self.threads, APPENDS)
         self.commit_queue = BatchQueue(Commits(self.engine).apply, self.threads, APPENDS)
         is_leading = cluster is None or cluster.is_leading
-        self.coordinator = Coordinator(self.engine, self.threads, settings, self.transactions, is_leading=is_leading)
+        self.coordinator = GroupCoordinator(
+            self.engine, self.threads, settings, self.transactions, is_leading=is_leading
+        )
         self.share_groups = ShareGroups(self.engine, self.threads, self.logs, settings)
         self.advertised = _address(settings["advertised_listeners"])
-        """Host and port for clients to connect to; None for the address that they used."""
+        """The host and port advertised to clients, or None for the address that they connected to."""
         self.request_count = 0
         self.cluster = cluster
         """The other brokers, if the store is replicated."""
@@ -65,10 +71,10 @@ class Broker:
     def check_coordinates(self) -> None:
         """Raise `RefusalError` unless this broker is the coordinator."""
         if not self.is_coordinator:
-            raise RefusalError(NOT_COORDINATOR, "this host does not lead the cluster: ask for the coordinator again")
+            raise RefusalError(NOT_COORDINATOR, "this broker is not the leader: look up the coordinator again")
 
     def can_read(self) -> bool:
-        """Whether the event loop can read the index without blocking."""
+        """Return whether the event loop can read the index without blocking."""
         return self.engine.can_read_now()
 
     async def until_readable(self) -> None:
@@ -81,7 +87,7 @@ class Broker:
             await self.threads.call(self.engine.wait_until_readable, READS)
 
     def close(self) -> None:
-        """Return when its threads have ended: they write what only the process that holds SERVER may write."""
+        """Stop, and wait for the threads to exit: only the holder of SERVER may make their writes."""
         self.coordinator.close()
         self.share_groups.close()
         self.watch.leave()
@@ -89,10 +95,10 @@ class Broker:
 
 
 def _address(listener: str | None) -> tuple[str, int] | None:
-    """An address as `host:port`, or in Kafka's form, `PLAINTEXT://host:port`."""
+    """Parse an address of the form `host:port`, or Kafka's `PLAINTEXT://host:port`."""
     if listener is None:
         return None
     host, _, port = listener.rpartition("://")[2].rpartition(":")
     if not host or not port.isdecimal() or not 0 < int(port) < 1 << 16:
-        raise ConfigError(f"advertised_listeners={listener!r} is not valid: give host:port, such as example.com:9092")
+        raise ConfigError(f"advertised_listeners={listener!r} is not valid: use host:port, such as example.com:9092")
     return host.strip("[]"), int(port)

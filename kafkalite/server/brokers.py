@@ -1,4 +1,4 @@
-"""The brokers that Kafka's clients see: a served store is one, a replicated store has one for each host."""
+"""The brokers that Kafka clients see: one for a served store, or one per host for a replicated store."""
 
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
@@ -13,7 +13,7 @@ class Brokers(NamedTuple):
 
     addresses: Mapping[int, tuple[str, int]]
     leader: int
-    """Its id; -1 while there is none."""
+    """The leader's id, or -1 if there is none."""
     in_sync: Sequence[int]
     epoch: int
     is_isolated: bool = False
@@ -21,7 +21,7 @@ class Brokers(NamedTuple):
 
     @property
     def online(self) -> Mapping[int, tuple[str, int]]:
-        """The brokers that clients are told of. Some requests go to each, and would wait for one that is gone."""
+        """The brokers advertised to clients. Some requests go to every broker, and would wait for one that is down."""
         return {number: self.addresses[number] for number in self.in_sync} or self.addresses
 
     @property
@@ -35,8 +35,8 @@ class Brokers(NamedTuple):
         return self.addresses.get(self.leader, ("", -1))
 
 
-class Envelope(NamedTuple):
-    """A client's request on its way from a follower to the leader; see `forwarding`."""
+class ForwardedRequest(NamedTuple):
+    """A client's request that a follower forwards to the leader; see `forwarding`."""
 
     api_key: int
     version: int
@@ -46,14 +46,14 @@ class Envelope(NamedTuple):
     body: bytes
 
 
-class Cluster(NamedTuple):
-    """What a server needs to know of a replicated store. Each change between leading and following has a new server."""
+class Replication(NamedTuple):
+    """A server's view of a replicated store. The server restarts whenever its host gains or loses leadership."""
 
     is_leading: bool
     brokers: Callable[[], Brokers]
-    forward: Callable[[Envelope], bytes | None] = lambda _: None
-    """Blocks until it has the body of the leader's response; returns None if the leader does not answer."""
-    on_start: Callable[[Callable[[Envelope], "Future[bytes]"]], object] = lambda _: None
+    forward: Callable[[ForwardedRequest], bytes | None] = lambda _: None
+    """Blocks until it has the body of the leader's response; returns None if the leader does not respond."""
+    on_start: Callable[[Callable[[ForwardedRequest], "Future[bytes]"]], object] = lambda _: None
     """Called once the server runs, with the function that handles the requests that followers forward."""
     on_damage: Callable[[], object] = lambda: None
     """Called when a client fetches a damaged batch."""

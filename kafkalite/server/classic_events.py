@@ -1,7 +1,7 @@
-"""The parts of a classic group: its states, its members' requests, the answers to them, and THE table.
+"""The types of a classic group: its states, its members' requests, the responses, and the transition table.
 
-`classic_group` runs by this table. The sender of an event puts any object into `request`, and gets it back in the
-answer, which may come with a later event.
+`classic_group` follows this table. The sender of an event puts any object into `request`, and gets it back in the
+response, which a later event may produce.
 """
 
 from collections.abc import Hashable, Mapping
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 
 class State(StrEnum):
-    """States of a group, in Kafka's words."""
+    """The states of a group, with Kafka's names."""
 
     EMPTY = "Empty"
     PREPARING = "PreparingRebalance"
@@ -55,8 +55,8 @@ class Protocol(NamedTuple):
 class Join:
     """JoinGroup. A member without an id gets `new_member_id`, which no member had before.
 
-    `must_know_id`: the member must join again with its id (KIP-394), as in versions from 4 on. `can_skip_assignment`: a
-    static leader that returns can be told to assign nothing, as in versions from 9 on.
+    `must_know_id`: the member must join again with its id (KIP-394), as in version 4 and later. `can_skip_assignment`:
+    a static leader that returns can be told to assign nothing, as in version 9 and later.
     """
 
     request: Hashable
@@ -119,11 +119,11 @@ class Tick:
 Event = Join | Sync | Heartbeat | Leave | Tick
 
 
-# Answers
+# Responses
 
 
 class JoinedMember(NamedTuple):
-    """A member, as the leader learns of it."""
+    """A member, as described to the leader."""
 
     member_id: str
     instance_id: str | None
@@ -132,7 +132,7 @@ class JoinedMember(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """The answer to `Join`. Only the leader gets the `members`."""
+    """The response to `Join`. Only the leader gets the `members`."""
 
     request: Hashable
     code: Code
@@ -147,7 +147,7 @@ class Joined:
 
 @dataclass(frozen=True, slots=True)
 class Synced:
-    """The answer to `Sync`: the member's assignment."""
+    """The response to `Sync`: the member's assignment."""
 
     request: Hashable
     code: Code
@@ -157,8 +157,8 @@ class Synced:
 
 
 @dataclass(frozen=True, slots=True)
-class Beaten:
-    """The answer to `Heartbeat`."""
+class HeartbeatResult:
+    """The response to `Heartbeat`."""
 
     request: Hashable
     code: Code
@@ -166,17 +166,17 @@ class Beaten:
 
 @dataclass(frozen=True, slots=True)
 class Left:
-    """The answer to `Leave`: a code for each member, in order."""
+    """The response to `Leave`: a code for each member, in order."""
 
     request: Hashable
     codes: tuple[Code, ...]
 
 
-Answer = Joined | Synced | Beaten | Left
+Answer = Joined | Synced | HeartbeatResult | Left
 
 
 def refused(answer: Answer, code: Code) -> Answer:
-    """The answer to the same request when it is refused."""
+    """Return the error response to the same request."""
     if isinstance(answer, Left):
         return Left(answer.request, (code,) * len(answer.codes))
     return type(answer)(answer.request, code)
@@ -206,4 +206,4 @@ _FOLLOWING: Final[dict[tuple[State, type[Event]], tuple[State, ...]]] = {
 TRANSITIONS: Final[Mapping[tuple[State, type[Event]], frozenset[State]]] = {
     row: frozenset(states) for row, states in _FOLLOWING.items()
 }
-"""THE table: (state of the group, event) to the states that may follow. A refused event changes nothing."""
+"""The transition table: maps (group state, event) to the possible next states. A refused event changes nothing."""

@@ -1,27 +1,27 @@
-"""The classic group: members that meet by JoinGroup and SyncGroup, as a pure state machine (KIP-62, KIP-345, KIP-394).
+"""The classic group: the JoinGroup and SyncGroup protocol, as a pure state machine (KIP-62, KIP-345, KIP-394).
 
-The group brings its members together and gives each round a number, the *generation*. One member, the leader, computes
+The group collects its members and numbers each rebalance: its *generation*. One member, the leader, computes
 the assignments. This module does not read the protocol type, metadata and assignments: Kafka Connect and schema
-registries assign other things than partitions.
+registries assign things other than partitions.
 
     state                  the group                                       left by
     Empty                  has no members                                  a member that joins
-    PreparingRebalance     waits until all its members have joined again   the last of them, or the end of the time
+    PreparingRebalance     waits until all its members have joined again   the last of them, or the timeout
     CompletingRebalance    has a new generation, and waits for the         the leader's `Sync`
                            leader's assignment
-    Stable                 has told each member its assignment             a member that joins, leaves or is lost
+    Stable                 has sent each member its assignment             a member that joins, leaves or is lost
 
-`TRANSITIONS` (`classic_events`) is checked after each event. `step` takes an event and returns the answers that are
-due: the event's own answer, unless it has to wait, and answers that other members have waited for. Each request is
-answered once. If `is_changed`, the group must be recorded before the answers are sent. So a generation with its
-assignments survives a restart. Each event comes with the time, in ms of one monotonic clock.
+`TRANSITIONS` (`classic_events`) is checked after each event. `step` takes an event and returns the responses that are
+due: the event's own, unless it has to wait, and those that other members were waiting for. Each request is answered
+once. If `is_changed`, the group must be recorded before the responses are sent. So a generation with its assignments
+survives a restart. Each event comes with the time, in ms of one monotonic clock.
 
 Where this departs from Kafka, and why:
 - An empty group does not wait for further members unless `initial_delay_ms` is set. Kafka's three seconds spare big
   groups some rounds, but make every test and every first run slow.
 - Kafka expects a SyncGroup even from static members that are away, and removes them after the rebalance timeout. Here
   they have their whole session timeout, which is the purpose of static members.
-- Kafka never answers a request that the same member has sent again. Here it is answered, so no member waits for ever.
+- Kafka never answers a request that the same member has sent again. Here it is answered, so no member waits forever.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
@@ -32,10 +32,10 @@ from kafkalite.formats.schemas.group_records import ClassicMember, GroupMetadata
 from kafkalite.server.classic_events import (
     TRANSITIONS,
     Answer,
-    Beaten,
     Code,
     Event,
     Heartbeat,
+    HeartbeatResult,
     Join,
     Joined,
     JoinedMember,
@@ -56,8 +56,8 @@ MAX_MEMBERS: Final = 10_000
 
 
 @dataclass(slots=True)
-class Member:
-    """A member. `join` and `sync` are its requests that wait for an answer."""
+class ClassicGroupMember:
+    """A member. `join` and `sync` are its requests that await a response."""
 
     member_id: str
     instance_id: str | None
@@ -67,7 +67,7 @@ class Member:
     session_timeout_ms: int
     rebalance_timeout_ms: int
     deadline_ms: int
-    """When the member is removed, unless it sends a request or waits for an answer."""
+    """When the member is removed, unless it sends a request or is awaiting a response."""
     assignment: bytes = b""
     is_new: bool = False
     owes_sync: bool = False
@@ -75,12 +75,12 @@ class Member:
     sync: Hashable | None = None
 
     def metadata(self, protocol: str | None) -> bytes:
-        """The member's metadata for a protocol."""
+        """Return the member's metadata for a protocol."""
         return next((one.metadata for one in self.protocols if one.name == protocol), b"")
 
     @property
     def is_waiting(self) -> bool:
-        """Whether it waits for an answer, and so cannot send heartbeats."""
+        """Whether it is awaiting a response, and so cannot send heartbeats."""
         return not self.is_new and (self.join is not None or self.sync is not None)
 
 
@@ -94,18 +94,18 @@ class ClassicGroup:
         self.protocol_type = ""
         self.protocol: str | None = None
         self.leader: str | None = None
-        self.members: dict[str, Member] = {}
+        self.members: dict[str, ClassicGroupMember] = {}
         self.pending: dict[str, int] = {}
-        """Ids that were given out but have not joined yet, with the ends of their sessions."""
+        """Member ids that were issued but have not joined yet, with their session deadlines."""
         self.is_changed = False
-        """Whether the group must be recorded. The caller that records it sets this back."""
+        """Whether the group must be recorded. The caller resets this after recording it."""
         self._initial_delay_ms = initial_delay_ms
         self._deadline_ms: int | None = None
         """When a phase ends: the wait for members, or for their `Sync`."""
         self._delay_left_ms: int | None = None
         """For a group that was empty: how much longer it may wait for further members."""
         self._has_grown = False
-        self._answers: list[Answer] = []
+        self._responses: list[Answer] = []
 
     @classmethod
     def load(cls, record: GroupMetadata, now_ms: int, initial_delay_ms: int = 0) -> "ClassicGroup":
@@ -114,7 +114,7 @@ class ClassicGroup:
         group.generation, group.protocol_type = record.generation, record.protocol_type
         group.protocol, group.leader = record.protocol, record.leader
         group.members = {
-            one.member_id: Member(
+            one.member_id: ClassicGroupMember(
                 one.member_id, one.group_instance_id, one.client_id, one.client_host,
                 (Protocol(record.protocol or "", one.subscription),), one.session_timeout_ms, one.rebalance_timeout_ms,
                 now_ms + one.session_timeout_ms, one.assignment,
@@ -125,7 +125,7 @@ class ClassicGroup:
         return group
 
     def record(self, now_ms: int) -> GroupMetadata:
-        """The group's record; `now_ms` is the time of day."""
+        """Return the group's record. `now_ms` is wall-clock time."""
         return GroupMetadata(
             group_id=self.group_id,
             protocol_type=self.protocol_type,
@@ -149,18 +149,18 @@ class ClassicGroup:
         )
 
     def next_deadline(self) -> int | None:
-        """When the next `Tick` is due, in ms; None if no deadline is set."""
+        """Return when the next `Tick` is due, in ms, or None if there is no deadline."""
         deadlines = [one.deadline_ms for one in self.members.values() if not one.is_waiting]
         deadlines += self.pending.values()
         return min(deadlines + ([] if self._deadline_ms is None else [self._deadline_ms]), default=None)
 
     def is_due(self, now_ms: int) -> bool:
-        """Whether a deadline has passed."""
+        """Return whether a deadline has passed."""
         deadline_ms = self.next_deadline()
         return deadline_ms is not None and deadline_ms <= now_ms
 
     def check(self) -> list[str]:
-        """What is wrong with the group: always nothing."""
+        """Return the violated invariants. There should never be any."""
         problems = []
         if not self.members and self.state in (State.COMPLETING, State.STABLE):
             problems.append(f"{self.state} without members")
@@ -177,32 +177,32 @@ class ClassicGroup:
     # Events
 
     def step(self, event: Event, now_ms: int) -> list[Answer]:
-        """Take one event; return the answers that are due."""
+        """Apply one event, and return the responses that are due."""
         before = self.state
         self.HANDLERS[type(event)](self, event, now_ms)
         assert self.state in TRANSITIONS[before, type(event)], f"{before}: {event} led to {self.state}"
-        answers, self._answers = self._answers, []
-        return answers
+        responses, self._responses = self._responses, []
+        return responses
 
     def commit_code(self, member_id: str, generation: int, instance_id: str | None = None) -> Code:
-        """The error code for a member's commit; ("", -1) is a consumer that assigns its partitions itself."""
+        """Return the error code for a member's commit. ("", -1) is a consumer with manually assigned partitions."""
         if generation < 0 and not self.members:
             return Code.NONE
         code = self._refusal(member_id, instance_id, generation)
         return Code.REBALANCE_IN_PROGRESS if not code and self.state is State.COMPLETING else code
 
     def abandon(self, code: Code) -> list[Answer]:
-        """Answer all waiting requests: the group ends here, or will be loaded again."""
+        """Fail all waiting requests, because the group is being discarded or reloaded."""
         for member in self.members.values():
-            self._answer_waiting(member, code)
-        answers, self._answers = self._answers, []
-        return answers
+            self._fail_waiting(member, code)
+        responses, self._responses = self._responses, []
+        return responses
 
     def _join(self, event: Join, now_ms: int) -> None:
         code = self._join_refusal(event)
         static = self._static(event.instance_id)
         if code:
-            self._answers.append(Joined(event.request, code, event.member_id))
+            self._responses.append(Joined(event.request, code, event.member_id))
         elif event.member_id in self.pending:
             del self.pending[event.member_id]
             self._add(event, event.member_id, now_ms)
@@ -212,7 +212,7 @@ class ClassicGroup:
             self._replace(static, event, now_ms)
         elif event.instance_id is None and event.must_know_id:
             self.pending[event.new_member_id] = now_ms + event.session_timeout_ms
-            self._answers.append(Joined(event.request, Code.MEMBER_ID_REQUIRED, event.new_member_id))
+            self._responses.append(Joined(event.request, Code.MEMBER_ID_REQUIRED, event.new_member_id))
         else:
             self._add(event, event.new_member_id, now_ms)
 
@@ -236,33 +236,33 @@ class ClassicGroup:
     def _add(self, event: Join, member_id: str, now_ms: int) -> None:
         if not self.members:
             self.protocol_type, self.leader = event.protocol_type, member_id
-        self.members[member_id] = Member(
+        self.members[member_id] = ClassicGroupMember(
             member_id, event.instance_id, event.client_id, event.client_host, event.protocols,
             event.session_timeout_ms, event.rebalance_timeout_ms, now_ms + NEW_MEMBER_TIMEOUT_MS, is_new=True,
             join=event.request,
         )  # fmt: skip
         self._has_grown = True
-        self._change(now_ms)
+        self._start_rebalance(now_ms)
 
-    def _join_again(self, member: Member, event: Join, now_ms: int) -> None:
-        """Repeat an answer that a member missed. Rebalance if the member has changed, or leads a stable group."""
+    def _join_again(self, member: ClassicGroupMember, event: Join, now_ms: int) -> None:
+        """Repeat a response that a member missed. Rebalance if the member has changed, or leads a stable group."""
         is_follower = self.state is State.STABLE and member.member_id != self.leader
         if member.protocols == event.protocols and (is_follower or self.state is State.COMPLETING):
-            self._tell_generation(member, event.request)
+            self._send_generation(member, event.request)
         else:
             self._update(member, event, now_ms)
-            self._change(now_ms)
+            self._start_rebalance(now_ms)
 
-    def _update(self, member: Member, event: Join, now_ms: int) -> None:
+    def _update(self, member: ClassicGroupMember, event: Join, now_ms: int) -> None:
         if member.join is not None:
-            self._answers.append(Joined(member.join, Code.REBALANCE_IN_PROGRESS, member.member_id))
+            self._responses.append(Joined(member.join, Code.REBALANCE_IN_PROGRESS, member.member_id))
         member.join, member.protocols = event.request, event.protocols
         member.session_timeout_ms, member.rebalance_timeout_ms = event.session_timeout_ms, event.rebalance_timeout_ms
         member.deadline_ms = now_ms + (NEW_MEMBER_TIMEOUT_MS if member.is_new else member.session_timeout_ms)
 
-    def _replace(self, former: Member, event: Join, now_ms: int) -> None:
-        """A static member was restarted: it replaces its former self, which is fenced from now on."""
-        self._answer_waiting(former, Code.FENCED_INSTANCE_ID)
+    def _replace(self, former: ClassicGroupMember, event: Join, now_ms: int) -> None:
+        """Replace a restarted static member. Its previous member id is fenced from now on."""
+        self._fail_waiting(former, Code.FENCED_INSTANCE_ID)
         leader, is_leader = self.leader, self.leader == former.member_id
         former.member_id = event.new_member_id
         self.members = {one.member_id: one for one in self.members.values()}
@@ -270,14 +270,14 @@ class ClassicGroup:
             self.leader = event.new_member_id
         self._update(former, event, now_ms)
         if self.state is not State.STABLE or self._vote() != self.protocol:
-            self._change(now_ms)
+            self._start_rebalance(now_ms)
             return
         self.is_changed = True
         former.join = None
         if event.can_skip_assignment:
-            self._tell_generation(former, event.request, skips_assignment=is_leader)
-        else:  # a returning leader would assign anew
-            self._answers.append(
+            self._send_generation(former, event.request, skips_assignment=is_leader)
+        else:  # a returning leader would compute a new assignment
+            self._responses.append(
                 Joined(
                     event.request, Code.NONE, former.member_id, self.generation, self.protocol_type, self.protocol,
                     leader or "",
@@ -293,18 +293,18 @@ class ClassicGroup:
         if not code and self.state is State.PREPARING:
             code = Code.REBALANCE_IN_PROGRESS
         if code:
-            self._answers.append(Synced(event.request, code))
+            self._responses.append(Synced(event.request, code))
             return
         member = self.members[event.member_id]
         if member.sync is not None:
-            self._answers.append(Synced(member.sync, Code.REBALANCE_IN_PROGRESS))
+            self._responses.append(Synced(member.sync, Code.REBALANCE_IN_PROGRESS))
         member.sync, member.owes_sync = event.request, False
         if self.state is State.COMPLETING and event.member_id == self.leader:
             for one in self.members.values():
                 one.assignment = event.assignments.get(one.member_id, b"")
             self.state, self.is_changed = State.STABLE, True
         if self.state is State.STABLE:
-            self._tell_assignments(now_ms)
+            self._send_assignments(now_ms)
 
     def _heartbeat(self, event: Heartbeat, now_ms: int) -> None:
         code = self._refusal(event.member_id, event.instance_id, event.generation)
@@ -312,13 +312,13 @@ class ClassicGroup:
             member = self.members[event.member_id]
             member.deadline_ms = now_ms + member.session_timeout_ms
             code = Code.REBALANCE_IN_PROGRESS if self.state is State.PREPARING else code
-        self._answers.append(Beaten(event.request, code))
+        self._responses.append(HeartbeatResult(event.request, code))
 
     def _leave(self, event: Leave, now_ms: int) -> None:
         count = len(self.members)
         codes = tuple(self._leave_one(one) for one in event.members)
-        self._answers.append(Left(event.request, codes))
-        self._follow_loss(len(self.members) < count, now_ms)
+        self._responses.append(Left(event.request, codes))
+        self._handle_departure(len(self.members) < count, now_ms)
 
     def _leave_one(self, leaving: Leaving) -> Code:
         if self.pending.pop(leaving.member_id, None) is not None:
@@ -333,16 +333,16 @@ class ClassicGroup:
     def _tick(self, _: Tick, now_ms: int) -> None:
         self.pending = {member_id: end_ms for member_id, end_ms in self.pending.items() if end_ms > now_ms}
         lost = [one for one in self.members.values() if one.deadline_ms <= now_ms and not one.is_waiting]
-        if self._is_over(now_ms) and self.state is not State.PREPARING:
+        if self._is_expired(now_ms) and self.state is not State.PREPARING:
             lost += [one for one in self.members.values() if one.owes_sync and one not in lost]
             self._deadline_ms = None
         for member in lost:
             self._remove(member)
-        self._follow_loss(bool(lost), now_ms)
-        if self._is_over(now_ms) and self.state is State.PREPARING:
+        self._handle_departure(bool(lost), now_ms)
+        if self._is_expired(now_ms) and self.state is State.PREPARING:
             self._end_wait(now_ms)
 
-    def _is_over(self, now_ms: int) -> bool:
+    def _is_expired(self, now_ms: int) -> bool:
         return self._deadline_ms is not None and self._deadline_ms <= now_ms
 
     HANDLERS: ClassVar[Mapping[type[Event], Callable[["ClassicGroup", Any, int], None]]] = {
@@ -355,33 +355,33 @@ class ClassicGroup:
 
     # Consequences
 
-    def _change(self, now_ms: int) -> None:
-        """Members or their wishes have changed: all must join again."""
+    def _start_rebalance(self, now_ms: int) -> None:
+        """Start a rebalance, because the members or their protocols have changed."""
         if self.state is State.EMPTY:
             self._wait_for_members(now_ms)
-            delay_ms = min(self._initial_delay_ms, self._longest_rebalance_ms)
+            delay_ms = min(self._initial_delay_ms, self._max_rebalance_ms)
             if delay_ms:
-                self._deadline_ms, self._delay_left_ms = now_ms + delay_ms, self._longest_rebalance_ms - delay_ms
+                self._deadline_ms, self._delay_left_ms = now_ms + delay_ms, self._max_rebalance_ms - delay_ms
                 self._has_grown = False
         elif self.state is not State.PREPARING:
             for member in self.members.values():
                 member.owes_sync = False
                 if member.sync is not None:
-                    self._answers.append(Synced(member.sync, Code.REBALANCE_IN_PROGRESS))
+                    self._responses.append(Synced(member.sync, Code.REBALANCE_IN_PROGRESS))
                     member.sync, member.deadline_ms = None, now_ms + member.session_timeout_ms
             self._wait_for_members(now_ms)
-        self._go_on_if_complete(now_ms)
+        self._continue_if_complete(now_ms)
 
-    def _follow_loss(self, is_member_lost: bool, now_ms: int) -> None:
+    def _handle_departure(self, is_member_lost: bool, now_ms: int) -> None:
         if self.state is State.PREPARING:
-            self._go_on_if_complete(now_ms)
+            self._continue_if_complete(now_ms)
         elif is_member_lost:
-            self._change(now_ms)
+            self._start_rebalance(now_ms)
 
     def _wait_for_members(self, now_ms: int) -> None:
-        self.state, self._deadline_ms = State.PREPARING, now_ms + self._longest_rebalance_ms
+        self.state, self._deadline_ms = State.PREPARING, now_ms + self._max_rebalance_ms
 
-    def _go_on_if_complete(self, now_ms: int) -> None:
+    def _continue_if_complete(self, now_ms: int) -> None:
         is_complete = not self.pending and all(one.join is not None for one in self.members.values())
         if is_complete and self._delay_left_ms is None:
             self._begin_generation(now_ms)
@@ -414,56 +414,58 @@ class ClassicGroup:
         self._wait_for_members(now_ms)
         self.state = State.COMPLETING
         for member in joined:
-            self._tell_generation(member, member.join)
+            self._send_generation(member, member.join)
             member.join, member.is_new, member.owes_sync = None, False, True
             member.deadline_ms = now_ms + member.session_timeout_ms
 
-    def _remove(self, member: Member) -> None:
-        self._answer_waiting(member, Code.UNKNOWN_MEMBER_ID)
+    def _remove(self, member: ClassicGroupMember) -> None:
+        self._fail_waiting(member, Code.UNKNOWN_MEMBER_ID)
         del self.members[member.member_id]
         if self.leader == member.member_id:
             self.leader = next(iter(self.members), None)
 
-    def _answer_waiting(self, member: Member, code: Code) -> None:
+    def _fail_waiting(self, member: ClassicGroupMember, code: Code) -> None:
         if member.join is not None:
-            self._answers.append(Joined(member.join, code))
+            self._responses.append(Joined(member.join, code))
         if member.sync is not None:
-            self._answers.append(Synced(member.sync, code))
+            self._responses.append(Synced(member.sync, code))
         member.join = member.sync = None
 
-    def _tell_generation(self, member: Member, request: Hashable, *, skips_assignment: bool = False) -> None:
-        members: Iterable[Member] = self.members.values() if member.member_id == self.leader else ()
-        told = tuple(JoinedMember(one.member_id, one.instance_id, one.metadata(self.protocol)) for one in members)
-        self._answers.append(
+    def _send_generation(
+        self, member: ClassicGroupMember, request: Hashable, *, skips_assignment: bool = False
+    ) -> None:
+        members: Iterable[ClassicGroupMember] = self.members.values() if member.member_id == self.leader else ()
+        described = tuple(JoinedMember(one.member_id, one.instance_id, one.metadata(self.protocol)) for one in members)
+        self._responses.append(
             Joined(
                 request, Code.NONE, member.member_id, self.generation, self.protocol_type, self.protocol,
-                self.leader or "", told, skips_assignment,
+                self.leader or "", described, skips_assignment,
             )
         )  # fmt: skip
 
-    def _tell_assignments(self, now_ms: int) -> None:
+    def _send_assignments(self, now_ms: int) -> None:
         for member in self.members.values():
             if member.sync is not None:
-                self._answers.append(
+                self._responses.append(
                     Synced(member.sync, Code.NONE, self.protocol_type, self.protocol, member.assignment)
                 )
                 member.sync, member.deadline_ms = None, now_ms + member.session_timeout_ms
         if not any(one.owes_sync for one in self.members.values()):
             self._deadline_ms = None
 
-    # Look-ups
+    # Queries
 
     @property
-    def _longest_rebalance_ms(self) -> int:
+    def _max_rebalance_ms(self) -> int:
         return max((one.rebalance_timeout_ms for one in self.members.values()), default=0)
 
-    def _static(self, instance_id: str | None) -> Member | None:
+    def _static(self, instance_id: str | None) -> ClassicGroupMember | None:
         if instance_id is None:
             return None
         return next((one for one in self.members.values() if one.instance_id == instance_id), None)
 
     def _refusal(self, member_id: str, instance_id: str | None, generation: int | None = None) -> Code:
-        """The error code for a request whose member, instance or generation is wrong, or `NONE`."""
+        """Return the error code for a request whose member, instance or generation is wrong, or `NONE`."""
         static = self._static(instance_id)
         if static is not None and static.member_id != member_id:
             return Code.FENCED_INSTANCE_ID
@@ -471,13 +473,13 @@ class ClassicGroup:
             return Code.UNKNOWN_MEMBER_ID
         return Code.NONE if generation in (None, self.generation) else Code.ILLEGAL_GENERATION
 
-    def _common(self, *without: Member | None) -> set[str] | None:
-        """The protocols that all members support, without those left out; None if no member is left."""
+    def _common(self, *without: ClassicGroupMember | None) -> set[str] | None:
+        """Return the protocols that all members except `without` support, or None if no member remains."""
         supported = [{each.name for each in one.protocols} for one in self.members.values() if one not in without]
         return set.intersection(*supported) if supported else None
 
     def _vote(self) -> str | None:
-        """The common protocol with most votes; by name if they tie."""
+        """Return the common protocol with the most votes, breaking ties by name."""
         common = self._common() or set()
         votes = [next(each.name for each in one.protocols if each.name in common) for one in self.members.values()]
         return max(sorted(common), key=votes.count, default=None)

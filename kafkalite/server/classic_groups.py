@@ -1,8 +1,8 @@
-"""The classic groups that a server serves: each a state machine (`classic_group`), recorded in the store.
+"""The classic groups that a server serves: each is a state machine (`classic_group`), recorded in the store.
 
 The process that serves a store holds SERVER, so there is only one `ClassicGroups`. It keeps the groups that have
-members, or will have some soon. A group is recorded before the answers that depend on it are sent. If that fails, all
-its members are told to join again, and the group is loaded from its last record. After a restart its members have a
+members, or will have some soon. A group is recorded before the responses that depend on it are sent. If that fails, all
+its members must rejoin, and the group is loaded from its last record. After a restart its members have a
 full session timeout to return.
 """
 
@@ -12,7 +12,7 @@ from functools import partial
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups import admin, classic_log
-from kafkalite.local.groups.member import beginning
+from kafkalite.local.groups.member import member_id_prefix
 from kafkalite.local.share_groups.membership import is_share_group
 from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
@@ -42,8 +42,8 @@ from kafkalite.system import clock, disk
 
 
 def new_member_id(client_id: str) -> str:
-    """An id that no member had before."""
-    return f"{beginning(client_id)}-{disk.random_bytes(16).hex()}"
+    """Return a unique member id."""
+    return f"{member_id_prefix(client_id)}-{disk.random_bytes(16).hex()}"
 
 
 def _size(protocols: Iterable[Protocol]) -> int:
@@ -51,7 +51,7 @@ def _size(protocols: Iterable[Protocol]) -> int:
 
 
 class ClassicGroups:
-    """The classic groups of a store. For one thread at a time."""
+    """The classic groups of a store. Not thread-safe."""
 
     def __init__(self, engine: Engine, initial_delay_ms: int = 0) -> None:
         self._engine = engine
@@ -64,7 +64,7 @@ class ClassicGroups:
         self._evicted: set[MemberKey] = set()
 
     def get(self, group_id: str) -> ClassicGroup:
-        """The present group, to be read only. Any thread may call this."""
+        """Return the current group, which the caller must not modify. Any thread may call this."""
         known = self._groups.get(group_id)
         if known is not None:
             return known
@@ -74,7 +74,7 @@ class ClassicGroups:
         return ClassicGroup.load(record, clock.boot_ms(), self._initial_delay_ms)
 
     def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[Answer]:
-        """Apply a member's request; return the answers that are due, to this request or to others.
+        """Apply a member's request, and return the responses that are due, to this request or to others.
 
         Raises `InvalidGroupIdError`, and `RefusalError` if the connection `peer` may not add to the server's members.
         """
@@ -83,7 +83,7 @@ class ClassicGroups:
         if isinstance(event, Join) and group.state is State.EMPTY and self._is_taken(group_id):
             return [Joined(event.request, Code.INCONSISTENT_GROUP_PROTOCOL)]
         self._admit(group, event, peer)
-        answers = group.step(event, clock.boot_ms())
+        responses = group.step(event, clock.boot_ms())
         if group.is_changed:
             try:
                 self._record(group)
@@ -91,15 +91,15 @@ class ClassicGroups:
                 is_taken = isinstance(error, GroupNotEmptyError)
                 code = Code.INCONSISTENT_GROUP_PROTOCOL if is_taken else Code.COORDINATOR_NOT_AVAILABLE
                 self._groups.pop(group_id, None)
-                return [refused(answer, code) for answer in answers] + group.abandon(code)
+                return [refused(response, code) for response in responses] + group.abandon(code)
         if group.next_deadline() is None:
             self._groups.pop(group_id, None)
         else:
             self._groups[group_id] = group
-        return answers
+        return responses
 
     def _admit(self, group: ClassicGroup, event: Event, peer: Peer | None) -> None:
-        """Count what an event makes the server keep. A leader's assignments count as its own bytes."""
+        """Account for the memory that an event makes the server retain. Assignments count toward the leader."""
         if isinstance(event, Join):
             key = group.group_id, event.member_id or event.new_member_id
             names = len(event.client_id) + len(event.instance_id or "") + len(event.protocol_type)
@@ -123,7 +123,7 @@ class ClassicGroups:
         self._evicted.add(key)
 
     def tick(self) -> list[Answer]:
-        """Check the deadlines of all groups, a few times a second; return the answers that are due."""
+        """Check the deadlines of all groups, and return the responses that are due. Called a few times per second."""
         now = clock.boot_ms()
         deadlines = {group_id: group.next_deadline() for group_id, group in self._groups.items()}
         due = [
@@ -132,11 +132,11 @@ class ClassicGroups:
         events: list[tuple[str, Event]] = [(group_id, Tick()) for group_id in due]
         evicted, self._evicted = self._evicted, set()
         events += [(group_id, Leave(None, (Leaving(member_id, None),))) for group_id, member_id in evicted]
-        answers: list[Answer] = []
+        responses: list[Answer] = []
         for one in events:
             with self._guard:
-                answers += self.step(*one)
-        return [answer for answer in answers if answer.request is not None]
+                responses += self.step(*one)
+        return [response for response in responses if response.request is not None]
 
     def commit(
         self,
@@ -146,8 +146,7 @@ class ClassicGroups:
         generation: int = -1,
         instance_id: str | None = None,
     ) -> dict[TopicPartition, Code]:
-        """Commit the next offsets of a member, or of a consumer that assigns its partitions itself; return a code for
-        each.
+        """Commit offsets for a member, or for a consumer with manually assigned partitions. Return a code for each.
 
         Raises `InvalidGroupIdError`.
         """
@@ -164,9 +163,9 @@ class ClassicGroups:
         generation: int = -1,
         instance_id: str | None = None,
     ) -> dict[TopicPartition, Code]:
-        """As `commit`, for offsets that a transaction will commit: `write` records them.
+        """Like `commit`, for offsets that a transaction will commit: `write` records them.
 
-        A producer may leave out the member, and then the membership is not checked. Raises `InvalidGroupIdError`,
+        A producer may omit the member, and then the membership is not checked. Raises `InvalidGroupIdError`,
         `ProducerFencedError`, `TransactionStateError`.
         """
         check_group_id(group_id)
@@ -174,7 +173,7 @@ class ClassicGroups:
         if member_id or generation >= 0 or instance_id is not None:
             code = self.get(group_id).commit_code(member_id, generation, instance_id)
         if code is Code.REBALANCE_IN_PROGRESS:
-            code = Code.NONE  # its generation is the present one
+            code = Code.NONE  # its generation is the current one
         return commit(self._engine, group_id, offsets, code, partial(self._refuse_taken, group_id), write)
 
     def _record(self, group: ClassicGroup) -> None:
@@ -189,7 +188,7 @@ class ClassicGroups:
         group.is_changed = False
 
     def _is_taken(self, group_id: str) -> bool:
-        """Whether a group of another type has this id."""
+        """Return whether a group of another type has this id."""
         try:
             self._engine.read(lambda snapshot: self._refuse_taken(group_id, snapshot))
         except GroupNotEmptyError:
@@ -199,4 +198,4 @@ class ClassicGroups:
     def _refuse_taken(self, group_id: str, snapshot: Snapshot) -> None:
         members = admin.consumer_members(self._engine, snapshot, group_id)
         if members or is_share_group(snapshot, group_id):
-            raise GroupNotEmptyError(f"group {group_id!r} is no classic group: its members are {members}")
+            raise GroupNotEmptyError(f"group {group_id!r} is not a classic group: its members are {members}")

@@ -176,37 +176,39 @@ class PendingCommit:
 
 def _offset_records(engine: Engine, snapshot: Snapshot, offsets: Offsets) -> list[KeyedRecord]:
     """Return the records that commit a group's offsets. Raises `FencedMemberError` if the member may not."""
-    wanted, topics = offsets
+    requested, topics = offsets
     for topic in set(topics):
         snapshot.refresh(topic)
-    refuse_other_type(engine, snapshot, wanted.group_id)
-    if wanted.is_owner or (wanted.member_id, wanted.member_epoch) != ("", -1):
-        group = load(snapshot, wanted.group_id, engine.member_files).group
-        if not wanted.is_owner:
+    refuse_other_type(engine, snapshot, requested.group_id)
+    if requested.is_owner or (requested.member_id, requested.member_epoch) != ("", -1):
+        group = load(snapshot, requested.group_id, engine.member_files).group
+        if not requested.is_owner:
             try:
-                group.refuse_stale(wanted.member_id, wanted.member_epoch)
+                group.refuse_stale(requested.member_id, requested.member_epoch)
             except GroupError as error:
                 kind = StaleMemberEpochError if error.reason == "stale_member_epoch" else FencedMemberError
                 raise kind(f"{error}: nothing of the transaction was committed") from error
-        elif (member := group.members.get(wanted.member_id)) is None:
+        elif (member := group.members.get(requested.member_id)) is None:
             raise FencedMemberError(
-                f"{wanted.member_id} is no longer a member of group {wanted.group_id!r}, and nothing was committed: "
-                "iterate again to rejoin"
+                f"{requested.member_id} is no longer a member of group {requested.group_id!r}, and nothing was "
+                "committed: iterate again to rejoin"
             )
         else:
             owned = member.owned
-            for topic, one in zip(topics, wanted.offsets, strict=True):
+            for topic, one in zip(topics, requested.offsets, strict=True):
                 if topic.log_id(one.partition) not in owned:
                     raise FencedMemberError(
-                        f"{topic.name}-{one.partition} of group {wanted.group_id!r} is not, or no longer, this "
-                        "member's: nothing was committed"
+                        f"{topic.name}-{one.partition} of group {requested.group_id!r} is not assigned to this "
+                        "member: nothing was committed"
                     )
-    committed = {TopicPartition(one.name, one.partition): Committed(one.offset, one.metadata) for one in wanted.offsets}
-    return offset_records(snapshot, wanted.group_id, committed)
+    committed = {
+        TopicPartition(one.name, one.partition): Committed(one.offset, one.metadata) for one in requested.offsets
+    }
+    return offset_records(snapshot, requested.group_id, committed)
 
 
 class Commits:
-    """The commits of all connections. For one thread, so that attempts are applied in the order they are admitted."""
+    """The commits of all connections. Single-threaded, so that attempts are applied in the order they are admitted."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine

@@ -1,8 +1,8 @@
-"""A client's connection: one task that answers its requests, one after another, in the order in which they came.
+"""A client's connection: one task that handles its requests sequentially, in the order of arrival.
 
-A request that cannot be read, or has an unknown version, ends the connection, as in Kafka. ApiVersions is the
-exception: a client sends it first, in its newest version. If that is too new for the server, the answer is an error in
-version 0, with the versions that the server supports.
+As in Kafka, a malformed request or an unknown version closes the connection. ApiVersions is the exception: a client
+sends it first, in its newest version. If that is too new for the server, the response is an error in version 0, with
+the versions that the server supports.
 """
 
 import asyncio
@@ -27,10 +27,10 @@ from kafkalite.server.limits import without_repeats
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.storage.quotas import PRODUCER
 
-MOST_PENDING: Final = 1024 * 1024
-"""Most bytes of requests that are appended together."""
+MAX_PENDING_BYTES: Final = 1024 * 1024
+"""The maximum total size of requests that are appended together."""
 MAX_LOGIN_REQUESTS: Final = 16
-"""Most requests of a peer that must log in and has not. A login takes four or five."""
+"""The maximum number of requests from a peer that has yet to log in. A login takes four or five."""
 MAX_TURN_ITEMS: Final = 64
 """Other connections get a turn after this many pipelined requests, items and KiB together."""
 
@@ -46,11 +46,11 @@ class _Pending(NamedTuple):
     request_size: int
 
     def encode(self, response: Any) -> list[Chunk]:
-        """The response as bytes."""
+        """Encode the response."""
         return self.endpoint.api.encode_response(response, self.version, self.correlation_id)
 
 
-class Connection:
+class ClientConnection:
     """One open connection."""
 
     def __init__(self, stream: RequestStream, broker: Broker) -> None:
@@ -63,12 +63,12 @@ class Connection:
         self._turn_items = 0
 
     async def run(self) -> None:
-        """Answer requests until the client disconnects or the server ends."""
+        """Handle requests until the client disconnects or the server stops."""
         try:
             while (request := await self._stream.next()) is not None:
                 self._pending_bytes += len(request)
-                await self._answer(request)
-                if not self._stream.has_next() or self._pending_bytes > MOST_PENDING:
+                await self._handle(request)
+                if not self._stream.has_next() or self._pending_bytes > MAX_PENDING_BYTES:
                     await self._respond()
                 if self._turn_items > MAX_TURN_ITEMS:
                     self._turn_items = 0
@@ -77,12 +77,12 @@ class Connection:
             with contextlib.suppress(KafkaliteError):
                 await self._respond()  # to the earlier requests
             self._stream.drop(str(error))
-        except Exception:  # noqa: BLE001  (a defect, which is not to end the server)
-            log().exception("a request could not be answered")
-            self._stream.drop("of a defect of kafkalite; the log has its traceback")
+        except Exception:  # noqa: BLE001  (a bug must not stop the server)
+            log().exception("a request could not be handled")
+            self._stream.drop("kafkalite had an internal error; see the traceback in the log")
         await self._stream.close()
 
-    async def _answer(self, request: bytes | memoryview) -> None:
+    async def _handle(self, request: bytes | memoryview) -> None:
         header, at = decode_header(request)
         endpoint, version = ENDPOINTS.get(header.api_key), header.api_version
         if endpoint is None:
@@ -104,7 +104,7 @@ class Connection:
         except asyncio.CancelledError:
             if not self._stream.is_over:
                 raise
-            return  # the client no longer waits: see `RequestStream.patience`
+            return  # the client no longer waits: see `RequestStream.cancelable`
         self._broker.request_count += 1
         if response is not None:
             version = version if is_known else 0
@@ -119,7 +119,7 @@ class Connection:
                 raise AuthenticationError(f"it sent {MAX_LOGIN_REQUESTS} requests without logging in")
 
     def _decode(self, endpoint: Endpoint, request: bytes | memoryview, at: int, version: int) -> tuple[Any, str]:
-        """A request's message, and the pool in which it runs; raises `InvalidRequestError` if it exceeds a limit."""
+        """Return a request's message and its thread pool. Raises `InvalidRequestError` if it exceeds a limit."""
         api, limits = endpoint.api, endpoint.limits
         if limits.max_bytes is not None and len(request) > limits.max_bytes:
             raise InvalidRequestError(
@@ -148,7 +148,7 @@ class Connection:
                 await self._pause(wait_ms)
 
     def _wait_ms(self, one: _Pending, chunks: list[Chunk]) -> int:
-        """How long the client has to wait by its quota: for what it sent, or for what it receives."""
+        """Return the client's throttle time for the bytes that it sent or will receive."""
         quota = one.endpoint.quota
         if quota is None or not self._broker.authorizer.known.quotas:
             return 0
@@ -157,9 +157,9 @@ class Connection:
         return self._broker.throttle.wait_ms(quota, user, one.client_id, size)
 
     async def _pause(self, wait_ms: int) -> None:
-        """Handle no request for a while; end this when the client disconnects, or the server ends."""
+        """Handle no requests for `wait_ms`, or until the client disconnects or the server stops."""
         try:
-            with self._stream.patience():
+            with self._stream.cancelable():
                 await asyncio.sleep(wait_ms / 1000)
         except asyncio.CancelledError:
             if not self._stream.is_over:

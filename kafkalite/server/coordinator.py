@@ -1,7 +1,7 @@
-"""The coordinator of groups: passes requests of members to the groups, and their answers back to them.
+"""The group coordinator: passes members' requests to their groups, and the responses back.
 
-The groups have a thread of their own, which does one thing after another. An answer may come long after its request:
-with that of another member, or when a deadline passes. Transactions past their timeouts are aborted here as well.
+The groups run sequentially in their own thread. A response may come long after its request, triggered by another
+member's request or by a deadline. Transactions that have timed out are also aborted here.
 """
 
 import asyncio
@@ -30,11 +30,11 @@ class Groups(NamedTuple):
     consumer: ConsumerGroups
 
     def of(self, group_id: str, member_id: str) -> ClassicGroups | ConsumerGroups:
-        """Where this member commits offsets. A consumer that is in no group commits as in a classic one."""
+        """Return the groups through which this member commits offsets. A non-member commits as in a classic group."""
         return self.consumer if self.consumer.knows(group_id, member_id) else self.classic
 
 
-class Coordinator:
+class GroupCoordinator:
     """The groups of a store, for the connections of a loop. The server holds SERVER."""
 
     def __init__(
@@ -61,28 +61,28 @@ class Coordinator:
     def ask(
         self, group_id: str, event_for: "Callable[[asyncio.Future[Any]], Event]", peer: Peer | None = None
     ) -> "asyncio.Future[Any]":
-        """Pass on a member's request. The future gets its answer, or `InvalidGroupIdError`.
+        """Submit a member's request. Return a future of its response, or of `InvalidGroupIdError`.
 
-        `event_for` makes the event from that future.
+        `event_for` creates the event from that future.
         """
-        known: asyncio.Future[Any] = self._loop.create_future()
-        event = event_for(known)
-        self._begin(lambda: self.groups.classic.step(group_id, event, peer), known)
-        return known
+        future: asyncio.Future[Any] = self._loop.create_future()
+        event = event_for(future)
+        self._submit(lambda: self.groups.classic.step(group_id, event, peer), future)
+        return future
 
     async def run(self, work: Callable[[Groups], T]) -> T:
-        """Call something with the groups, in their thread."""
+        """Call a function with the groups, in their thread."""
         return await outcome(self._threads.start(lambda: work(self.groups), GROUPS))
 
     def close(self) -> None:
-        """Stop checking deadlines, and end the groups after what their thread has to do."""
+        """Stop checking deadlines, and close the groups once their thread has finished its queued work."""
         self._ticking.cancel()
         self._threads.start(self.groups.consumer.close, GROUPS)
 
     async def _tick(self) -> None:
         while True:
             await asyncio.sleep(TICK_SECONDS)
-            self._begin(self._tick_all)
+            self._submit(self._tick_all)
 
     def _tick_all(self) -> list[Answer]:
         for tick in (self._transactions.tick, self.groups.consumer.tick):
@@ -92,18 +92,18 @@ class Coordinator:
             return self.groups.classic.tick()
         return []
 
-    def _begin(self, work: Callable[[], list[Answer]], known: "asyncio.Future[Any] | None" = None) -> None:
-        """Run this in the groups' thread, then pass the resulting answers to their requests."""
+    def _submit(self, work: Callable[[], list[Answer]], future: "asyncio.Future[Any] | None" = None) -> None:
+        """Run this in the groups' thread, then pass the resulting responses to their requests."""
         done = self._threads.start(work, GROUPS)
-        done.add_done_callback(lambda done: call_in_loop(self._loop, _tell, done, known))
+        done.add_done_callback(lambda done: call_in_loop(self._loop, _resolve, done, future))
 
 
-def _tell(done: "Future[list[Answer]]", known: "asyncio.Future[Any] | None") -> None:
+def _resolve(done: "Future[list[Answer]]", future: "asyncio.Future[Any] | None") -> None:
     error = done.exception()
     if error is None:
-        for answer in done.result():
-            request: Any = answer.request
+        for response in done.result():
+            request: Any = response.request
             if not request.done():
-                request.set_result(answer)
-    elif known is not None and not known.done():
-        known.set_exception(error)
+                request.set_result(response)
+    elif future is not None and not future.done():
+        future.set_exception(error)

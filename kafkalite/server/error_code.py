@@ -1,4 +1,4 @@
-"""Errors as Kafka's codes. In the table of `errors.py` each class has its code."""
+"""Maps errors to Kafka's error codes. Each class in `errors.py` has one."""
 
 from typing import Final
 
@@ -20,22 +20,22 @@ class RefusalError(KafkaliteError):
 
 
 def code_of(error: KafkaliteError) -> int:
-    """Kafka's code for an error."""
+    """Return Kafka's code for an error."""
     if isinstance(error, RefusalError):
         return error.kafka_code
     return UNKNOWN_SERVER_ERROR if error.code is None else error.code
 
 
 def controller_code_of(error: KafkaliteError) -> int:
-    """Kafka's code for an error of a change that clients send to the controller: the leader. They look for it again."""
+    """Return the code for a request to the controller, which is the leader. Clients then look it up again."""
     return NOT_CONTROLLER if isinstance(error, NotLeaderError) else code_of(error)
 
 
 def forwarded_code_of(error: KafkaliteError) -> int:
-    """Kafka's code for an error of a change that clients send to any broker; see `forwarding`.
+    """Return the code for a change that clients may send to any broker; see `forwarding`.
 
     Raises `NotLeaderError` if this broker has just been deposed. That closes the connection: only then does Java's
-    `AdminClient` ask another broker.
+    `AdminClient` try another broker.
     """
     if isinstance(error, NotLeaderError):
         raise error
@@ -43,9 +43,9 @@ def forwarded_code_of(error: KafkaliteError) -> int:
 
 
 def coordinator_code_of(error: KafkaliteError) -> int:
-    """Kafka's code for an error of what clients ask the coordinator of groups and transactions, which is the leader.
+    """Return the code for a request to the group or transaction coordinator, which is the leader.
 
-    They try again after these two codes. At NOT_ENOUGH_REPLICAS, for instance, a member would end, and a transaction.
+    Clients retry after these two codes. NOT_ENOUGH_REPLICAS, for example, would be fatal to a member or a transaction.
     """
     if isinstance(error, NotLeaderError):
         return NOT_COORDINATOR
@@ -53,6 +53,6 @@ def coordinator_code_of(error: KafkaliteError) -> int:
 
 
 def fencing_code_of(error: KafkaliteError, *, knows_fencing: bool) -> int:
-    """Kafka's code for an error of a transaction. Older versions have INVALID_PRODUCER_EPOCH for a fenced producer."""
+    """Return the code for a transaction's error. Older versions report fencing as INVALID_PRODUCER_EPOCH."""
     is_old = isinstance(error, ProducerFencedError) and not knows_fencing
     return INVALID_PRODUCER_EPOCH if is_old else coordinator_code_of(error)

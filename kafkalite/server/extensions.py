@@ -1,4 +1,4 @@
-"""What the handlers of kafkalite's own APIs share: errors as a `Failure`, and topics by name and id."""
+"""Helpers for the handlers of kafkalite's own APIs: errors as a `Failure`, and topics by name and id."""
 
 from collections.abc import Callable
 from typing import Final, TypeVar
@@ -29,7 +29,7 @@ async def on_leader(call: Call, work: Callable[[], R], pool: str | None = None) 
     """Run `work` in a thread if this broker is the leader, and return its result or its error."""
     try:
         if not call.broker.is_coordinator:
-            raise NotLeaderError("this broker does not lead the cluster: request the metadata again")
+            raise NotLeaderError("this broker is not the leader: request the metadata again")
         return await call.broker.threads.call(work, pool or call.pool)
     except KafkaliteError as error:
         return failure_of(error, call)

@@ -1,6 +1,6 @@
-"""Forwarding: a follower passes on to the leader the changes that clients may send to any broker (KIP-590).
+"""Forwarding: a follower relays to the leader the changes that clients may send to any broker (KIP-590).
 
-The leader handles the request as if the client had sent it there, with that client's rights.
+The leader handles the request as if the client had sent it there, with that client's permissions.
 """
 
 import asyncio
@@ -9,27 +9,27 @@ from typing import Any, NamedTuple, cast
 from kafkalite.errors import NotLeaderError
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.message import decode, encode
-from kafkalite.server.authorizer import Client
+from kafkalite.server.authorizer import ClientIdentity
 from kafkalite.server.broker import Broker
-from kafkalite.server.brokers import Envelope
+from kafkalite.server.brokers import ForwardedRequest
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 
 
 class _Login(NamedTuple):
-    """In place of an `Authentication`: the follower has checked the client's credentials."""
+    """Replaces an `Authentication`, because the follower has already checked the client's credentials."""
 
-    client: Client
+    client: ClientIdentity
 
 
 async def forward(api: Api, request: Any, call: Call) -> Any:
-    """The leader's response; None if this broker is the leader, or the leader does not answer."""
+    """Return the leader's response, or None if this broker is the leader or the leader does not respond."""
     cluster = call.broker.cluster
     if cluster is None or cluster.is_leading:
         return None
     is_flexible = call.version >= api.flexible
     body = b"".join(encode(request, call.version, is_flexible=is_flexible))
-    envelope = Envelope(api.key, call.version, call.client_id, call.client.principal, call.client.host, body)
+    envelope = ForwardedRequest(api.key, call.version, call.client_id, call.client.principal, call.client.host, body)
     response = await asyncio.to_thread(cluster.forward, envelope)  # a slow leader must not occupy the broker's threads
     return None if response is None else decode(api.response, response, 0, call.version, is_flexible=is_flexible)[0]
 
@@ -43,14 +43,14 @@ async def handle(endpoint: Endpoint, request: Any, call: Call) -> Any:
         return await endpoint.handler(request, call)
     response = await forward(endpoint.api, request, call)
     if response is None:
-        raise NotLeaderError(f"{endpoint.api.request.__name__} could not be forwarded to the cluster's leader")
+        raise NotLeaderError(f"{endpoint.api.request.__name__} could not be forwarded to the leader")
     return response
 
 
-async def answer(broker: Broker, endpoint: Endpoint, envelope: Envelope) -> bytes:
-    """On the leader: the body of the response to a forwarded request. Its handler must not use `Call.stream`."""
+async def answer(broker: Broker, endpoint: Endpoint, envelope: ForwardedRequest) -> bytes:
+    """Handle a forwarded request on the leader, and return the response body. `Call.stream` is unavailable."""
     api, version = endpoint.api, envelope.version
-    login = _Login(Client(envelope.principal, envelope.host))
+    login = _Login(ClientIdentity(envelope.principal, envelope.host))
     call = Call(broker, cast("Any", None), cast("Any", login), version, envelope.client_id, endpoint.rights)
     response = await handle(endpoint, api.decode_request(envelope.body, 0, version), call)
     return b"".join(encode(response, version, is_flexible=version >= api.flexible))

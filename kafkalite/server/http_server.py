@@ -1,10 +1,10 @@
-"""What the HTTP ports of a store share, the registry and the metrics: who may connect, and the limits for a peer.
+"""The HTTP server of the schema registry and the metrics port: access control, and limits for peers.
 
-From the commit of the store's first user on, every request needs a name and a password (HTTP's Basic authentication).
-Web pages get no answer: the browser of a user of this machine could reach a port that asks for no password.
+Once the store has a user, every request needs HTTP Basic authentication. Requests from web pages are refused, because a
+local user's browser could reach a port that requires no password.
 
-Each connection has a thread. At the limit of connections a newcomer replaces the oldest one that was never accepted, or
-else the idlest one. Passwords are hashed one at a time, and a right one is remembered until the catalogue changes.
+Each connection has a thread. At the connection limit, a new one replaces the oldest that never had a request accepted,
+or else the longest idle one. Passwords are hashed one at a time, and a correct one is cached until the catalog changes.
 """
 
 import base64
@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.model import AclOperation, ResourceType
 from kafkalite.server.authentication import ANONYMOUS
-from kafkalite.server.authorizer import Client
+from kafkalite.server.authorizer import ClientIdentity
 from kafkalite.server.gate import Gate
 from kafkalite.server.limits import descriptors
 from kafkalite.server.server import ANYWHERE, listen
@@ -31,7 +31,7 @@ from kafkalite.system import disk
 
 MAX_CONNECTIONS: Final = 256
 CLOSING_CONNECTIONS: Final = 16
-"""Further connections that were replaced, and whose threads have not ended yet."""
+"""Additional connections that were replaced, but whose threads have not exited yet."""
 MAX_HEADER_BYTES: Final = 64 * 1024
 MAX_BODY_BYTES: Final = 1 << 20
 MAX_SKIPPED_BYTES: Final = 16 << 20
@@ -40,7 +40,7 @@ MAX_PASSWORDS: Final = 1000
 IDLE_SECONDS: Final = 60
 POLL_SECONDS: Final = 0.05
 LOCAL_NAMES: Final = (".localhost", ".local", ".internal")
-"""The ends of names that nobody can have on the internet. Containers reach their host as host.docker.internal."""
+"""Suffixes that cannot be registered on the internet. Containers reach their host as host.docker.internal."""
 
 
 class HttpError(Exception):
@@ -52,15 +52,15 @@ class HttpError(Exception):
 
 
 class Response(NamedTuple):
-    """The answer to a request."""
+    """An HTTP response."""
 
     status: int
     content_type: str
     body: bytes
 
 
-class Access(NamedTuple):
-    """Who may connect; as the arguments of `kafkalite.serve`."""
+class HttpAccess(NamedTuple):
+    """Who may connect. The fields match the arguments of `kafkalite.serve`."""
 
     tls: ssl.SSLContext | None
     insecure: bool
@@ -73,7 +73,7 @@ class HttpServer(ThreadingHTTPServer):
 
     daemon_threads = True
 
-    def __init__(self, address: tuple[str, int], handler: "type[Handler]", access: Access) -> None:
+    def __init__(self, address: tuple[str, int], handler: "type[Handler]", access: HttpAccess) -> None:
         self.gate = access.gate
         has_tls, has_users = access.tls is not None, self.gate is not None and self.gate.requires_login()
         listening = listen(*address, has_tls=has_tls, has_users=has_users, insecure=access.insecure)
@@ -83,8 +83,8 @@ class HttpServer(ThreadingHTTPServer):
         if has_users and not self.is_private:
             listening.close()
             raise ConfigError(
-                f"clients would send their passwords to host={address[0]!r} for all to read: add TLS (tls_cert, "
-                "tls_key), or listen at 127.0.0.1"
+                f"clients would send their passwords to host={address[0]!r} in plain text: add TLS (tls_cert, "
+                "tls_key), or listen on 127.0.0.1"
             )
         super().__init__((self.host, self.port), handler, bind_and_activate=False)
         self.socket.close()
@@ -96,20 +96,20 @@ class HttpServer(ThreadingHTTPServer):
         self._log = handler.log
         self._lock = threading.Lock()
         self._connections: dict[Any, bool] = {}
-        """Whether each has had a request accepted; the idlest one first."""
+        """Whether each has had a request accepted, with the longest idle one first."""
         self._closing: set[Any] = set()
         self._hashing = threading.Lock()
         self._key = disk.random_bytes(32)
         self._passwords: dict[bytes, int] = {}
-        """Digests of right names and passwords, with the catalogue's epoch at their check."""
+        """Digests of correct names and passwords, with the catalog epoch at which they were checked."""
         self._thread = threading.Thread(target=self.serve_forever, name="kafkalite-http", daemon=True)
 
     def start(self) -> None:
-        """Begin to answer, in a thread."""
+        """Start serving in a thread."""
         self._thread.start()
 
     def close(self) -> None:
-        """Close the address and all connections; idempotent."""
+        """Close the listening socket and all connections. This is idempotent."""
         if self._thread.is_alive():
             self.socket.shutdown(socket.SHUT_RDWR)  # wakes the thread, which otherwise polls twice a second
             self.shutdown()
@@ -137,18 +137,18 @@ class HttpServer(ThreadingHTTPServer):
     def _hang_up(self, connection: Any) -> None:
         del self._connections[connection]
         self._closing.add(connection)
-        with contextlib.suppress(OSError):  # not that of TLS, which would stop encrypting under the other thread
+        with contextlib.suppress(OSError):  # not the TLS method, which would stop encrypting under the other thread
             socket.socket.shutdown(connection, socket.SHUT_RDWR)
 
     def shutdown_request(self, request: Any) -> None:
-        """End a connection."""
+        """Close a connection."""
         with self._lock:
             self._connections.pop(request, None)
             self._closing.discard(request)
         super().shutdown_request(request)
 
     def handle_error(self, _request: Any, client_address: Any) -> None:
-        """Log what ended a connection."""
+        """Log the error that closed a connection."""
         self._log.info("the connection of %s ended", client_address, exc_info=True)
 
     def record_accepted(self, connection: Any) -> None:
@@ -158,7 +158,7 @@ class HttpServer(ThreadingHTTPServer):
                 self._connections[connection] = True
 
     def is_password(self, name: str, password: str, connection: Any) -> bool:
-        """Whether a user has this password. Returns False if the connection is replaced before its turn."""
+        """Return whether a user has this password, or False if the connection is replaced before its turn."""
         assert self.gate is not None
         digest, epoch = hmac.digest(self._key, f"{name}:{password}".encode(), "sha256"), self.gate.rules().epoch
         if self._passwords.get(digest) == epoch:
@@ -167,12 +167,12 @@ class HttpServer(ThreadingHTTPServer):
             if connection not in self._connections:
                 return False
         try:
-            is_right = self.gate.is_password(name, password)
-            if is_right:
+            is_correct = self.gate.is_password(name, password)
+            if is_correct:
                 if len(self._passwords) >= MAX_PASSWORDS:
                     self._passwords.clear()
                 self._passwords[digest] = epoch
-            return is_right
+            return is_correct
         finally:
             self._hashing.release()
 
@@ -182,12 +182,12 @@ class _Headers:
 
     def __init__(self, file: Any) -> None:
         self._file = file
-        self._left = MAX_HEADER_BYTES
+        self._remaining = MAX_HEADER_BYTES
 
     def readline(self, size: int) -> bytes:
         line: bytes = self._file.readline(size)
-        self._left -= len(line)
-        if self._left < 0:
+        self._remaining -= len(line)
+        if self._remaining < 0:
             raise LineTooLong("headers")
         return line
 
@@ -202,20 +202,23 @@ class Handler(BaseHTTPRequestHandler):
     sys_version = ""
     timeout = IDLE_SECONDS
     wbufsize = -1
-    """An answer is sent as a whole."""
+    """Buffer each response, and send it as a whole."""
 
-    answer: Callable[[Client, bytes], Response]
-    """Answers a client that has logged in, or need not, given the request's body. May raise `HttpError`."""
+    answer: Callable[[ClientIdentity, bytes], Response]
+    """Returns the response for an authenticated client and a request body. May raise `HttpError`."""
 
     def refusal(self, error: HttpError) -> Response:
-        """The answer to a request that is refused."""
+        """Return the response to a refused request."""
         return Response(error.status, "text/plain; charset=utf-8", f"{error}\n".encode())
 
-    def missing_right(self, client: Client, operation: AclOperation, kind: ResourceType, name: str) -> str | None:
-        """The error message for a client that lacks a right; None if it has it."""
+    def missing_right(
+        self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, name: str
+    ) -> str | None:
+        """Return the error message if a client lacks a permission, or else None."""
         if self.server.gate is None or self.server.gate.rules().allows(client, operation, kind, name):
             return None
-        return f"{client.principal} has no right to {operation} on {kind} {name!r}: `kafkalite acl add` can give it"
+        what = f"{operation} on {kind} {name!r}"
+        return f"{client.principal} is not authorized for {what}: grant it with `kafkalite acl add`"
 
     def parse_request(self) -> bool:
         """Read the request's headers, up to `MAX_HEADER_BYTES`."""
@@ -227,10 +230,10 @@ class Handler(BaseHTTPRequestHandler):
             self.rfile = file
 
     def do_GET(self) -> None:
-        """Answer a request."""
+        """Handle a request."""
         try:
             with self._body() as size:
-                client = Client(f"User:{self._user()}", self.client_address[0])
+                client = ClientIdentity(f"User:{self._user()}", self.client_address[0])
             self.server.record_accepted(self.request)
             response = self.answer(client, self.rfile.read(size))
         except HttpError as error:
@@ -276,7 +279,7 @@ class Handler(BaseHTTPRequestHandler):
             size -= len(skipped)
 
     def _user(self) -> str:
-        """The client's name, once its password is checked."""
+        """Authenticate the client, and return its username."""
         if "Origin" in self.headers:
             raise HttpError(403, "this port does not answer web pages")
         if self.server.gate is None or not self.server.gate.requires_login():
@@ -295,13 +298,13 @@ class Handler(BaseHTTPRequestHandler):
             raise HttpError(401, "the user name or the password is wrong: `kafkalite user list` shows the names")
         return name
 
-    def log_message(self, format: str, *given: Any) -> None:  # noqa: A002  (the standard library's name)
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002  (the standard library's name)
         """Log a request."""
-        self.log.debug(format, *given)
+        self.log.debug(format, *args)
 
 
 def _is_public(host: str) -> bool:
-    """Whether a name may be one of the internet, which a web page can make lead to this machine (DNS rebinding)."""
+    """Return whether a name may be public, so that a web page could point it at this machine (DNS rebinding)."""
     name = host.rsplit(":", 1)[0].strip("[]")
     try:
         ip_address(name)

@@ -1,9 +1,9 @@
-"""Leader epochs (KIP-320): with them a client notices that records which it has read were lost.
+"""Leader epochs (KIP-320), by which a client detects that records it has read were lost.
 
-All partitions of a store have the same epoch, the journal's era. It rises when the store is recovered after a power
-cut: only then can records be lost, and only unflushed ones. In a replicated store it rises with each new leader. A
-client that sends another epoch gets an error. It asks for metadata again, and compares its position with the end of the
-epoch that it read last.
+All partitions of a store have the same epoch, the journal's era. It increases when the store is recovered after a power
+failure: only then can records be lost, and only unflushed ones. In a replicated store it increases with each new
+leader. A client that sends a different epoch gets an error. It then refreshes its metadata, and compares its position
+with the end of the epoch that it read last.
 """
 
 from typing import Final
@@ -17,24 +17,24 @@ from kafkalite.storage.engine import Engine
 FENCED_LEADER_EPOCH: Final = 74
 UNKNOWN_LEADER_EPOCH: Final = 76
 NOT_LEADER_OR_FOLLOWER: Final = 6
-NOT_GIVEN: Final = -1
+UNSPECIFIED: Final = -1
 NOT_LEADING: Final = -2
-"""In place of the current epoch: another host of the cluster leads."""
-TRIES: Final = 3
-"""How often a batch is looked up again if the cleaner moves it meanwhile."""
+"""Replaces the current epoch when another host is the leader."""
+MAX_ATTEMPTS: Final = 3
+"""How many times a batch is looked up if the cleaner keeps moving it."""
 
 
-def mismatch(given: int, current: int) -> int:
-    """The error code for a request with this epoch; 0 if it is the current one."""
+def mismatch(requested: int, current: int) -> int:
+    """Return the error code for a request with this epoch, or 0 if it is the current one."""
     if current == NOT_LEADING:
         return NOT_LEADER_OR_FOLLOWER
-    if given in (NOT_GIVEN, current):
+    if requested in (UNSPECIFIED, current):
         return 0
-    return FENCED_LEADER_EPOCH if given < current else UNKNOWN_LEADER_EPOCH
+    return FENCED_LEADER_EPOCH if requested < current else UNKNOWN_LEADER_EPOCH
 
 
 def end_of(engine: Engine, topic: TopicState, partition: int, epoch: int) -> int:
-    """The end offset of a partition's records up to an epoch."""
+    """Return the end offset of a partition's records up to an epoch."""
     log_id = topic.log_id(partition)
     low, high = bounds(engine, topic, [partition])[partition]
     while low < high:  # epochs rise with the offsets: bisect to the first later one
@@ -50,8 +50,8 @@ def end_of(engine: Engine, topic: TopicState, partition: int, epoch: int) -> int
 
 
 def _batch_at(engine: Engine, log_id: int, offset: int) -> Envelope | None:
-    """The first batch that ends at or behind an offset."""
-    for _ in range(TRIES):
+    """Return the header of the first batch that ends at or after an offset."""
+    for _ in range(MAX_ATTEMPTS):
         row = engine.read(lambda snapshot: next(snapshot.batches(log_id, offset), None))
         view = None if row is None else read_batch(engine, log_id, row)
         if row is None or view is not None:

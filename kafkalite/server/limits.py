@@ -41,14 +41,14 @@ class Limits(NamedTuple):
     """The limits of one API."""
 
     pool: str
-    """The threads in which `Call.run` works."""
+    """The thread pool that `Call.run` uses."""
     max_items: int = MAX_REQUEST_ITEMS
     max_bytes: int | None = MAX_REQUEST_BYTES
     """None leaves it to `socket_request_max_bytes`."""
     merges_repeats: bool = False
 
     def pool_for(self, items: int, size: int) -> str:
-        """The pool for a request with this many items and bytes."""
+        """Return the pool for a request with this many items and bytes."""
         return FOR_LARGE.get(self.pool, self.pool) if items > LARGE_ITEMS or size > LARGE_BYTES else self.pool
 
 
@@ -56,7 +56,7 @@ _NAMING: Final = {
     *("name", "topic", "topic_name", "topic_id", "partition", "partition_index"),
     *("group_id", "resource_type", "resource_name"),
 }
-"""The fields that say which resource an array entry is about."""
+"""The fields that identify the resource of an array entry."""
 
 
 def without_repeats(message: Struct) -> None:
@@ -92,7 +92,7 @@ _FIELDS: Final[dict[type[Struct], tuple[list[str], list[str]]]] = {}
 
 
 def _fields(kind: type[Struct]) -> tuple[list[str], list[str]]:
-    """The fields of a struct that name its resource, and its arrays."""
+    """Return the names of a struct's identifying fields, and of its arrays."""
     if kind not in _FIELDS:
         naming = [one.name for one in fields_of(kind) if one.name in _NAMING]
         _FIELDS[kind] = naming, [one.name for one in fields_of(kind) if type(one.type) is Array]

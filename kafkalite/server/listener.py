@@ -1,8 +1,8 @@
-"""A listener: an address for clients, and their connections. Each connection has one task, from its first moment.
+"""The listener: accepts clients on a socket, and runs one task per connection.
 
-The number of connections is limited by `max_connections` and by the descriptors (`limits.descriptors`). At the limit a
-newcomer replaces a stranger: a peer that has not logged in, or has not sent anything. If there is none, it replaces the
-idlest connection of the user and address that have the most, unless those are its own.
+The number of connections is limited by `max_connections` and by the descriptors (`limits.descriptors`). At the limit, a
+new connection replaces an unverified one, which has not logged in or has not sent anything. If there is none, it
+replaces the longest idle connection of the user and address that have the most, unless those are its own.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from kafkalite.errors import KafkaliteError
 from kafkalite.log import log
 from kafkalite.server.broker import Broker
-from kafkalite.server.connection import Connection
+from kafkalite.server.connection import ClientConnection
 from kafkalite.server.limits import descriptors
 from kafkalite.server.request_stream import TRANSFER_SECONDS, Buffers, RequestStream
 from kafkalite.system import disk
@@ -24,17 +24,17 @@ from kafkalite.system import disk
 SWEEP_SECONDS: Final = 1.0
 """Seconds between two checks for silent peers. Also the pause before it accepts clients again after a failure."""
 END_SECONDS: Final = 5.0
-"""How long it waits at its end for requests that are being handled."""
+"""How long `close` waits for in-flight requests."""
 LOGIN_SLOTS: Final = 16
-"""Further connections for peers that are logging in: only their names tell whether they may replace another one."""
+"""Additional connections for peers that are logging in. Their usernames decide whether they may replace another one."""
 
 
-class _Peer(NamedTuple):
+class _Accepted(NamedTuple):
     socket: socket.socket
     host: str
 
 
-class Listener:
+class SocketListener:
     """Serves the clients that connect to a socket, until it is closed."""
 
     def __init__(self, listening: socket.socket, broker: Broker, tls: ssl.SSLContext | None) -> None:
@@ -45,7 +45,7 @@ class Listener:
         if self._max_connections < broker.settings["max_connections"]:
             log().info("the limit of open files (ulimit -n) allows only %s connections", self._max_connections)
         self._buffers = Buffers(broker.settings["socket_request_max_bytes"])
-        self._peers: dict[RequestStream, _Peer] = {}
+        self._peers: dict[RequestStream, _Accepted] = {}
         """The connections that count toward the limit, oldest first."""
         self._streams: dict[asyncio.Task[None], RequestStream] = {}
         self._sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet([listening])
@@ -60,7 +60,7 @@ class Listener:
         return len(self._streams)
 
     async def close(self) -> None:
-        """Accept no more clients, answer the requests that have come, and close all connections."""
+        """Stop accepting clients, finish the requests that have arrived, and close all connections."""
         self._loop.remove_reader(self._socket)
         self._socket.close()
         for stream in self._streams.values():
@@ -72,7 +72,7 @@ class Listener:
         self._sweeper.cancel()
 
     def abandon(self) -> None:
-        """In a forked child: close the parent's sockets."""
+        """Close the parent's sockets in a forked child."""
         for inherited in self._sockets:
             if inherited.fileno() >= 0:
                 disk.abandon(inherited.fileno())
@@ -92,19 +92,23 @@ class Listener:
             self._loop.call_later(SWEEP_SECONDS, self._listen)
             return
         settings = self._broker.settings
-        most, idle_seconds = settings["socket_request_max_bytes"], settings["connections_max_idle_ms"] / 1000
-        stream = RequestStream(most, idle_seconds, self._buffers, self._logged_in)
+        max_bytes, idle_seconds = settings["socket_request_max_bytes"], settings["connections_max_idle_ms"] / 1000
+        stream = RequestStream(max_bytes, idle_seconds, self._buffers, self._logged_in)
         stream.is_trusted = not self._requires_login()
         is_full = len(self._peers) >= self._max_connections + (0 if stream.is_trusted else LOGIN_SLOTS)
-        if is_full and not self._replace_stranger() and not (stream.is_trusted and self._replace_idlest(None, peer[0])):
-            log().warning("refused a connection of %s: max_connections=%s", peer, self._max_connections)
+        if (
+            is_full
+            and not self._replace_unverified()
+            and not (stream.is_trusted and self._replace_idlest(None, peer[0]))
+        ):
+            log().warning("refused a connection from %s: max_connections=%s", peer, self._max_connections)
             accepted.close()
             return
         accepted.setblocking(False)
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # asyncio does not, for a socket made elsewhere
         self._sockets.add(accepted)
         task = self._loop.create_task(self._serve(accepted, stream))
-        self._streams[task], self._peers[stream] = stream, _Peer(accepted, peer[0])
+        self._streams[task], self._peers[stream] = stream, _Accepted(accepted, peer[0])
         task.add_done_callback(self._forget)
 
     def _forget(self, task: "asyncio.Task[None]") -> None:
@@ -113,7 +117,7 @@ class Listener:
         self._buffers.remove(stream)
 
     def _requires_login(self) -> bool:
-        """Whether the store has users, as far as that is known without waiting. Each request checks it again."""
+        """Return whether the store has users, as far as is known without waiting. Each request checks again."""
         authorizer = self._broker.authorizer
         with contextlib.suppress(KafkaliteError):
             if not authorizer.had_users and self._broker.can_read():
@@ -122,28 +126,28 @@ class Listener:
 
     def _logged_in(self, stream: RequestStream) -> None:
         """Keep a connection that has logged in, if there is room for it."""
-        if stream not in self._peers or len(self._peers) <= self._max_connections or self._replace_stranger():
+        if stream not in self._peers or len(self._peers) <= self._max_connections or self._replace_unverified():
             return
         if not self._replace_idlest(stream.user, self._peers[stream].host):
-            log().warning("refused a connection of %s: max_connections=%s", stream.user, self._max_connections)
+            log().warning("refused a connection from %s: max_connections=%s", stream.user, self._max_connections)
             self._evict(stream)
 
-    def _replace_stranger(self) -> bool:
-        """Close the oldest stranger of the address that has the most; return whether there was one."""
-        strangers = {one: peer.host for one, peer in self._peers.items() if not (one.is_trusted and one.has_spoken)}
-        if strangers:
-            [(most, _)] = Counter(strangers.values()).most_common(1)
-            self._evict(next(one for one, host in strangers.items() if host == most))
-        return bool(strangers)
+    def _replace_unverified(self) -> bool:
+        """Close the oldest unverified connection of the address that has the most. Return whether there was one."""
+        unverified = {one: peer.host for one, peer in self._peers.items() if not (one.is_trusted and one.has_spoken)}
+        if unverified:
+            [(busiest, _)] = Counter(unverified.values()).most_common(1)
+            self._evict(next(one for one, host in unverified.items() if host == busiest))
+        return bool(unverified)
 
     def _replace_idlest(self, user: str | None, host: str) -> bool:
         """Close a connection of the client that has the most, if it has more than this one; return whether it did."""
         owners = {stream: (stream.user, peer.host) for stream, peer in self._peers.items()}
         counts = Counter(owners.values())
-        [(most, count)] = counts.most_common(1)
+        [(busiest, count)] = counts.most_common(1)
         if count <= counts[user, host] + 1:
             return False
-        self._evict(max((one for one, owner in owners.items() if owner == most), key=RequestStream.idle_seconds))
+        self._evict(max((one for one, owner in owners.items() if owner == busiest), key=RequestStream.idle_seconds))
         return True
 
     def _evict(self, stream: RequestStream) -> None:
@@ -159,16 +163,16 @@ class Listener:
             await self._loop.connect_accepted_socket(
                 lambda: stream, accepted, ssl=self._tls, ssl_handshake_timeout=TRANSFER_SECONDS if self._tls else None
             )
-        except OSError as error:  # TLS errors are among them
+        except OSError as error:  # including TLS errors
             log().info("a client could not connect: %s", str(error))
             return
         try:
-            await Connection(stream, self._broker).run()
+            await ClientConnection(stream, self._broker).run()
         finally:
             stream.transport.abort()
 
     async def _sweep(self) -> None:
-        """Drop peers that were silent for too long. Once there is a user, peers without a login are strangers."""
+        """Drop peers that were silent for too long. Once there is a user, peers without a login are untrusted."""
         while True:
             await asyncio.sleep(SWEEP_SECONDS)
             for stream in list(self._streams.values()):

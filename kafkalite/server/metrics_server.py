@@ -11,9 +11,9 @@ from prometheus_client.exposition import choose_encoder
 
 from kafkalite.api.store import Store
 from kafkalite.errors import ConfigError, KafkaliteError
-from kafkalite.server.authorizer import Client
+from kafkalite.server.authorizer import ClientIdentity
 from kafkalite.server.gate import gate_of
-from kafkalite.server.http_server import Access, Handler, HttpError, HttpServer, Response
+from kafkalite.server.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
 from kafkalite.server.tls import StrPath, server_context
 from kafkalite.storage.acls import CLUSTER
 
@@ -28,7 +28,7 @@ def serve_metrics(
     """Serve the metrics in `registry` to the users of a store. Raises `ConfigError`, `OSError`."""
     tls = None if tls_cert is None else server_context(tls_cert, tls_key)
     gate = gate_of(store)
-    server = _Server(address, _Handler, Access(tls, insecure=True, gate=gate))
+    server = _MetricsServer(address, _MetricsHandler, HttpAccess(tls, insecure=True, gate=gate))
     if gate is None and not ip_address(server.host).is_loopback:
         server.close()
         raise ConfigError(
@@ -40,17 +40,17 @@ def serve_metrics(
     return server
 
 
-class _Server(HttpServer):
+class _MetricsServer(HttpServer):
     registry: CollectorRegistry
     scraping: threading.Lock
-    """One scrape at a time has all samples in memory."""
+    """Held for each scrape, which keeps all samples in memory."""
 
 
-class _Handler(Handler):
-    server: _Server
+class _MetricsHandler(Handler):
+    server: _MetricsServer
 
-    def answer(self, client: Client, _body: bytes) -> Response:
-        """The metrics of this moment, at any path."""
+    def answer(self, client: ClientIdentity, _body: bytes) -> Response:
+        """Return the current metrics, at any path."""
         if message := self.missing_right(client, "DESCRIBE", "CLUSTER", CLUSTER):
             raise HttpError(403, message)
         encode, content_type = choose_encoder(self.headers.get("Accept", ""))

@@ -27,7 +27,7 @@ from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot
 
 MAX_METADATA: Final = 4096
-"""Most characters of the metadata of a committed offset."""
+"""The maximum length of a committed offset's metadata, in characters."""
 
 Offsets = Mapping[TopicPartition, Committed]
 Write = Callable[[Snapshot, Offsets], list[Append]]
@@ -40,10 +40,12 @@ def commit(
 ) -> dict[TopicPartition, Code]:
     """Commit these offsets, unless `code` refuses them all; return a code for each.
 
-    `write` records them in a transaction. Raises its errors of the producer.
+    `write` records them in a transaction. Its producer errors are raised.
     """
-    codes = {place: code or _refusal(engine, place, one) for place, one in offsets.items()}
-    accepted = {place: one for place, one in offsets.items() if not codes[place]}
+    codes = {
+        topic_partition: code or _refusal(engine, topic_partition, one) for topic_partition, one in offsets.items()
+    }
+    accepted = {topic_partition: one for topic_partition, one in offsets.items() if not codes[topic_partition]}
 
     def decide(snapshot: Snapshot) -> list[Append]:
         check(snapshot)
@@ -66,11 +68,11 @@ def commit(
     return codes
 
 
-def _refusal(engine: Engine, place: TopicPartition, committed: Committed) -> Code:
+def _refusal(engine: Engine, topic_partition: TopicPartition, committed: Committed) -> Code:
     try:
-        topic = engine.topic(place.topic)
-        topic.log_id(place.partition)
-        topic.refuse_stale(place.partition, committed.offset)
+        topic = engine.topic(topic_partition.topic)
+        topic.log_id(topic_partition.partition)
+        topic.refuse_stale(topic_partition.partition, committed.offset)
     except OffsetOutOfRangeError:
         return Code.OFFSET_OUT_OF_RANGE
     except LookupError:

@@ -1,17 +1,17 @@
-"""Partitions as Kafka's clients see them: batches appended as they came, fetched as bytes, found by time.
+"""Partitions as Kafka's clients see them: batches are appended and fetched as bytes, and searched by time.
 
-A request names many partitions, and each has its own outcome: a value, or an error of the table, whose `code` is the
-one to answer with. All batches of a request are appended in one transaction and flushed together. Only published
-records are returned, so no power cut takes back what a client has read.
+A request names many partitions, and each has its own outcome: a value, or a kafkalite error, whose `code` goes into the
+response. All batches of a request are appended in one transaction and flushed together. Only published records are
+returned, so a power failure cannot undo what a client has read.
 
 The records of a batch in Kafka's format are stored unchanged, once it is certain that embedded readers can decode them
 (`records.kafka_v2.check`). Header fields that the store relies on are derived, not trusted. A batch is copied once when
 it is fetched, from the journal's map. Embedded processes append to the same partitions, and their batches are converted
 for clients (`records.conversion`). A topic's `compression_type` applies to embedded producers only.
 
-Batches of transactions are appended as they come, and a marker decides about them later. They are fetched as in Kafka
-(KIP-98): who wants committed records gets those before the last stable offset, and the answer names the aborted
-transactions, which the client skips.
+Batches of transactions are appended as they arrive, and a marker later decides their outcome. They are fetched as in
+Kafka (KIP-98): a read_committed client gets the records before the last stable offset, and the response lists the
+aborted transactions, which the client skips.
 """
 
 import threading
@@ -52,10 +52,8 @@ GREATEST_TIMESTAMP: Final = -3
 """Kafka's special timestamps: the end, the start, and the record with the greatest timestamp."""
 NO_TIMESTAMP: Final = -1
 NO_OFFSET: Final = -1
-MOST_EXPANSION: Final = 16
-"""The records of a compressed batch may take this many times the topic's `max_message_bytes`. For more, the Java client
-splits the batch and tries again.
-"""
+MAX_EXPANSION: Final = 16
+"""A batch may decompress to this many times the topic's `max_message_bytes`. Java clients split larger ones."""
 BASE_ENTRIES: Final = 200_000
 ENTRIES_PER_BYTE: Final = 4
 MAX_ENTRIES: Final = 8_000_000
@@ -71,7 +69,7 @@ MAX_FETCHED_BATCHES: Final = 10_000
 """Batches of one fetch. Tiny ones cost far more than their bytes."""
 MAX_READ_AHEADS: Final = 1000
 MAX_KEPT_MARKERS: Final = 200_000
-"""What is kept between fetches of the search for the markers of long transactions."""
+"""Limits on the transaction markers that are cached between fetches."""
 
 MAX_OFFSET: Final = 2**63 - 1
 
@@ -102,7 +100,7 @@ class Appended(NamedTuple):
 
 
 class Wanted(NamedTuple):
-    """A partition to fetch, with the first offset and the most bytes; no batch that begins at `end` or later."""
+    """A partition to fetch, with its first offset and byte limit. Batches that start at or after `end` are omitted."""
 
     topic: TopicState
     partition: int
@@ -111,14 +109,14 @@ class Wanted(NamedTuple):
     end: int = MAX_OFFSET
 
 
-class AbortedTransaction(NamedTuple):
+class AbortedRange(NamedTuple):
     """Batches of this producer are aborted, from an offset up to its next control batch."""
 
     producer_id: int
     first_offset: int
 
 
-class Fetched(NamedTuple):
+class FetchedPartition(NamedTuple):
     """The fetched batches, and the bounds of the partition. The first batch may begin before the requested offset.
 
     `last_stable_offset` and `aborted` are only set by a fetch of committed records.
@@ -128,7 +126,7 @@ class Fetched(NamedTuple):
     log_start_offset: int
     high_watermark: int
     last_stable_offset: int
-    aborted: Sequence[AbortedTransaction] = ()
+    aborted: Sequence[AbortedRange] = ()
 
 
 class ListedOffset(NamedTuple):
@@ -139,7 +137,7 @@ class ListedOffset(NamedTuple):
 
 
 class _Room(NamedTuple):
-    """What a fetch has left for a partition. The first batch of a response may exceed `max_bytes`."""
+    """The remaining budget of a fetch. The first batch of a response may exceed `max_bytes`."""
 
     max_bytes: int
     max_batches: int
@@ -147,8 +145,9 @@ class _Room(NamedTuple):
 
 
 class _ReadAheads:
-    """The markers that earlier fetches found beyond their last batch. Without them each fetch of a long transaction
-    would read to its end again. A fetch takes them out while it uses them.
+    """The markers that earlier fetches found beyond their last batch.
+
+    Without them, each fetch within a long transaction would read to its end again. A fetch removes them while in use.
     """
 
     def __init__(self) -> None:
@@ -171,7 +170,7 @@ class _ReadAheads:
 
 
 class PartitionLogs:
-    """The partitions of a store. For any number of threads."""
+    """The partitions of a store. Thread-safe."""
 
     def __init__(self, engine: Engine, on_damage: Callable[[], object] | None = None) -> None:
         self._engine = engine
@@ -191,18 +190,18 @@ class PartitionLogs:
         sealed = [_outcome(_seal, one) for one in batches]
         sequenced = [Sequenced.of(one.topic.name, one.partition, one.batch) for one in batches]
         operations: dict[int, Operation] = {}
-        places: dict[ProducerOf, list[TopicPartition]] = {}
-        for number, (one, batch, place) in enumerate(zip(batches, sealed, sequenced, strict=True)):
-            is_next = place is None or self.order.receive(place)
+        added: dict[ProducerOf, list[TopicPartition]] = {}
+        for number, (one, batch, sequence) in enumerate(zip(batches, sealed, sequenced, strict=True)):
+            is_next = sequence is None or self.order.receive(sequence)
             if isinstance(batch, SealedBatch):
-                operations[number] = self._operation(one, batch, places)
+                operations[number] = self._operation(one, batch, added)
                 operations[number].may_start_sequence = is_next
         failures: dict[int, KafkaliteError] = {}
         try:
             if operations:
                 self._engine.commit_all(list(operations.values()), timeout)
         except KafkaliteError as error:
-            is_refusal = isinstance(error, (NotLeaderError, NotEnoughReplicasError))  # what was done before it counts
+            is_refusal = isinstance(error, (NotLeaderError, NotEnoughReplicasError))  # earlier outcomes stand
             failures = {number: error for number, one in operations.items() if not (is_refusal and one.is_done)}
         outcomes = [
             batch if isinstance(batch, KafkaliteError) else failures.get(number) or _appended(operations[number], batch)
@@ -224,38 +223,40 @@ class PartitionLogs:
         return outcome
 
     def _operation(
-        self, produced: Produced, batch: SealedBatch, places: dict[ProducerOf, list[TopicPartition]]
+        self, produced: Produced, batch: SealedBatch, added: dict[ProducerOf, list[TopicPartition]]
     ) -> Operation:
-        """`places` collects the partitions that the batches of one commit add to each transaction."""
+        """Build a batch's operation. `added` collects the partitions that one commit adds to each transaction."""
         topic, number, _, transactional_id, may_begin, _ = produced
         append = Append(topic.log_id(number), batch, topic)
         if transactional_id is None or not batch.fields[1] & TRANSACTIONAL:
             return Operation([append])
         producer = ProducerOf(transactional_id, batch.producer_id, batch.producer_epoch)
-        place = TopicPartition(topic.name, number)
-        others = places.setdefault(producer, [])
+        topic_partition = TopicPartition(topic.name, number)
+        others = added.setdefault(producer, [])
         if may_begin:
-            others.append(place)
-        return Operation(decide=lambda at: self.transactions.batch(at, producer, place, append, may_begin, others))
+            others.append(topic_partition)
+        return Operation(
+            decide=lambda at: self.transactions.batch(at, producer, topic_partition, append, may_begin, others)
+        )
 
     def fetch(
         self, wanted: Sequence[Wanted], max_bytes: int, *, reads_committed: bool = False
-    ) -> list[Fetched | KafkaliteError]:
-        """Fetch batches from partitions in turn, `max_bytes` in all. The first batch is returned whatever its size.
+    ) -> list[FetchedPartition | KafkaliteError]:
+        """Fetch batches from partitions in turn, up to `max_bytes` in total, but at least one batch.
 
         With `reads_committed` a partition ends at its last stable offset, before the first transaction that is open.
         """
-        outcomes: list[Fetched | KafkaliteError] = []
+        outcomes: list[FetchedPartition | KafkaliteError] = []
         size = count = 0
         for one in wanted:
             room = _Room(min(one.max_bytes, max_bytes - size), MAX_FETCHED_BATCHES - count, is_first=not size)
             outcomes.append(_outcome(self._fetch, one, room, reads_committed))
-            if isinstance(outcomes[-1], Fetched):
+            if isinstance(outcomes[-1], FetchedPartition):
                 size += sum(map(len, outcomes[-1].batches))
                 count += len(outcomes[-1].batches)
         return outcomes
 
-    def _fetch(self, wanted: Wanted, room: _Room, reads_committed: bool) -> Fetched:
+    def _fetch(self, wanted: Wanted, room: _Room, reads_committed: bool) -> FetchedPartition:
         log_id = wanted.topic.log_id(wanted.partition)
         found, rows = self._look_up(wanted, log_id, room, reads_committed)
         batches: list[bytes | memoryview] = []
@@ -271,7 +272,7 @@ class PartitionLogs:
             elif batches:
                 break  # the next fetch begins here
             elif row not in self._look_up(wanted, log_id, room, reads_committed)[1]:
-                return self._fetch(wanted, room, reads_committed)  # it was removed meanwhile
+                return self._fetch(wanted, room, reads_committed)  # it was just removed
             else:
                 name, number = wanted.topic.name, wanted.partition
                 if self._on_damage is not None:
@@ -283,12 +284,14 @@ class PartitionLogs:
         fetched = found._replace(batches=batches)
         return self._committed(wanted, fetched) if reads_committed else fetched
 
-    def _committed(self, wanted: Wanted, fetched: Fetched) -> Fetched:
-        """List the aborted transactions. A marker may not be published yet, or compaction has just removed it: then the
-        fetch ends before its batches.
+    def _committed(self, wanted: Wanted, fetched: FetchedPartition) -> FetchedPartition:
+        """Add the list of aborted transactions to a fetch.
+
+        If a marker is not published yet, or compaction has just removed it, the fetch ends before that transaction's
+        batches, even if the transaction's record says that it has ended.
         """
         reader: LogReader | None = None
-        aborted: list[AbortedTransaction] = []
+        aborted: list[AbortedRange] = []
         aborting: set[int] = set()
         for number, batch in enumerate(fetched.batches):
             header = envelope.parse(batch)
@@ -306,17 +309,17 @@ class PartitionLogs:
                     )
                 if not is_committed:
                     aborting.add(producer_id)
-                    aborted.append(AbortedTransaction(producer_id, offset))
+                    aborted.append(AbortedRange(producer_id, offset))
         if reader is not None and reader.markers is not None and reader.markers.end > header.last_offset + 1:
             self._read_aheads.keep(reader.log_id, reader.markers)
         return fetched._replace(aborted=aborted)
 
     def _look_up(
         self, wanted: Wanted, log_id: int, room: _Room, reads_committed: bool
-    ) -> tuple[Fetched, Sequence[BatchRow]]:
-        """The partition's bounds, and the next batches that fit: at least one for the first partition."""
+    ) -> tuple[FetchedPartition, Sequence[BatchRow]]:
+        """Return the partition's bounds, and the next batches that fit: at least one for the first partition."""
 
-        def find(snapshot: Snapshot) -> tuple[Fetched, list[BatchRow]]:
+        def find(snapshot: Snapshot) -> tuple[FetchedPartition, list[BatchRow]]:
             rows, size = list[BatchRow](), 0
             snapshot.refresh(wanted.topic)
             start = snapshot.log_start_offset(log_id)
@@ -328,8 +331,8 @@ class PartitionLogs:
                 )
             stable_end = end
             if reads_committed:
-                place = TopicPartition(wanted.topic.name, wanted.partition)
-                stable_end = self.transactions.stable_end(snapshot, place, end)
+                topic_partition = TopicPartition(wanted.topic.name, wanted.partition)
+                stable_end = self.transactions.stable_end(snapshot, topic_partition, end)
             for row in snapshot.batches(log_id, wanted.offset):
                 if len(rows) >= room.max_batches or (rows and rows[-1].last_offset + 1 >= wanted.end):
                     break
@@ -337,17 +340,17 @@ class PartitionLogs:
                 if row.last_offset >= stable_end or (size > room.max_bytes and (rows or not room.is_first)):
                     break
                 rows.append(row)
-            return Fetched((), start, end, stable_end), rows
+            return FetchedPartition((), start, end, stable_end), rows
 
         return self._engine.read(find)
 
     def list_offset(
         self, topic: TopicState, partition: int, timestamp_ms: int, *, reads_committed: bool = False
     ) -> ListedOffset:
-        """The first record with this timestamp or a later one, or the one that `EARLIEST`, `LATEST` or
-        `GREATEST_TIMESTAMP` means. With `reads_committed` the partition ends at its last stable offset.
+        """Find the first record at or after a timestamp, or at `EARLIEST`, `LATEST` or `GREATEST_TIMESTAMP`.
 
-        Raises `UnknownTopicError`, `UnknownPartitionError`.
+        With `reads_committed`, the partition ends at its last stable offset. Raises `UnknownTopicError` or
+        `UnknownPartitionError`.
         """
         engine = self._engine
         start, end = log_reader.bounds(engine, topic, [partition])[partition]
@@ -366,7 +369,7 @@ class PartitionLogs:
 
 
 def _outcome(call: Callable[..., T], *arguments: object) -> T | KafkaliteError:
-    """A call's result, or its error."""
+    """Return a call's result, or its error."""
     try:
         return call(*arguments)
     except KafkaliteError as error:
@@ -381,7 +384,7 @@ def check_all(batches: Sequence[Produced]) -> list[Produced]:
 
 
 def check_quickly(batches: Sequence[Produced]) -> list[Produced] | None:
-    """As `check_all`, for the event loop. Returns None if the batches hold too much for that."""
+    """Like `check_all`, for the event loop. Return None if the batches are too large for that."""
     budget = Budget(QUICK_ENTRIES, QUICK_BYTES)
     found = [one._replace(checked=_outcome(_check, one, budget, QUICK_BYTES)) for one in batches]
     return None if any(isinstance(one.checked, RecordTooLargeError) for one in found) else found
@@ -398,14 +401,14 @@ def request_budget(size: int) -> Budget:
 def _check(produced: Produced, budget: Budget, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> tuple[SealedBatch, Checked]:
     topic, partition, batch, *_ = produced
     topic.log_id(partition)  # raises UnknownPartitionError
-    most = topic.settings["max_message_bytes"]
-    if len(batch) > most:
+    max_message_bytes = topic.settings["max_message_bytes"]
+    if len(batch) > max_message_bytes:
         raise RecordTooLargeError(
-            f"a batch of {len(batch)} bytes exceeds max_message_bytes={most} of topic {topic.name!r}: let the producer "
-            "make smaller batches, or raise the setting"
+            f"a batch of {len(batch)} bytes exceeds max_message_bytes={max_message_bytes} of topic {topic.name!r}: "
+            "reduce the producer's batch size, or raise the setting"
         )
     sealed = envelope.from_client(batch)
-    return sealed, kafka_v2.check(sealed, min(MOST_EXPANSION * most, max_bytes), budget)
+    return sealed, kafka_v2.check(sealed, min(MAX_EXPANSION * max_message_bytes, max_bytes), budget)
 
 
 def _seal(produced: Produced) -> SealedBatch:

@@ -1,6 +1,6 @@
 """Regular expressions of Kafka clients. As in Kafka they are RE2's, which matches in linear time.
 
-Python's `re` must never see one: it can take years for a short text, and no other thread runs meanwhile.
+Python's `re` must never see one: it can take years for a short text, and blocks all other threads.
 """
 
 from collections.abc import Iterable
@@ -38,16 +38,16 @@ def compiled(pattern: str) -> Any:
 
 
 def matching(pattern: str, names: Iterable[str]) -> list[str]:
-    """The names that match a pattern as a whole; raises `RefusalError`."""
-    whole, found = compiled(pattern), []
+    """Return the names that fully match a pattern. Raises `RefusalError`."""
+    regex, found = compiled(pattern), []
     end = clock.thread_cpu_seconds() + MAX_MATCH_SECONDS
     for name in names:
-        if whole.fullmatch(name):
+        if regex.fullmatch(name):
             found.append(name)
         if clock.thread_cpu_seconds() > end:
             raise _refusal(pattern, f"takes more than {MAX_MATCH_SECONDS} s to match: use smaller repetition counts")
     return found
 
 
-def _refusal(pattern: str, trouble: str) -> RefusalError:
-    return RefusalError(INVALID_REGULAR_EXPRESSION, f"the pattern {pattern[:80]!r} {trouble}")
+def _refusal(pattern: str, problem: str) -> RefusalError:
+    return RefusalError(INVALID_REGULAR_EXPRESSION, f"the pattern {pattern[:80]!r} {problem}")

@@ -60,7 +60,7 @@ class _Gap:
 
 
 class ProducerOrder:
-    """The gaps in the sequences of a server's producers. For any number of threads."""
+    """The gaps in the sequences of a server's producers. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -78,7 +78,7 @@ class ProducerOrder:
             self._gaps.pop(batch.stream, None)
 
     def refused(self, batch: Sequenced, error: KafkaliteError) -> KafkaliteError:
-        """Record that a batch was not appended, and return the error to answer with."""
+        """Record that a batch was not appended, and return the error to respond with."""
         with self._lock:
             gap = self._gap_up_to(batch)
             if not gap.precedes(batch):
@@ -89,7 +89,7 @@ class ProducerOrder:
             return error
 
     def _gap_up_to(self, batch: Sequenced) -> _Gap:
-        """The gap that precedes a batch. If there is none, the batch itself becomes the gap."""
+        """Return the gap that precedes a batch. If there is none, the batch itself becomes the gap."""
         gaps, now = self._gaps, clock.monotonic()
         while gaps and (len(gaps) >= MAX_GAPS or next(iter(gaps.values())).expires <= now):
             del gaps[next(iter(gaps))]

@@ -3,7 +3,7 @@
 A request is its size (int32), then as many bytes. The transport writes them into a buffer. Small requests are copied
 out of it. A request that is larger than the buffer gets a buffer of its own, and is passed on uncopied.
 
-The cost of a peer is limited. A request has a greatest size, and its memory is allocated as it arrives. When
+The cost of a peer is limited. A request has a maximum size, and its memory is allocated as it arrives. When
 `READ_AHEAD` bytes of requests are waiting, no more are received. While the peer has `UNREAD` bytes of responses to
 read, none of its requests is handled. A peer that is overdue (`is_overdue`) is dropped.
 
@@ -21,16 +21,16 @@ from kafkalite.formats.schemas.message import Chunk
 from kafkalite.log import log
 
 SIZE: Final = Struct(">i")
-SMALLEST: Final = 8
-"""Bytes of a request's header without the client's name."""
+MIN_REQUEST_BYTES: Final = 8
+"""The size of a request header without the client id."""
 RECEIVED: Final = 16 * 1024
 """Size of the buffer that a connection keeps."""
 ALLOCATED: Final = 1024 * 1024
-"""Bytes that are allocated at first for a large request, before any of them has arrived."""
+"""The initial allocation for a large request, before its bytes have arrived."""
 READ_AHEAD: Final = 64 * 1024
 UNREAD: Final = 1024 * 1024
 UNTRUSTED_BYTES: Final = 64 * 1024
-"""Greatest size of a request from a peer that must log in and has not."""
+"""The maximum request size for a peer that has yet to log in."""
 TLS_HANDSHAKE: Final = 0x1603
 """The first two bytes of a client that speaks TLS. As the size of a request they would mean 369 MB."""
 SPEAKS_TLS: Final = (
@@ -42,7 +42,7 @@ TRANSFER_SECONDS: Final = 30.0
 SMALL_BYTES: Final = 2 * 1024 * 1024
 """Bytes of requests and responses that any connection may hold."""
 MAX_BUFFERED_BYTES: Final = 256 * 1024 * 1024
-"""Bytes that the connections with more than that hold together, or twice the largest request if that is more."""
+"""The total budget of connections that exceed `SMALL_BYTES`. It is raised to fit two maximum-size requests."""
 
 
 class Buffers:
@@ -51,10 +51,10 @@ class Buffers:
     def __init__(self, max_request_bytes: int) -> None:
         self._max_bytes = max(MAX_BUFFERED_BYTES, 2 * max_request_bytes + SMALL_BYTES)
         self._streams: dict[RequestStream, None] = {}
-        """In the order in which they began to hold much."""
+        """In the order in which they exceeded `SMALL_BYTES`."""
 
     def free_bytes(self) -> int:
-        """What is left of the budget."""
+        """Return the remaining budget."""
         self._streams = {stream: None for stream in self._streams if stream.held_bytes() > SMALL_BYTES}
         return self._max_bytes - sum(stream.held_bytes() for stream in self._streams)
 
@@ -79,7 +79,7 @@ class RequestStream(asyncio.BufferedProtocol):
     transport: asyncio.Transport
 
     def __init__(
-        self, most_bytes: int, idle_seconds: float, buffers: Buffers, on_login: Callable[["RequestStream"], None]
+        self, max_request_bytes: int, idle_seconds: float, buffers: Buffers, on_login: Callable[["RequestStream"], None]
     ) -> None:
         self._buffers = buffers
         self._on_login = on_login
@@ -89,7 +89,7 @@ class RequestStream(asyncio.BufferedProtocol):
         """Whether a whole request has arrived."""
         self.is_trusted = False
         """Whether the peer may use the server, send large requests and be silent for long."""
-        self._most_bytes = most_bytes
+        self._max_request_bytes = max_request_bytes
         self._idle_seconds = idle_seconds
         self._loop = asyncio.get_running_loop()
         self._buffer = bytearray(RECEIVED)
@@ -99,13 +99,13 @@ class RequestStream(asyncio.BufferedProtocol):
         self._requests: deque[bytes | memoryview] = deque()
         self._waiting_bytes = 0
         self._changed: asyncio.Future[None] | None = None
-        """What the task waits for: a request, or the peer's reading."""
+        """The future that the task awaits until a request arrives, or the peer reads."""
         self._connected_at = self._waits_since = self._loop.time()
         self._reserved_bytes = 0
         self._handled_bytes = 0
         """Size of the request that the task is working on."""
         self._is_full = False
-        self._patient: asyncio.Task[object] | None = None
+        self._cancelable_task: asyncio.Task[object] | None = None
         self.is_over = False
         """Whether no more requests will come. Earlier ones can still be read."""
         self._is_lost = False
@@ -116,13 +116,13 @@ class RequestStream(asyncio.BufferedProtocol):
     # Called by the transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin."""
+        """Set up the transport."""
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
         transport.set_write_buffer_limits(high=UNREAD)
 
-    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002  (asyncio gives it)
-        """Where the next bytes go."""
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002  (asyncio passes it)
+        """Return the buffer for the next bytes."""
         if self._filled == len(self._buffer):
             self._buffer = _resized(self._buffer, min(self._needed, 2 * len(self._buffer)))
         return memoryview(self._buffer)[self._filled :]
@@ -135,9 +135,9 @@ class RequestStream(asyncio.BufferedProtocol):
         start, self._needed = 0, SIZE.size
         while self._filled - start >= SIZE.size:
             (size,) = SIZE.unpack_from(self._buffer, start)
-            most = self._most_bytes if self.is_trusted else UNTRUSTED_BYTES
-            if not SMALLEST <= size <= most:
-                what = f"it announced a request of {size} bytes, where {SMALLEST} to {most} are allowed"
+            limit = self._max_request_bytes if self.is_trusted else UNTRUSTED_BYTES
+            if not MIN_REQUEST_BYTES <= size <= limit:
+                what = f"it announced a request of {size} bytes, where {MIN_REQUEST_BYTES} to {limit} are allowed"
                 self.drop(SPEAKS_TLS if size >> 16 == TLS_HANDSHAKE else what)
                 return
             self._needed = SIZE.size + size
@@ -152,27 +152,27 @@ class RequestStream(asyncio.BufferedProtocol):
             self._buffers.add(self)
 
     def eof_received(self) -> None:
-        """The peer sends no more, and the transport closes itself."""
+        """Let the transport close itself, since the peer sends nothing more."""
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002  (as above)
-        """End the stream once all requests that came have been read."""
+        """End the stream. Requests that have already arrived can still be read."""
         self._is_lost = True
         self._buffer, self._filled = bytearray(), 0
         self.end()
 
     def pause_writing(self) -> None:
-        """The peer has too many unread bytes."""
+        """Record that the peer has too many unread bytes."""
         self._is_full = True
 
     def resume_writing(self) -> None:
-        """The peer has read enough of them."""
+        """Record that the peer has read enough."""
         self._is_full = False
         self._wake()
 
     # Called by the task
 
     async def next(self) -> bytes | memoryview | None:
-        """The next request, without its size; None if no more will come."""
+        """Return the next request without its size prefix, or None if no more will arrive."""
         self._handled_bytes = 0
         while not self._requests:
             if self.is_over:
@@ -186,7 +186,7 @@ class RequestStream(asyncio.BufferedProtocol):
         return request
 
     def has_next(self) -> bool:
-        """Whether a request waits to be taken."""
+        """Return whether a request is waiting."""
         return bool(self._requests)
 
     async def respond(self, chunks: list[Chunk]) -> None:
@@ -194,7 +194,7 @@ class RequestStream(asyncio.BufferedProtocol):
         if self._is_lost:
             return
         self.transport.writelines(chunks)
-        if self.transport.get_write_buffer_size() > UNREAD:  # `writelines` of Python 3.12.0 to 3.12.8 does not look
+        if self.transport.get_write_buffer_size() > UNREAD:  # Python 3.12.0 to 3.12.8 does not check in `writelines`
             self.transport.set_write_buffer_limits(high=UNREAD)
             self._buffers.add(self)
         while self._is_full and not self._is_lost:
@@ -209,26 +209,26 @@ class RequestStream(asyncio.BufferedProtocol):
             await self._change()
 
     @contextlib.contextmanager
-    def patience(self) -> Iterator[None]:
-        """A block in which the task waits for an answer to the peer. It is cancelled when the stream ends."""
+    def cancelable(self) -> Iterator[None]:
+        """Make a wait for a response cancelable: the task is canceled if the stream ends during the block."""
         if self.is_over:
             raise asyncio.CancelledError
-        self._patient = asyncio.current_task()
+        self._cancelable_task = asyncio.current_task()
         try:
             yield
         finally:
-            self._patient = None
+            self._cancelable_task = None
 
     def end(self) -> None:
         """Accept no more requests. The task ends after it has handled the earlier ones."""
         self.is_over = True
-        if self._patient is not None:
-            self._patient.cancel()
+        if self._cancelable_task is not None:
+            self._cancelable_task.cancel()
         self._wake()
 
     @contextlib.contextmanager
     def reserving(self, size: int) -> Iterator[int]:
-        """A block that reads records for a response. Yields how many of `size` bytes the server has room for."""
+        """Reserve memory for a response during the block. Yield how many of `size` bytes are available."""
         if size > SMALL_BYTES:
             size = max(SMALL_BYTES, min(size, self._buffers.free_bytes() // 2))
             self._reserved_bytes = size
@@ -243,12 +243,12 @@ class RequestStream(asyncio.BufferedProtocol):
         self._kept_until = self._loop.time() + seconds
 
     def log_in(self, user: str) -> None:
-        """Record that the peer has proved its name."""
+        """Record that the peer has authenticated."""
         self.user, self.is_trusted = user, True
         self._on_login(self)
 
     def held_bytes(self) -> int:
-        """The memory of its requests and responses. A full buffer counts with the size that it will grow to."""
+        """Return the memory used by its requests and responses. A full buffer counts with its next size."""
         size = len(self._buffer)
         receiving = min(self._needed, 2 * size) if self._filled == size else size
         sending = 0 if self._is_lost or self.transport.is_closing() else self.transport.get_write_buffer_size()
@@ -256,15 +256,15 @@ class RequestStream(asyncio.BufferedProtocol):
         return working + (0 if self.is_over else receiving + self._waiting_bytes) + sending
 
     def is_transferring(self) -> bool:
-        """Whether the peer has to send the rest of a request, or to read a response."""
+        """Return whether the peer has yet to send the rest of a request, or to read a response."""
         return not self._is_lost and bool(self._filled or self.transport.get_write_buffer_size())
 
     def idle_seconds(self) -> float:
-        """How long the task has been waiting for the peer; 0 while it works on a request."""
+        """Return how long the task has been waiting for the peer, or 0 while it handles a request."""
         return 0.0 if self._changed is None else self._loop.time() - self._waits_since
 
     def is_overdue(self) -> bool:
-        """Whether the peer should have sent or read something, and has been silent for too long."""
+        """Return whether the peer should have sent or read something, and has been silent for too long."""
         if self._changed is None:
             return False
         if not self.is_trusted:
@@ -274,7 +274,7 @@ class RequestStream(asyncio.BufferedProtocol):
         return self.idle_seconds() > self._idle_seconds and self._loop.time() > self._kept_until
 
     def drop(self, reason: str) -> None:
-        """Close the connection at once, and drop the waiting requests."""
+        """Close the connection immediately, and discard the waiting requests."""
         log().info("dropped the connection of %s: %s", self.transport.get_extra_info("peername"), reason)
         self._requests.clear()
         self._waiting_bytes = 0
@@ -292,13 +292,13 @@ class RequestStream(asyncio.BufferedProtocol):
             self.transport.pause_reading()
         self._wake()
 
-    def _begin_request(self, begun: bytearray) -> None:
+    def _begin_request(self, received: bytearray) -> None:
         """Continue with a buffer that begins with the next request."""
-        self._filled = len(begun)
+        self._filled = len(received)
         if len(self._buffer) == RECEIVED >= self._needed:
-            self._buffer[: self._filled] = begun
+            self._buffer[: self._filled] = received
         else:
-            self._buffer = _resized(begun, max(RECEIVED, min(self._needed, ALLOCATED)))
+            self._buffer = _resized(received, max(RECEIVED, min(self._needed, ALLOCATED)))
 
     async def _change(self) -> None:
         self._waits_since = self._loop.time()
@@ -314,7 +314,7 @@ class RequestStream(asyncio.BufferedProtocol):
 
 
 def _resized(buffer: bytearray, size: int) -> bytearray:
-    """A buffer of this size that begins with the bytes of another."""
+    """Return a buffer of this size that starts with the bytes of another."""
     resized = bytearray(size)
     resized[: len(buffer)] = buffer
     return resized

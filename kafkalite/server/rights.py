@@ -14,7 +14,7 @@ REFUSALS: Final[Mapping[ResourceType, int]] = {
     "CLUSTER": 31,
     "TRANSACTIONAL_ID": 53,
 }
-"""Kafka's error codes for a missing right: TOPIC_AUTHORIZATION_FAILED and so on."""
+"""Kafka's error codes for a missing permission: TOPIC_AUTHORIZATION_FAILED and so on."""
 
 OPERATIONS: Final[Mapping[AclOperation, int]] = {
     "ALL": 2,
@@ -35,4 +35,4 @@ OPERATIONS: Final[Mapping[AclOperation, int]] = {
 """Kafka's numbers."""
 
 NOT_ASKED: Final = -(2**31)
-"""The rights in an answer to a client that did not ask for them."""
+"""The authorized operations in a response to a client that did not request them."""

@@ -25,8 +25,8 @@ from kafkalite.formats.schemas.apis.api_versions import ApiVersion
 from kafkalite.server import forwarding
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.broker import Broker
-from kafkalite.server.brokers import Cluster, Envelope
-from kafkalite.server.listener import Listener
+from kafkalite.server.brokers import ForwardedRequest, Replication
+from kafkalite.server.listener import SocketListener
 from kafkalite.server.tls import server_context
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk, lifecycle
@@ -106,7 +106,7 @@ class Server:
         *,
         insecure: bool,
         closes_store: bool = False,
-        cluster: Cluster | None = None,
+        cluster: Replication | None = None,
     ) -> None:
         check_writable(store)
         crc32c(b"", b"")  # raises without the extra `wire`: no client could read a record
@@ -125,14 +125,14 @@ class Server:
         with contextlib.ExitStack() as on_error:
             on_error.callback(listening.close)
             _claim(self._engine)
-            on_error.callback(_let_go, self._engine)
+            on_error.callback(_release, self._engine)
             self._thread.start()
             started.result()
             on_error.pop_all()
         lifecycle.reset_in_child(self._abandon)
         close_with(store, self)
         if cluster is not None:
-            cluster.on_start(self._answer)
+            cluster.on_start(self._handle_forwarded)
 
     def __repr__(self) -> str:
         return f"<Server of {self._store!r} at {self.bootstrap}{', closed' if self._is_closed else ''}>"
@@ -170,17 +170,17 @@ class Server:
             call_in_loop(self._loop, self._ending.set)
             self._thread.join()
         finally:
-            _let_go(self._engine)
+            _release(self._engine)
             if self._closes_store:
                 self._store.close()
 
-    def _answer(self, envelope: Envelope) -> "Future[bytes]":
+    def _handle_forwarded(self, envelope: ForwardedRequest) -> "Future[bytes]":
         """Handle a request that a follower forwarded. Raises `RuntimeError` if the server is closed."""
-        answering = forwarding.answer(self._broker, ENDPOINTS[envelope.api_key], envelope)
+        handling = forwarding.answer(self._broker, ENDPOINTS[envelope.api_key], envelope)
         try:
-            return asyncio.run_coroutine_threadsafe(answering, self._loop)
+            return asyncio.run_coroutine_threadsafe(handling, self._loop)
         except RuntimeError:
-            answering.close()
+            handling.close()
             raise
 
     def _run(self, listening: socket.socket, settings: dict[str, Any], started: "Future[None]") -> None:
@@ -199,7 +199,7 @@ class Server:
         ]
         self._broker = Broker(self._store, settings, versions, self._cluster)
         try:
-            self._listener = Listener(listening, self._broker, self._tls)
+            self._listener = SocketListener(listening, self._broker, self._tls)
             started.set_result(None)
             await self._ending.wait()
             await self._listener.close()
@@ -207,7 +207,7 @@ class Server:
             self._broker.close()
 
     def _abandon(self) -> None:
-        """In a forked child: the server belongs to the parent."""
+        """Detach in a forked child: the server belongs to the parent."""
         if not self._is_closed:
             self._is_closed = True
             self._listener.abandon()
@@ -216,21 +216,21 @@ class Server:
 def listen(host: str, port: int, *, has_tls: bool, has_users: bool, insecure: bool) -> socket.socket:
     """Return a listening socket. A non-loopback address requires users and TLS, unless `insecure` is true."""
     needs = {"TLS (tls_cert, tls_key)": has_tls, "a user (`kafkalite user add`)": has_users}
-    lacks = [] if insecure else [name for name, has in needs.items() if not has]
+    missing = [] if insecure else [name for name, has in needs.items() if not has]
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listening = socket.create_server((host, port), family=family)
     address = listening.getsockname()[0]
-    if not lacks or ip_address(address).is_loopback:
+    if not missing or ip_address(address).is_loopback:
         return listening
     listening.close()
     raise ConfigError(
-        f"other machines reach host={host!r}, and this server lacks {' and '.join(lacks)}: add that, or listen at "
-        "127.0.0.1, or allow it with `insecure` if nobody in that network can do harm"
+        f"other machines reach host={host!r}, and this server lacks {' and '.join(missing)}: add that, listen on "
+        "127.0.0.1, or allow it with `insecure` if the network is trusted"
     )
 
 
 def _claim(engine: Engine) -> None:
-    """Take the lock SERVER; raises `StoreBusyError` when the store is served already."""
+    """Acquire the SERVER lock. Raises `StoreBusyError` if the store is already being served."""
     lock = engine.locks.server
     with lock.threads:
         pid = disk.process_id()
@@ -243,11 +243,11 @@ def _claim(engine: Engine) -> None:
                 lock.is_held = True
                 return
     raise StoreBusyError(
-        f"{engine.place.path} is served already, by process {pid}: connect to that server, or end it first"
+        f"{engine.place.path} is served already, by process {pid}: connect to that server, or stop it first"
     )
 
 
-def _let_go(engine: Engine) -> None:
+def _release(engine: Engine) -> None:
     lock = engine.locks.server
     with lock.threads:
         lock.release()

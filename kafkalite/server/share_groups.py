@@ -1,10 +1,10 @@
 """The Kafka clients that are members of share groups, and their share sessions (KIP-932).
 
-A client has a membership, which its heartbeats keep, and a share session, in which it takes records. Either may begin
-first, and end first. A session remembers the client's partitions, and counts its requests. It ends with its connection,
-and then its records are free at once. A client that is silent for `SESSION_TIMEOUT_S` is removed.
+A client has a membership, which its heartbeats keep alive, and a share session, in which it acquires records. They
+start and end independently. A session remembers the client's partitions, and counts its requests. It ends with its
+connection, and then its records are released immediately. A client that is silent for `SESSION_TIMEOUT_S` is removed.
 
-All members have all partitions of their topics, as embedded members do.
+All members are assigned all partitions of their topics, as embedded members do.
 
 A client of kafkalite uses the Share API instead, and is `Attached`. Both kinds count against one limit of members.
 """
@@ -26,7 +26,7 @@ from kafkalite.server.error_code import RefusalError
 from kafkalite.server.limits import descriptors
 from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.request_stream import RequestStream
-from kafkalite.server.share_member import Place, ServedMember
+from kafkalite.server.share_member import PartitionId, ServedMember
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
@@ -35,15 +35,15 @@ SESSION_TIMEOUT_S: Final = 45.0
 TICK_SECONDS: Final = 0.1
 PARTITION_BYTES: Final = 400
 """The memory that an attached member needs for each of its partitions."""
-MOST_ID: Final = 36
-"""Most characters of a member's id, which the client chooses: those of a UUID."""
-MOST_EPOCH: Final = 2**31 - 1
+MAX_MEMBER_ID_LENGTH: Final = 36
+"""The maximum length of a member id, which the client chooses. It fits a UUID."""
+MAX_SESSION_EPOCH: Final = 2**31 - 1
 
 JOIN: Final = 0
 LEAVE: Final = -1
 OPEN: Final = 0
 CLOSE: Final = -1
-"""Epochs with a meaning, of a member and of a session."""
+"""The special member epochs and share session epochs."""
 
 UNKNOWN_MEMBER_ID: Final = 25
 INVALID_REQUEST: Final = 42
@@ -55,24 +55,24 @@ Assignment = Mapping[bytes, int]
 """Topics by id, with their numbers of partitions."""
 
 
-class Session:
+class ShareSession:
     """A member, the partitions that its session names, and the epoch of the session's next request."""
 
     def __init__(self, member: ServedMember) -> None:
         self.member = member
         self.seen_at = clock.monotonic()
         self.member_epoch = JOIN
-        """`JOIN` while it is no member."""
+        """`JOIN` while it is not a member."""
         self.topics: Sequence[str] = ()
         self.assignment: Assignment = {}
         self.stream: RequestStream | None = None
         """The connection of the share session; None while there is none."""
         self.epoch = OPEN
-        self.places: dict[Place, None] = {}
+        self.partition_ids: dict[PartitionId, None] = {}
 
     def advance(self) -> None:
         """Count a request."""
-        self.epoch = 1 if self.epoch == MOST_EPOCH else self.epoch + 1
+        self.epoch = 1 if self.epoch == MAX_SESSION_EPOCH else self.epoch + 1
 
 
 class Attached(NamedTuple):
@@ -84,14 +84,14 @@ class Attached(NamedTuple):
 
 
 class ShareGroups:
-    """The members of all share groups that a server serves. For one loop."""
+    """The members of all share groups that a server serves. Used from one event loop."""
 
     def __init__(self, engine: Engine, threads: Threads, logs: PartitionLogs, settings: Mapping[str, Any]) -> None:
         self._engine = engine
         self._threads = threads
         self._logs = logs
         self._settings = settings
-        self._sessions: dict[tuple[str, str], Session] = {}
+        self._sessions: dict[tuple[str, str], ShareSession] = {}
         self._ticking: asyncio.Task[None] | None = None
         self._admission = Admission(self._is_member, self._evict, descriptors().members // 2)
         self.attached: dict[MemberKey, Attached] = {}
@@ -132,7 +132,9 @@ class ShareGroups:
 
     # Heartbeats
 
-    async def join(self, group_id: str, member_id: str, topics: Sequence[str], client: Client, peer: Peer) -> Session:
+    async def join(
+        self, group_id: str, member_id: str, topics: Sequence[str], client: Client, peer: Peer
+    ) -> ShareSession:
         """Become a member with a subscription. Raises `RefusalError`, `InvalidGroupIdError`."""
         session = await self._enter(group_id, member_id, topics, client, peer)
         session.member_epoch = max(session.member_epoch, 1)
@@ -140,8 +142,8 @@ class ShareGroups:
 
     async def beat(
         self, group_id: str, member_id: str, epoch: int, topics: Sequence[str] | None, peer: Peer
-    ) -> Session:
-        """Note that a member is alive, and what it subscribes to now; raises `RefusalError`."""
+    ) -> ShareSession:
+        """Record a member's heartbeat and its current subscription. Raises `RefusalError`."""
         session = self._sessions.get((group_id, member_id))
         if session is None or session.member_epoch == JOIN:
             raise RefusalError(UNKNOWN_MEMBER_ID, f"group {group_id!r} has no member {member_id!r}: join again")
@@ -157,9 +159,10 @@ class ShareGroups:
             session.topics = topics
         return session
 
-    async def assign(self, session: Session, find: Callable[[str], TopicState]) -> Assignment | None:
-        """The member's partitions; None if they are the same as at the last call. Raises what `find` raises, except for
-        topics that do not exist.
+    async def assign(self, session: ShareSession, find: Callable[[str], TopicState]) -> Assignment | None:
+        """Return the member's partitions, or None if they are unchanged since the last call.
+
+        Errors from `find` are raised, except for topics that do not exist.
         """
 
         def assigned() -> Assignment:
@@ -190,20 +193,20 @@ class ShareGroups:
 
     # Share sessions
 
-    async def open(self, group_id: str, member_id: str, client: Client, stream: RequestStream) -> Session:
-        """Open a share session. In place of another one of the same connection, it keeps the records."""
+    async def open(self, group_id: str, member_id: str, client: Client, stream: RequestStream) -> ShareSession:
+        """Open a share session. If it replaces one on the same connection, it keeps that session's records."""
         known = self._sessions.get((group_id, member_id))
         if known is not None and known.stream is not None and known.stream.is_over:
             await self.end(known, is_lost=True)
             known = self._sessions.get((group_id, member_id))
         session = known or await self._enter(group_id, member_id, (), client, stream)
         session.seen_at = clock.monotonic()
-        session.stream, session.places, session.epoch = stream, {}, OPEN
+        session.stream, session.partition_ids, session.epoch = stream, {}, OPEN
         session.advance()
         return session
 
-    def resume(self, group_id: str, member_id: str, epoch: int) -> Session:
-        """The session of a request with this epoch; raises `RefusalError`."""
+    def resume(self, group_id: str, member_id: str, epoch: int) -> ShareSession:
+        """Return the session of a request with this epoch. Raises `RefusalError`."""
         session = self._sessions.get((group_id, member_id))
         if session is None or session.stream is None:
             raise RefusalError(
@@ -218,7 +221,7 @@ class ShareGroups:
         session.seen_at = clock.monotonic()
         return session
 
-    async def end(self, session: Session, *, is_lost: bool = False) -> None:
+    async def end(self, session: ShareSession, *, is_lost: bool = False) -> None:
         """End a share session, and release its records."""
         session.stream = None
         await self._threads.call(lambda: session.member.release(is_lost=is_lost))
@@ -226,7 +229,7 @@ class ShareGroups:
 
     # Helpers
 
-    async def _forget(self, session: Session) -> None:
+    async def _forget(self, session: ShareSession) -> None:
         """Remove a client that has neither a membership nor a session."""
         member = session.member
         key = member.group_id, member.member_id
@@ -234,17 +237,19 @@ class ShareGroups:
             del self._sessions[key]
             await self._threads.call(member.end)
 
-    async def _enter(self, group_id: str, member_id: str, topics: Sequence[str], client: Client, peer: Peer) -> Session:
+    async def _enter(
+        self, group_id: str, member_id: str, topics: Sequence[str], client: Client, peer: Peer
+    ) -> ShareSession:
         check_group_id(group_id)
-        if not 0 < len(member_id) <= MOST_ID:
-            raise RefusalError(INVALID_REQUEST, f"the member id {member_id!r} is not valid: give a UUID")
+        if not 0 < len(member_id) <= MAX_MEMBER_ID_LENGTH:
+            raise RefusalError(INVALID_REQUEST, f"the member id {member_id!r} is not valid: use a UUID")
         key = group_id, member_id
         session = self._sessions.get(key)
         self._admission.admit(key, peer, subscription_bytes(topics))
         if session is None:
             names = group_id, member_id
             member = ServedMember(self._engine, self._logs, names, client, self._settings)
-            session = self._sessions[key] = Session(member)
+            session = self._sessions[key] = ShareSession(member)
         session.seen_at = clock.monotonic()
         try:
             await self._threads.call(lambda: session.member.enter(topics))
@@ -284,7 +289,7 @@ class ShareGroups:
         self._ticking = None
 
     def close(self) -> None:
-        """Have the threads end all members."""
+        """Remove all members, in the thread pool."""
         if self._ticking is not None:
             self._ticking.cancel()
         for session in self._sessions.values():

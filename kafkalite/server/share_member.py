@@ -1,10 +1,10 @@
-"""A Kafka client as a member of a share group (KIP-932): it takes record batches as bytes, and acknowledges by offsets.
+"""A Kafka client as a member of a share group (KIP-932): it acquires batches as bytes, and acknowledges them by offset.
 
 The records are locked in the same share partitions as those of embedded members (`share_groups.state`), so both share
-one queue. A member has a file, as each embedded member has: when the server's process ends, its records are free.
+one queue. A member has a file, as each embedded member has: when the server's process exits, its records are released.
 
-A Kafka client skips the records of a batch that it has not acquired. So batches are sent as they are stored. What the
-client would not see, control records and aborted transactions, is finished here.
+A Kafka client skips the records of a batch that it has not acquired. So batches are sent as they are stored. Control
+records and aborted transactions, which the client would not see, are finished here.
 """
 
 import threading
@@ -22,7 +22,7 @@ from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, Shar
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
 from kafkalite.model import TopicPartition
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.partition_log import Fetched, PartitionLogs, Wanted
+from kafkalite.server.partition_log import FetchedPartition, PartitionLogs, Wanted
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
@@ -32,15 +32,15 @@ from kafkalite.system.member_file import MemberFile, new_name
 GROUP_ID_NOT_FOUND: Final = 69
 INVALID_RECORD_STATE: Final = 121
 
-Place = tuple[bytes, int]
+PartitionId = tuple[bytes, int]
 """A partition, by the topic's id and its number."""
 FindTopic = Callable[[str | None, bytes], TopicState]
-"""Finds a topic by its id, or raises an error that is told to the client; `Call.topic`."""
+"""Finds a topic by id, or raises an error to report to the client; see `Call.topic`."""
 
 
 @dataclass(slots=True)
-class Taken:
-    """Records of a partition that the member holds, and the batches that they are in. Or why there are none."""
+class AcquiredPartition:
+    """A partition's acquired records and the batches that contain them, or an error code."""
 
     error_code: int = 0
     batches: list[bytes | memoryview] = field(default_factory=list)
@@ -49,18 +49,18 @@ class Taken:
     """Base offset of the last batch."""
 
     def add(self, header: Envelope, batch: bytes | memoryview, acquired: Acquired) -> None:
-        """Add records of a batch, which may be here already."""
+        """Add records of a batch that may already be included."""
         if header.base_offset > self.last_batch:
             self.batches.append(batch)
             self.last_batch = header.base_offset
         self.acquired.append(acquired)
 
 
-class Found(NamedTuple):
-    """The result of a look for records: what was taken, and what to wait for."""
+class Acquisition(NamedTuple):
+    """The result of a fetch attempt: the acquired records, and what to wait for."""
 
-    taken: Mapping[Place, Taken]
-    errors: Mapping[Place, int]
+    taken: Mapping[PartitionId, AcquiredPartition]
+    errors: Mapping[PartitionId, int]
     idle: Sequence[SharePartitionKey]
     """Partitions that had no records."""
     ends: Mapping[SharePartitionKey, int]
@@ -69,7 +69,7 @@ class Found(NamedTuple):
 
 
 def chosen_id(owner: str) -> str:
-    """The member's id as its client knows it, by the one in the store."""
+    """Return the member id that the client chose, from the id in the store."""
     return owner.rpartition("-")[0]
 
 
@@ -90,9 +90,9 @@ class ServedMember:
         )  # fmt: skip
         self._entering = threading.Lock()
         self._file: MemberFile | None = None
-        self._keys: dict[Place, SharePartitionKey] = {}
+        self._keys: dict[PartitionId, SharePartitionKey] = {}
         self._holds: set[SharePartitionKey] = set()
-        """Share partitions from which it has taken records."""
+        """The share partitions from which it has acquired records."""
         self._turn = 0
 
     @property
@@ -127,7 +127,7 @@ class ServedMember:
         self._commit(ShareStep(is_last=True))
 
     def end(self) -> None:
-        """End the member. Should the store fail, its records are free because its file has gone."""
+        """Remove the member. Even if the commit fails, deleting its file releases its records."""
         file, self._file = self._file, None
         if file is None:
             return
@@ -137,7 +137,7 @@ class ServedMember:
             self._engine.member_files.end(file)
 
     def release(self, *, is_lost: bool) -> None:
-        """Release all records. Those of a client that is lost count as delivered: one of them may have killed it."""
+        """Release all records. Those of a lost client count as delivered, because one of them may have crashed it."""
         holds, self._holds = list(self._holds), set()
         everything = [Acknowledgement(0, MAX_OFFSET - 1, AcknowledgeType.RETURN)]
         if holds:
@@ -145,43 +145,49 @@ class ServedMember:
 
     # Acknowledging
 
-    def acknowledge(self, find: FindTopic, said: Mapping[Place, Sequence[Acknowledgement]]) -> dict[Place, int]:
+    def acknowledge(
+        self, find: FindTopic, acknowledgements: Mapping[PartitionId, Sequence[Acknowledgement]]
+    ) -> dict[PartitionId, int]:
         """Write acknowledgements, and return an error code for each partition. A refused one does not affect others."""
-        keys, codes = self._find(find, said)
-        visit = ShareStep({key: said[place] for place, key in keys.items()})
+        keys, codes = self._find(find, acknowledgements)
+        step = ShareStep({key: acknowledgements[partition_id] for partition_id, key in keys.items()})
         try:
-            self._commit(visit)
+            self._commit(step)
         except KafkaliteError as error:
             return codes | dict.fromkeys(keys, code_of(error))
-        refused = {key for key, _ in visit.refused}
-        return codes | {place: INVALID_RECORD_STATE if key in refused else 0 for place, key in keys.items()}
+        refused = {key for key, _ in step.refused}
+        return codes | {
+            partition_id: INVALID_RECORD_STATE if key in refused else 0 for partition_id, key in keys.items()
+        }
 
-    # Taking records
+    # Acquiring records
 
-    def take(self, find: FindTopic, places: Collection[Place], max_records: int, max_bytes: int) -> Found:
-        """Take what is available now, up to `max_records`."""
-        known, errors = self._find(find, places)
+    def take(
+        self, find: FindTopic, partition_ids: Collection[PartitionId], max_records: int, max_bytes: int
+    ) -> Acquisition:
+        """Acquire up to `max_records` of the available records."""
+        known, errors = self._find(find, partition_ids)
         keys = list(known.values())
         self._turn += 1
         at = self._turn % max(1, len(keys))
         keys = keys[at:] + keys[:at]
         ends = self.ends(keys)
         survey = self._state.survey(keys, ends)
-        taken: dict[Place, Taken] = {}
+        taken: dict[PartitionId, AcquiredPartition] = {}
         if survey.candidates and max_records > 0:
-            visit = ShareStep(candidates=survey.candidates, max_records=max_records, ends=ends)
-            self._commit(visit)
-            self._holds.update(key for key, _ in visit.taken)
-            taken = self._read(visit, max_bytes)
-            if not taken:  # another member was faster, or the records cannot be taken yet
+            step = ShareStep(candidates=survey.candidates, max_records=max_records, ends=ends)
+            self._commit(step)
+            self._holds.update(key for key, _ in step.taken)
+            taken = self._read(step, max_bytes)
+            if not taken:  # another member was faster, or the records are not available yet
                 survey = self._state.survey(keys, ends)
         candidates, recheck_ms = set(survey.candidates), survey.recheck_ms
         if candidates:
             recheck_ms = min(recheck_ms or MAX_OFFSET, clock.boot_ms() + PROBE_MS)
-        return Found(taken, errors, [key for key in keys if key not in candidates], ends, recheck_ms)
+        return Acquisition(taken, errors, [key for key in keys if key not in candidates], ends, recheck_ms)
 
     def ends(self, keys: Collection[SharePartitionKey]) -> dict[SharePartitionKey, int]:
-        """The end of each partition, or the first record of an open transaction."""
+        """Return the last stable offset of each partition."""
         engine, transactions = self._engine, self._logs.transactions
         return engine.read(
             lambda snapshot: {
@@ -193,69 +199,69 @@ class ServedMember:
         )
 
     def has_records(self, keys: Sequence[SharePartitionKey]) -> bool:
-        """Whether one of these partitions has records to take."""
+        """Return whether one of these partitions has available records."""
         return bool(self._state.survey(keys, self.ends(keys)).candidates)
 
     # Helpers
 
     def _find(
-        self, find: FindTopic, places: Collection[Place]
-    ) -> tuple[dict[Place, SharePartitionKey], dict[Place, int]]:
-        """The share partitions, and error codes for those that the client may not use, or that do not exist."""
-        keys: dict[Place, SharePartitionKey] = {}
-        codes: dict[Place, int] = {}
-        for place in places:
-            topic_id, partition = place
+        self, find: FindTopic, partition_ids: Collection[PartitionId]
+    ) -> tuple[dict[PartitionId, SharePartitionKey], dict[PartitionId, int]]:
+        """Return the share partitions, and error codes for those that are forbidden or do not exist."""
+        keys: dict[PartitionId, SharePartitionKey] = {}
+        codes: dict[PartitionId, int] = {}
+        for partition_id in partition_ids:
+            topic_id, partition = partition_id
             try:
                 topic = find(None, topic_id)
-                key = self._keys.get(place)
+                key = self._keys.get(partition_id)
                 if key is None or key.topic is not topic:
-                    key = self._keys[place] = SharePartitionKey(self.group_id, topic, partition)
+                    key = self._keys[partition_id] = SharePartitionKey(self.group_id, topic, partition)
             except KafkaliteError as error:
-                self._keys.pop(place, None)
-                codes[place] = code_of(error)
+                self._keys.pop(partition_id, None)
+                codes[partition_id] = code_of(error)
             else:
-                keys[place] = key
+                keys[partition_id] = key
         return keys, codes
 
-    def _commit(self, visit: ShareStep) -> None:
-        self._engine.commit(Operation(decide=self._state.decide(visit)))
-        report_archived(self.group_id, visit)
-        if visit.freed:
-            self._engine.wakeup.poke([key.log_id for key in visit.freed])
+    def _commit(self, step: ShareStep) -> None:
+        self._engine.commit(Operation(decide=self._state.decide(step)))
+        report_archived(self.group_id, step)
+        if step.freed:
+            self._engine.wakeup.poke([key.log_id for key in step.freed])
 
-    def _read(self, visit: ShareStep, max_bytes: int) -> dict[Place, Taken]:
-        """Read what was acquired. Finish offsets without a record, and return records that are too many bytes."""
-        found: dict[Place, Taken] = {}
-        noted: dict[SharePartitionKey, list[Acknowledgement]] = {}
+    def _read(self, step: ShareStep, max_bytes: int) -> dict[PartitionId, AcquiredPartition]:
+        """Read the acquired records. Finish offsets without a record, and give back records beyond `max_bytes`."""
+        found: dict[PartitionId, AcquiredPartition] = {}
+        undelivered: dict[SharePartitionKey, list[Acknowledgement]] = {}
         size = 0
-        for key, acquired in visit.taken:
-            taken = found.setdefault((key.topic.topic_id, key.partition), Taken())
+        for key, acquired in step.taken:
+            taken = found.setdefault((key.topic.topic_id, key.partition), AcquiredPartition())
             if size >= max_bytes > 0:
-                said = [Acknowledgement(acquired.first, acquired.last, AcknowledgeType.RETURN)]
+                acknowledgements = [Acknowledgement(acquired.first, acquired.last, AcknowledgeType.RETURN)]
             else:
                 before = len(taken.batches)
-                said = self._read_run(key, acquired, taken, max_bytes - size)
+                acknowledgements = self._read_run(key, acquired, taken, max_bytes - size)
                 size += sum(map(len, taken.batches[before:]))
-            if said:
-                noted.setdefault(key, []).extend(said)
-        if noted:
-            self._commit(ShareStep(noted))
-        return {place: taken for place, taken in found.items() if taken.acquired or taken.error_code}
+            if acknowledgements:
+                undelivered.setdefault(key, []).extend(acknowledgements)
+        if undelivered:
+            self._commit(ShareStep(undelivered))
+        return {partition_id: taken for partition_id, taken in found.items() if taken.acquired or taken.error_code}
 
     def _read_run(
-        self, key: SharePartitionKey, run: Acquired, taken: Taken, max_bytes: int
+        self, key: SharePartitionKey, run: Acquired, taken: AcquiredPartition, max_bytes: int
     ) -> list[Acknowledgement]:  # fmt: skip
-        """Read the batches of acquired offsets, and return what is to be said about offsets that are not among them."""
+        """Read the batches of acquired offsets. Return acknowledgements for the offsets that are not delivered."""
         wanted = Wanted(key.topic, key.partition, run.first, max_bytes, run.last + 1)
         [fetched] = self._logs.fetch([wanted], max_bytes, reads_committed=True)
-        if not isinstance(fetched, Fetched):
+        if not isinstance(fetched, FetchedPartition):
             is_damaged = isinstance(fetched, CorruptRecordError)
             taken.error_code = code_of(fetched) if is_damaged else 0
             return [
                 Acknowledgement(run.first, run.last, AcknowledgeType.RELEASE if is_damaged else AcknowledgeType.RETURN)
             ]
-        said: list[Acknowledgement] = []
+        acknowledgements: list[Acknowledgement] = []
         offset, read_to = run.first, run.first - 1
         for header, batch in _committed(fetched):
             read_to = min(header.last_offset, run.last)
@@ -263,18 +269,18 @@ class ServedMember:
                 continue
             first = max(offset, header.base_offset)
             if first > offset:
-                said.append(Acknowledgement(offset, first - 1, AcknowledgeType.SKIP))
+                acknowledgements.append(Acknowledgement(offset, first - 1, AcknowledgeType.SKIP))
             taken.add(header, batch, Acquired(first, read_to, run.delivery_count, run.until_ms))
             offset = read_to + 1
         if read_to >= offset:
-            said.append(Acknowledgement(offset, read_to, AcknowledgeType.SKIP))
+            acknowledgements.append(Acknowledgement(offset, read_to, AcknowledgeType.SKIP))
         if read_to < run.last:
-            said.append(Acknowledgement(read_to + 1, run.last, AcknowledgeType.RETURN))
-        return said
+            acknowledgements.append(Acknowledgement(read_to + 1, run.last, AcknowledgeType.RETURN))
+        return acknowledgements
 
 
-def _committed(fetched: Fetched) -> Iterator[tuple[Envelope, bytes | memoryview | None]]:
-    """The fetched batches with their headers; None in place of a batch that no consumer sees."""
+def _committed(fetched: FetchedPartition) -> Iterator[tuple[Envelope, bytes | memoryview | None]]:
+    """Yield the fetched batches with their headers, with None for a batch that consumers must not see."""
     begins = {(one.producer_id, one.first_offset) for one in fetched.aborted}
     aborting: set[int] = set()
     for batch in fetched.batches:

@@ -13,9 +13,9 @@ StrPath = str | os.PathLike[str]
 
 
 def server_context(certificate: StrPath, key: StrPath | None = None) -> ssl.SSLContext:
-    """The server's TLS settings: TLS 1.2 and later, with Python's recommended defaults.
+    """Return the server's TLS context: TLS 1.2 and later, with Python's recommended defaults.
 
-    `certificate` is a PEM file: the server's certificate first, then those that lead to the authority's. `key` is the
+    `certificate` is a PEM file: the server's certificate, followed by any intermediate certificates. `key` is the
     PEM file of its private key, unless that is in the same file. Raises `ConfigError` for files that no client would
     accept, such as an expired certificate, and `OSError` for unreadable files.
     """
@@ -28,13 +28,13 @@ def server_context(certificate: StrPath, key: StrPath | None = None) -> ssl.SSLC
     except ssl.SSLError as error:
         if error.reason in MISMATCHES:
             raise ConfigError(
-                f"the key in {os.fspath(key)!r} does not belong to the certificate in {os.fspath(certificate)!r}: give "
+                f"the key in {os.fspath(key)!r} does not belong to the certificate in {os.fspath(certificate)!r}: use "
                 "the key with which the certificate was requested"
             ) from None
         reason = error.reason.replace("_", " ").lower() if error.reason else "they are not in PEM"
         raise ConfigError(
             f"the certificate in {os.fspath(certificate)!r} and the key in {os.fspath(key)!r} cannot be used: {reason}."
-            " Give PEM files, which have the lines BEGIN CERTIFICATE and BEGIN PRIVATE KEY"
+            " Use PEM files, which have the lines BEGIN CERTIFICATE and BEGIN PRIVATE KEY"
         ) from None
     _check(context, certificate)
     return context
@@ -64,6 +64,6 @@ def _check(context: ssl.SSLContext, certificate: StrPath) -> None:
             continue
         except ssl.SSLCertVerificationError as error:
             raise ConfigError(
-                f"clients would refuse the certificate in {os.fspath(certificate)!r}: {error.verify_message}; give one "
+                f"clients would refuse the certificate in {os.fspath(certificate)!r}: {error.verify_message}; use one "
                 "that is valid now and meant for servers"
             ) from None

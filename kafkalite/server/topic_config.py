@@ -1,6 +1,6 @@
 """A topic's settings as Kafka's clients write them: dotted names, and values as text.
 
-`compression.type=uncompressed` is `none` here. Some of Kafka's settings mean nothing to a store, such as
+`compression.type=uncompressed` is `none` here. Some of Kafka's settings do not apply to a store, such as
 `min.insync.replicas`. They are accepted and ignored, since many programs set them when they create a topic.
 """
 
@@ -19,9 +19,9 @@ IGNORED: Final = {
     "remote.log.copy.disable", "remote.log.delete.on.disable", "remote.storage.enable", "segment.bytes",
     "segment.index.bytes", "segment.jitter.ms", "segment.ms", "unclean.leader.election.enable",
 }  # fmt: skip
-"""Kafka's settings of topics that mean nothing here."""
-IS_GIVEN: Final = {"topic": 1, "server": 4}
-IS_DEFAULT: Final = 5
+"""Kafka's topic settings that do not apply to a store."""
+CONFIGURED_SOURCES: Final = {"topic": 1, "server": 4}
+DEFAULT_SOURCE: Final = 5
 """Kafka's numbers for the source of a value."""
 TYPES: Final[Mapping[Any, int]] = {bool: 1, str: 2, int: 5, float: 6}
 """Kafka's numbers for types."""
@@ -37,8 +37,8 @@ class Described(NamedTuple):
     documentation: str
 
 
-def given(configs: Iterable[tuple[str, str | None]]) -> dict[str, Any]:
-    """The settings from a client; null means the default. Raises `ConfigError`."""
+def parse(configs: Iterable[tuple[str, str | None]]) -> dict[str, Any]:
+    """Parse the settings that a client sent. Null means the default. Raises `ConfigError`."""
     settings: dict[str, Any] = {}
     for name, text in configs:
         if name in IGNORED:
@@ -50,10 +50,10 @@ def given(configs: Iterable[tuple[str, str | None]]) -> dict[str, Any]:
 
 
 def described(scope: config.Scope, settings: Mapping[str, Any]) -> list[Described]:
-    """All settings of a topic, or of the server."""
+    """Describe all settings of a topic, or of the server."""
     return [_described(row, settings[name]) for name, row in SETTINGS[scope].items()]
 
 
 def _described(row: Setting, value: Any) -> Described:
-    source = IS_DEFAULT if value == row.default else IS_GIVEN[row.scope]
+    source = DEFAULT_SOURCE if value == row.default else CONFIGURED_SOURCES[row.scope]
     return Described(row.name.replace("_", "."), config.as_text(value), source, TYPES.get(row.type, 2), row.meaning)

@@ -1,6 +1,6 @@
 """Topics by name or by id. Newer versions of Produce, Fetch and others name a topic by its id (KIP-516).
 
-Clients see no unfinished copy: an ACL that forbids a topic does not name the copy of its records.
+Unfinished copies are hidden from clients, because an ACL that forbids a topic does not cover a copy of its records.
 """
 
 import contextlib
@@ -14,37 +14,38 @@ from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.error_code import RefusalError
 from kafkalite.storage.catalogue import UNFINISHED, TopicState, check_partitions
 
-MOST_PARTITIONS: Final = 10_000
-"""Most partitions that a client may give a topic at once, and add with one request, as in Kafka."""
+MAX_PARTITIONS_PER_REQUEST: Final = 10_000
+"""The maximum number of partitions that a client may request for a topic, or add in one request, as in Kafka."""
 MAX_TOTAL_PARTITIONS: Final = 200_000
 """Clients cannot add partitions to a store that has this many: metadata requests list them all."""
 MAX_QUOTED: Final = 251
-"""Most characters of a quoted name in an error message, which a response may repeat for each partition."""
-MOST_NAMES: Final = 256 * 1024
-"""Most characters of the names that a member of a group subscribes to: each change of the group reads them again."""
+"""The maximum length of a name quoted in an error message, which a response may repeat for each partition."""
+MAX_SUBSCRIPTION_LENGTH: Final = 256 * 1024
+"""The maximum total length of a member's subscribed topic names. Each change of the group reads them again."""
 POLICY_VIOLATION: Final = 44
 INVALID_REQUEST: Final = 42
 
 
 def check_count(count: int) -> int:
     """Return a number of partitions that a client may choose; raises `InvalidPartitionsError`, `RefusalError`."""
-    if count > MOST_PARTITIONS:
+    if count > MAX_PARTITIONS_PER_REQUEST:
         raise RefusalError(
-            POLICY_VIOLATION, f"{count} partitions are more than the {MOST_PARTITIONS} that a client may ask for"
+            POLICY_VIOLATION,
+            f"{count} partitions are more than the {MAX_PARTITIONS_PER_REQUEST} that a client may request",
         )
     return check_partitions(count)
 
 
 def check_subscription(names: Sequence[str]) -> None:
-    """Raise `RefusalError` if a client subscribes to more topics than its group can bear."""
-    if sum(map(len, names)) + len(names) > MOST_NAMES:
+    """Raise `RefusalError` if a client's subscription is too large."""
+    if sum(map(len, names)) + len(names) > MAX_SUBSCRIPTION_LENGTH:
         raise RefusalError(
-            INVALID_REQUEST, f"{len(names)} names of topics are more than a group can bear: subscribe to a pattern"
+            INVALID_REQUEST, f"{len(names)} topic names are too many for one subscription: subscribe to a pattern"
         )
 
 
-class Topics:
-    """The topics of a store. For any number of threads."""
+class ServedTopics:
+    """The topics of a store. Thread-safe."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -54,14 +55,14 @@ class Topics:
         self._epoch = -1
 
     def find(self, name: str | None, topic_id: bytes = NO_UUID) -> TopicState:
-        """The topic with this id, if one is given, or this name; raises `UnknownTopicError`, `UnknownTopicIdError`."""
+        """Return a topic by id if there is one, or else by name. Raises `UnknownTopicError`, `UnknownTopicIdError`."""
         if topic_id == NO_UUID:
-            trouble = "is an unfinished copy, which is not served: use the topic itself"
+            problem = "is an unfinished copy, which is not served: use the topic itself"
             if not (name or "").startswith(UNFINISHED):
                 with contextlib.suppress(UnknownTopicError):  # its message has the store's path
                     return self._engine.topic(name or "")
-                trouble = "does not exist: create it, or check the name"
-            raise UnknownTopicError(f"topic {repr(name)[:MAX_QUOTED]} {trouble}")
+                problem = "does not exist: create it, or check the name"
+            raise UnknownTopicError(f"topic {repr(name)[:MAX_QUOTED]} {problem}")
         known = self._names.get(topic_id)
         if known is None:
             known = self._look_up(topic_id)
@@ -99,14 +100,14 @@ class Topics:
             raise TopicSettingsError(f"there is a topic {name!r} already: use it, or choose another name")
 
     def all(self) -> list[TopicState]:
-        """Every topic, sorted by name."""
+        """Return all topics, sorted by name."""
         found = []
         for name in self._engine.topic_names():
             if name.startswith(UNFINISHED):
                 continue
             try:
                 found.append(self._engine.topic(name))
-            except UnknownTopicError:  # deleted meanwhile
+            except UnknownTopicError:  # just deleted
                 continue
         return found
 
@@ -114,7 +115,7 @@ class Topics:
 class PartitionBudget:
     """The partitions that one request may add to the store."""
 
-    def __init__(self, topics: Topics) -> None:
+    def __init__(self, topics: ServedTopics) -> None:
         self._topics = topics
         self._existing: int | None = None
         self._added = 0
@@ -123,16 +124,17 @@ class PartitionBudget:
         """Count new partitions; raises `RefusalError` if they are too many. The first topic may have any number."""
         if self._existing is None:
             self._existing = sum(topic.partition_count for topic in self._topics.all())
-        if self._added and self._added + count > MOST_PARTITIONS:
+        if self._added and self._added + count > MAX_PARTITIONS_PER_REQUEST:
             raise RefusalError(
-                POLICY_VIOLATION, f"one request may add {MOST_PARTITIONS} partitions: send the rest in another one"
+                POLICY_VIOLATION,
+                f"one request may add {MAX_PARTITIONS_PER_REQUEST} partitions: send the rest in another one",
             )
         if self._existing + self._added + count > MAX_TOTAL_PARTITIONS:
             raise RefusalError(
-                POLICY_VIOLATION, f"clients may give a store {MAX_TOTAL_PARTITIONS} partitions: delete unused topics"
+                POLICY_VIOLATION, f"clients may create at most {MAX_TOTAL_PARTITIONS} partitions: delete unused topics"
             )
         self._added += count
 
 
 def _unknown(topic_id: bytes) -> UnknownTopicIdError:
-    return UnknownTopicIdError(f"there is no topic of id {topic_id.hex()}: it was deleted, or is in another store")
+    return UnknownTopicIdError(f"there is no topic with id {topic_id.hex()}: it was deleted, or is in another store")

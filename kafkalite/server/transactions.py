@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from kafkalite.errors import InvalidProducerEpochError, KafkaliteError, ProducerFencedError, TransactionStateError
 from kafkalite.formats.schemas.internal_records import TransactionLog, check_transactional_id
-from kafkalite.local.groups.group_log import Committed, Topics
+from kafkalite.local.groups.group_log import Committed, TopicLookup
 from kafkalite.local.transactions.state_machine import (
     Add,
     Claim,
@@ -46,7 +46,7 @@ class ProducerOf(NamedTuple):
 
 
 class Transactions:
-    """The transactions of a served store. For any number of threads."""
+    """The transactions of a served store. Thread-safe."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -55,21 +55,21 @@ class Transactions:
             lambda snapshot: [one.name for one in transactional_ids(snapshot) if one.state is State.ONGOING]
         )
         self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(found)
-        """The ids that may have an open transaction, with their last record and what it says."""
+        """The ids that may have an open transaction, with their last record, both raw and decoded."""
         self._firsts: tuple[int, dict[TopicPartition, int]] = -1, {}
         """An end offset of the transaction log, and where the first open transaction of each partition began then."""
 
     def claim(self, name: str, timeout_ms: int, claimed: tuple[int, int] | None) -> TransactionalId:
-        """Let a producer begin with an id; this aborts the transaction of the one before. See `state_machine.Claim`."""
+        """Claim an id for a producer, which aborts the previous producer's transaction. See `state_machine.Claim`."""
         check_transactional_id(name)
         return self._apply(name, lambda _: Claim(new_producer_id(), timeout_ms, clock.now_ms(), claimed))
 
     def add_partitions(self, producer: ProducerOf, logs: Mapping[TopicPartition, int]) -> None:
-        """Add partitions, with their log ids. A power cut may take this back, but not without what follows it."""
+        """Add partitions, by log id. A power failure may undo this, but only along with everything after it."""
         self._apply(producer.transactional_id, lambda found: _added(found, producer, logs), waits=False)
 
     def add_group(self, producer: ProducerOf, group_id: str) -> None:
-        """Add a group; as `add_partitions`."""
+        """Add a group, with the same durability as `add_partitions`."""
         event = Add(producer.producer_id, producer.epoch, clock.now_ms(), offsets={group_id: {}})
         self._apply(producer.transactional_id, lambda _: event, waits=False)
 
@@ -103,30 +103,30 @@ class Transactions:
         self,
         snapshot: Snapshot,
         producer: ProducerOf,
-        place: TopicPartition,
+        topic_partition: TopicPartition,
         append: Append,
         may_begin: bool,
         others: Iterable[TopicPartition] = (),
     ) -> list[Append]:
-        """What a batch of a transaction appends. Raises `InvalidProducerEpochError`, `TransactionStateError`.
+        """Return a transactional batch's appends. Raises `InvalidProducerEpochError`, `TransactionStateError`.
 
         `others` are the partitions of the producer's other batches in this commit. They are added together, because
         each addition writes the whole transaction again.
         """
         name = producer.transactional_id
-        known = (self._remembered(snapshot, name) if name in self._open else None) or read(snapshot, name)
+        known = (self._cached_state(snapshot, name) if name in self._open else None) or read(snapshot, name)
         try:
             refuse_fenced(known, producer.producer_id, producer.epoch)
         except ProducerFencedError as error:
             raise InvalidProducerEpochError(str(error)) from error
-        if known.state is State.ONGOING and place in known.partitions:
+        if known.state is State.ONGOING and topic_partition in known.partitions:
             return [append]
         if not may_begin:
             raise TransactionStateError(
-                f"topic {place.topic!r}, partition {place.partition}, is not part of a transaction of "
-                f"{producer.transactional_id!r}: add it first"
+                f"topic {topic_partition.topic!r}, partition {topic_partition.partition}, is not part of a "
+                f"transaction of {producer.transactional_id!r}: add it first"
             )
-        topics = Topics(snapshot)
+        topics = TopicLookup(snapshot)
         logs = {
             other: topic.log_id(other.partition)
             for other in others
@@ -135,7 +135,7 @@ class Transactions:
             and other.partition < topic.partition_count
             and not topic.settings["key_index"]
         }
-        event = _added(snapshot, producer, logs | {place: append.log_id})
+        event = _added(snapshot, producer, logs | {topic_partition: append.log_id})
         return [append, *self._step(snapshot, producer.transactional_id, event)[1]]
 
     def offsets(
@@ -146,7 +146,7 @@ class Transactions:
         offsets: Mapping[TopicPartition, Committed],
         may_begin: bool,
     ) -> list[Append]:
-        """What offsets that a transaction will commit append. Raises `ProducerFencedError`, `TransactionStateError`."""
+        """Return the appends for transactional offsets. Raises `ProducerFencedError`, `TransactionStateError`."""
         known = read(snapshot, producer.transactional_id)
         refuse_fenced(known, producer.producer_id, producer.epoch)
         if not may_begin and group_id not in known.offsets:
@@ -156,17 +156,17 @@ class Transactions:
         event = Add(producer.producer_id, producer.epoch, clock.now_ms(), offsets={group_id: offsets})
         return self._step(snapshot, producer.transactional_id, event)[1]
 
-    # What is open
+    # Open transactions
 
     def open(self, snapshot: Snapshot) -> Iterator[TransactionalId]:
-        """The ids with an open transaction."""
+        """Yield the ids that have an open transaction."""
         for name in tuple(self._open):
-            state = self._remembered(snapshot, name)
+            state = self._cached_state(snapshot, name)
             if state is not None and state.state is State.ONGOING:
                 yield state
 
-    def _remembered(self, snapshot: Snapshot, name: str) -> TransactionalId | None:
-        """The state of an id that may have an open transaction. It is decoded only if it has changed."""
+    def _cached_state(self, snapshot: Snapshot, name: str) -> TransactionalId | None:
+        """Return the state of an id that may have an open transaction. It is decoded only if it has changed."""
         key, known = TransactionLog.key_of(transactional_id=name), self._open.get(name)
         raw = snapshot.state(TRANSACTION_LOG, key)
         if raw is None:
@@ -175,8 +175,8 @@ class Transactions:
             known = self._open[name] = raw, decoded(key, raw)
         return known[1]
 
-    def stable_end(self, snapshot: Snapshot, place: TopicPartition, end: int) -> int:
-        """The last stable offset of a partition with this published end: no open transaction has a batch before it."""
+    def stable_end(self, snapshot: Snapshot, topic_partition: TopicPartition, end: int) -> int:
+        """Return the last stable offset of a partition whose high watermark is `end`."""
         version, (known, firsts) = snapshot.log_end_offset(TRANSACTION_LOG), self._firsts
         if version != known:
             firsts = {}
@@ -184,16 +184,18 @@ class Transactions:
                 for added, offset in one.partitions.items():
                     firsts[added] = min(offset, firsts.get(added, offset))
             self._firsts = version, firsts
-        return min(end, firsts.get(place, end))
+        return min(end, firsts.get(topic_partition, end))
 
     def unstable(self, group_id: str) -> set[TopicPartition]:
-        """Partitions whose offset an open transaction may change."""
+        """Return the partitions whose offsets an open transaction may change."""
         return self._engine.read(
-            lambda snapshot: {place for one in self.open(snapshot) for place in one.offsets.get(group_id, ())}
+            lambda snapshot: {
+                topic_partition for one in self.open(snapshot) for topic_partition in one.offsets.get(group_id, ())
+            }
         )
 
     def tick(self) -> None:
-        """Abort transactions past their timeouts, and forget ids without an open one; a few times a second."""
+        """Abort timed-out transactions, and forget ids without an open one. Called a few times per second."""
         if not self._open:
             return
         now_ms = clock.now_ms()
@@ -212,13 +214,13 @@ class Transactions:
                 self._engine.decide(self._forget, waits=False)
 
     def _forget(self, snapshot: Snapshot) -> list[Append]:
-        """Under WRITE, so that no other thread opens a transaction meanwhile."""
-        still = {one.name for one in self.open(snapshot)}
-        for name in self._open.keys() - still:
+        """Forget ids without an open transaction. This runs under WRITE, so that no other thread can open one."""
+        open_names = {one.name for one in self.open(snapshot)}
+        for name in self._open.keys() - open_names:
             del self._open[name]
         return []
 
 
 def _added(snapshot: Snapshot, producer: ProducerOf, logs: Mapping[TopicPartition, int]) -> Add:
-    begins = {place: snapshot.log_end_offset(log_id) for place, log_id in logs.items()}
+    begins = {topic_partition: snapshot.log_end_offset(log_id) for topic_partition, log_id in logs.items()}
     return Add(producer.producer_id, producer.epoch, clock.now_ms(), begins)

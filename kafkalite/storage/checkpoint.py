@@ -12,6 +12,14 @@ A checkpoint is an LMDB file, copied by LMDB as of one moment, followed by (big-
 It is written in `run/`, which is emptied by the next exclusive open. It is renamed once it is on disk, along with the
 journal up to its tail. Recovery does not need it: if it is missing, damaged or belongs to another journal, recovery
 reads the whole journal.
+
+Recovery locates the checkpoint's last commit in the journal, by position and chain, and derives the rest from the
+frames after it. The cleaner never updates a checkpoint, because those frames record what it did. A rebuild because the
+index was deleted, or is not the sealed one, removes the checkpoint: that index may already have been wrong when it was
+copied.
+
+The copy does not hold `Index.reading`, which would block this process's flushes. Closing, forking and enlarging the map
+must not happen during an open transaction, so they also acquire `Index.copying`, after `reading`.
 """
 
 from collections.abc import Callable

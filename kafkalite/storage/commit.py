@@ -9,6 +9,17 @@ when that transaction commits. After a kill before that, the next append overwri
 
 An operation that fails does not affect the others. An interrupt loses none: what was not appended stays in the queue,
 and the threads that wait for it append it themselves. The tail shows whether it was appended.
+
+The index is derived, but its transaction is still the commit point. All operations are validated before the first put.
+An operation with `decide` gets its own transaction, because it must see the rows of earlier ones. py-lmdb releases the
+GIL on every put, which costs a switch interval if another thread is busy, so code under WRITE makes as few calls as
+possible.
+
+Visibility is a position, not a flag: a batch is visible once it lies before `published`, which is atomic across any
+number of logs. Preconditions and sequences count all appended batches, published or not.
+
+Ctrl-C is raised only once it is known whether the transaction committed. An operation is marked as done before it
+leaves the queue, so committing it again after an error appends it only once.
 """
 
 import contextlib
@@ -573,7 +584,7 @@ def _rows_of_records(log_id: int, batch: bytes) -> _Rows:
 
 
 def _append_failed(error: OSError) -> Exception:
-    ours = disk.as_ours(error, "cannot append to the journal, and nothing was committed")
+    ours = disk.translate_error(error, "cannot append to the journal, and nothing was committed")
     if isinstance(ours, KafkaliteError):
         return ours
     return StoreFailedError(f"cannot append to the journal: {error}; nothing was committed: check the disk, then retry")

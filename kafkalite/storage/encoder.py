@@ -2,6 +2,10 @@
 
 `Topic.append`, `Topic.append_many` and `Producer` share it, so one module decides which records are valid. One C call
 checks a whole column; only if that fails, a loop looks for the invalid record.
+
+A topic's partition count is checked per batch, not per record. All threads share its `TopicState`, which is updated
+when one of them reads the index. So after another process adds partitions, this process may still route its next record
+by the old count.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -33,6 +33,14 @@ deletes them a few at a time (`removal`).
 
 LMDB has no checksums. So a reader checks each row against the frame that it names, and an index that is not trusted is
 deleted unopened.
+
+No read transaction may span a `yield`: LMDB cannot reuse a page that a reader may still see, so one stuck reader makes
+the index grow by tens of KB per commit. A process can still be killed or stopped inside one. So write transactions
+periodically remove dead readers, and if a stopped process pins too much of a growing index, appends wait for it, and
+their error names it.
+
+All processes must use the same LMDB lock file, or they would not see each other's transactions. A process that joins
+compares the file's inode with the one in the shared page.
 """
 
 import contextlib

@@ -11,6 +11,10 @@ The superblock and the locks decide this, under RECOVER, before LMDB is opened:
 
 The last process to close the store flushes it, syncs the index and seals the superblock. Before the next write to the
 index, the superblock's state durably returns to open.
+
+The decision precedes LMDB because opening a torn LMDB file can abort the process. After a machine crash the index is
+never trusted: it is not synced, so its pages may be of different ages. Opening a sealed store rewrites both superblock
+slots. Otherwise damage to the new slot would revive the old seal, and truncate all later records.
 """
 
 import contextlib
@@ -251,7 +255,7 @@ def _inode(path: Path) -> int:
 def _new_page(place: Place, *, is_same_boot: bool) -> SharedPage:
     """Return a page in an empty `run/`. With `is_same_boot`, keep what killed processes left there."""
     left = left_behind(place.run) if is_same_boot else b""
-    disk.remove_files(place.run, but=member_file.DIRECTORY if is_same_boot else "")
+    disk.remove_files(place.run, keep=member_file.DIRECTORY if is_same_boot else "")
     disk.make_directory(place.run, 0o700)
     disk.make_directory(place.run / member_file.DIRECTORY, 0o700)
     permissions.correct(place.run, place.access())

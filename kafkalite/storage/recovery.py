@@ -19,6 +19,14 @@ The rules:
 
 A rebuild writes the accepted frames again, from the last known `durable` on, and flushes them. Then it begins a new
 segment of the next era. The header of that segment is durable before anything is published.
+
+The rewrite is needed because accepted frames may be only in the page cache, after a failed flush that no process
+noticed. Starting a new segment makes recovery repeatable: nothing that it accepted is overwritten, the header is
+durable before the new index is renamed into place, and segments are unlinked last.
+
+A roll writes END and the next header before its transaction commits. After a kill in between, the next append
+overwrites END, so the header names an end that its predecessor no longer has (`_ends_at`). If nothing is appended
+before the store is closed, the header still connects, and only the seal shows that it does not count (`sealed_at`).
 """
 
 import contextlib

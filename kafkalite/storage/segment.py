@@ -20,6 +20,14 @@ The journal is cut into segments, numbered from 1 and never renumbered. A segmen
 and frames follow at 96. In a directory a segment is the file NUMBER.segment (20 digits). In a single-file store
 segments are ranges, one after another after the superblock. The next segment is prepared ahead, filled with zeros, so
 a roll only writes.
+
+An open store is accessed through descriptors, because a user may move it and create another store at its old path.
+`Root` keeps the directory or the single file open, and `Engine.here` finds its current path. A deleted store raises
+`StoreGoneError` at the next flush or roll. After each flush, `Root` reads only the descriptor's name, and checks the
+files if that has changed: `fstat` would slow the next flush (see `disk.file_size`).
+
+A single-file store opens its file twice, for the locks and for the data. A Python map duplicates its descriptor, and an
+OFD lock lasts while any duplicate is open, so a map in a forked child would keep a killed parent's locks.
 """
 
 import contextlib

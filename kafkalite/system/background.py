@@ -1,11 +1,11 @@
-"""The background thread: one daemon thread of a process, which runs tasks when they are due.
+"""The background thread: one daemon thread per process, which runs tasks when they are due.
 
-It commits batches whose linger time is over, flushes at the interval, prepares the next segment, sends heartbeats. A
-task has a delay and runs once; its errors are logged. No caller waits for a task. The thread ends after `IDLE_SECONDS`
-without one.
+It commits batches whose linger time has elapsed, flushes at intervals, prepares the next segment, and starts the
+cleaner. A task runs once, after a delay, and its errors are logged. The thread exits after `IDLE_SECONDS` without a
+task. Delivery callbacks run in their producer's own thread, so that a slow one delays no commit.
 
-`after` takes no lock, so a signal handler or a finalizer may call it while it interrupts another call. Two callers at
-once may start two threads: the second one runs nothing before the first has ended.
+`after` takes no lock, so a signal handler or a finalizer may call it while interrupting another call. Two concurrent
+callers may start two threads; the second runs nothing until the first has exited.
 """
 
 import contextlib
@@ -21,10 +21,10 @@ from kafkalite.system import clock
 
 IDLE_SECONDS: Final = 5.0
 MAX_WAIT_SECONDS: Final = 3600.0
-"""Longer delays are waited for in pieces: the system refuses very long timeouts."""
+"""Longer delays are split into several waits, because the system rejects very long timeouts."""
 
 _Task = tuple[float, int, Callable[[], object]]
-"""When it is due, its number, what to call."""
+"""The due time, a sequence number, and the function to call."""
 
 
 class BackgroundThread:
@@ -32,16 +32,16 @@ class BackgroundThread:
 
     def __init__(self, name: str = "kafkalite-background") -> None:
         self._name = name
-        self._asked: queue.SimpleQueue[_Task] = queue.SimpleQueue()
+        self._submitted: queue.SimpleQueue[_Task] = queue.SimpleQueue()
         self._numbers = itertools.count()
         self._thread: threading.Thread | None = None
         self._starting: threading.Thread | None = None
         self._running = threading.Lock()
-        self._runs_in = 0
+        self._running_ident = 0
 
     def after(self, seconds: float, task: Callable[[], object]) -> None:
         """Run `task` once, `seconds` from now."""
-        self._asked.put((clock.monotonic() + seconds, next(self._numbers), task))
+        self._submitted.put((clock.monotonic() + seconds, next(self._numbers), task))
         thread = self._thread
         if thread is not None and thread.is_alive():
             return
@@ -58,7 +58,7 @@ class BackgroundThread:
 
         A task that calls this does not wait for itself.
         """
-        if self._thread is None or self._runs_in == threading.get_ident():
+        if self._thread is None or self._running_ident == threading.get_ident():
             return True
         done = threading.Event()
         self.after(0, done.set)
@@ -67,8 +67,8 @@ class BackgroundThread:
     def _run(self) -> None:
         tasks: list[_Task] = []
         with self._running:  # a second thread waits here until the first one ends, which keeps the order
-            self._runs_in = threading.get_ident()
-            while self._take(tasks):
+            self._running_ident = threading.get_ident()
+            while self._wait_for_task(tasks):
                 task = heapq.heappop(tasks)[2]
                 try:
                     task()
@@ -76,21 +76,21 @@ class BackgroundThread:
                     with contextlib.suppress(Exception):  # without a free descriptor `logging` cannot be imported
                         log().exception("a background task failed")
                 del task  # it may be the last reference to a producer
-            self._runs_in = 0
+            self._running_ident = 0
 
-    def _take(self, tasks: list[_Task]) -> bool:
+    def _wait_for_task(self, tasks: list[_Task]) -> bool:
         """Return True when the first task is due, False after `IDLE_SECONDS` without a task."""
         while True:
-            left = max(0.0, tasks[0][0] - clock.monotonic()) if tasks else IDLE_SECONDS
+            remaining = max(0.0, tasks[0][0] - clock.monotonic()) if tasks else IDLE_SECONDS
             try:
-                heapq.heappush(tasks, self._asked.get(timeout=min(left, MAX_WAIT_SECONDS)))
+                heapq.heappush(tasks, self._submitted.get(timeout=min(remaining, MAX_WAIT_SECONDS)))
             except queue.Empty:
-                if left > MAX_WAIT_SECONDS:
+                if remaining > MAX_WAIT_SECONDS:
                     continue
                 if tasks:
                     return True
                 self._thread = None  # set this first: later calls of `after` then start another thread
-                if self._asked.empty():
+                if self._submitted.empty():
                     return False
 
 
@@ -103,7 +103,7 @@ def after(seconds: float, task: Callable[[], object]) -> None:
 
 
 def finish(timeout: float) -> None:
-    """Wait until the tasks that are due by now have run, before the process ends."""
+    """Wait until the tasks that are already due have run. Called before the process exits."""
     _background.finish(timeout)
 
 

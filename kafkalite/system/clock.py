@@ -1,8 +1,8 @@
 """Time: the only module that reads the system's clocks, or sleeps.
 
-There are three clocks. `now_ms` is wall time since 1970 in UTC, for record timestamps. `boot_ns` and `boot_ms` run
-since boot, the same in every process of the machine, for deadlines that processes share. `monotonic` is for time-outs
-inside a process. Tests replace them here.
+There are three clocks. `now_ms` is wall time since 1970 in UTC, for record timestamps. `boot_ns` and `boot_ms` count
+from boot, and are the same in every process of the machine, for deadlines that processes share. `monotonic` is for
+timeouts inside a process. Tests replace them here.
 """
 
 import time
@@ -19,19 +19,17 @@ _BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def now_ms() -> int:
-    """Milliseconds since 1970-01-01 UTC: Kafka's record timestamp."""
+    """Return the milliseconds since 1970-01-01 UTC, as in Kafka's record timestamps."""
     return wall_ns() // 1_000_000
 
 
 def boot_ns() -> int:
-    """Nanoseconds since boot, including suspended time where the system counts it. All processes have the same
-    value.
-    """
+    """Return the nanoseconds since boot, including suspended time if the system counts it."""
     return _clock_ns(_BOOT_CLOCK)
 
 
 def boot_ms() -> int:
-    """Milliseconds since boot: the clock of members, groups and locks."""
+    """Return the milliseconds since boot. Members, groups and locks use this clock."""
     return boot_ns() // 1_000_000
 
 
@@ -50,11 +48,11 @@ class Deadline:
         self._end = None if seconds is None else monotonic() + seconds
 
     def left(self) -> float:
-        """Seconds until the deadline, never below 0."""
+        """Return the seconds until the deadline, or 0 if it has passed."""
         return float("inf") if self._end is None else max(0.0, self._end - monotonic())
 
     def timeout(self) -> float | None:
-        """The seconds left, for a call that takes seconds or None."""
+        """Return the remaining seconds, or None if there is no deadline."""
         return None if self._end is None else self.left()
 
     def passed(self) -> bool:

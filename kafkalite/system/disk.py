@@ -1,12 +1,13 @@
-"""The disk and the machine: the one module that calls the system for files, maps and locks.
+"""The only module that makes system calls for files, memory maps and locks.
 
-Everything the engine does to a file goes through a function here, so a test can count the steps, make one fail, or
-kill the process at it: `on_step`, when set, is called with the step's name before each one that changes anything,
-`on_look` before each one that only opens, maps or reads a file. What either raises is treated as the system's error.
+Every file operation of the engine goes through a function here, so a test can count the steps, make one fail, or kill
+the process at one. If set, `on_step` is called with the step's name before each step that changes anything, and
+`on_read_step` before each one that only opens, maps or reads a file. An exception from either hook is treated as a
+system error.
 
-macOS is best effort, and has never been tested. A flush is `F_FULLFSYNC` there, and `struct flock` has another layout.
-It has no /proc: readers poll, and the index is rebuilt after every crash. Opening a store raises `UnsupportedError`
-where Python knows no OFD locks.
+macOS support is best effort and untested. A flush is `F_FULLFSYNC` there, and `struct flock` has a different layout. It
+has no /proc, so readers poll, and the index is rebuilt after every crash. Opening a store raises `UnsupportedError` if
+Python does not support OFD locks on the platform.
 """
 
 import contextlib
@@ -33,15 +34,15 @@ from kafkalite.errors import (
 
 if sys.platform == "win32":  # pragma: no cover
     raise UnsupportedError(
-        "kafkalite runs on Linux (and, best effort, macOS): Windows lacks the file locks it rests on"
+        "kafkalite runs on Linux (and, best effort, macOS): Windows lacks the file locks that it requires"
     )
 
 import fcntl  # not above: absent on Windows, where that sentence is what is to be read
 
 on_step: Callable[[str], None] | None = None
-"""A test's hook: called with the name of each step that changes the disk, before it happens."""
-on_look: Callable[[str], None] | None = None
-"""A test's hook: called with the name of each step that changes nothing, and may fail all the same."""
+"""A test hook, called with the name of each step that changes the disk, before it happens."""
+on_read_step: Callable[[str], None] | None = None
+"""A test hook, called with the name of each step that changes nothing but can still fail."""
 
 IOV_MAX: Final = 1024
 _pwritev: Callable[[int, Sequence[bytes | memoryview], int], int] = os.pwritev
@@ -80,21 +81,21 @@ _KEPT_ERRORS: Final = (KafkaliteError, FileNotFoundError, FileExistsError, NotAD
 
 
 def step(name: str) -> None:
-    """Tell the hook, if there is one, what comes next."""
+    """Report the next step to `on_step`, if it is set."""
     if on_step is not None:
         on_step(name)
 
 
-def look(name: str) -> None:
-    """Tell the other hook, if there is one, what comes next."""
-    if on_look is not None:
-        on_look(name)
+def read_step(name: str) -> None:
+    """Report the next step to `on_read_step`, if it is set."""
+    if on_read_step is not None:
+        on_read_step(name)
 
 
-def as_ours(error: OSError, doing: str) -> Exception:
-    """The system's error as one of the table; `doing` names action and path.
+def translate_error(error: OSError, doing: str) -> Exception:
+    """Translate a system error into a kafkalite error. `doing` names the action and the path.
 
-    Errors about a path (there is nothing, or something) stay as they are: the caller knows what they mean.
+    Errors about a missing or existing path are returned unchanged, because only the caller knows what they mean.
     """
     if isinstance(error, _KEPT_ERRORS):
         return error
@@ -109,11 +110,11 @@ def as_ours(error: OSError, doing: str) -> Exception:
         return StorePermissionError(
             f"{problem}: grant the permission, or open a cleanly closed store with read_only=True"
         )
-    return StoreFailedError(f"{problem}: mend the disk, then try again")
+    return StoreFailedError(f"{problem}: check the disk and the kernel log, then try again")
 
 
 class translated:  # noqa: N801  (used like a function)
-    """Raise `as_ours` of any `OSError` in a block.
+    """Raise the translation of any `OSError` in a block.
 
     Not a generator: on Python 3.12 and 3.13 its frame would form a cycle with the error, and keep descriptors open.
     """
@@ -128,7 +129,7 @@ class translated:  # noqa: N801  (used like a function)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, OSError) and not isinstance(error, _KEPT_ERRORS):
-            raise as_ours(error, self._doing) from error
+            raise translate_error(error, self._doing) from error
 
 
 def release_files(error: BaseException) -> None:
@@ -153,7 +154,7 @@ def release_files(error: BaseException) -> None:
 
 
 class Access(NamedTuple):
-    """Who may use a file: its permission bits, owner and group."""
+    """The permission bits, owner and group of a file."""
 
     mode: int
     uid: int
@@ -161,18 +162,18 @@ class Access(NamedTuple):
 
     @classmethod
     def of(cls, file: Path | str | int, directory: int | None = None) -> "Access":
-        """The access of a file, given by its path or a descriptor."""
+        """Return the access of a file, by path or descriptor."""
         status = os.stat(file, dir_fd=directory)
         return cls(stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid)
 
     def mode_for(self, *, is_directory: bool) -> int:
-        """The same permissions for a file or a directory. The owner may always read and write."""
+        """Return the equivalent mode for a file or a directory. The owner can always read and write."""
         mode = self.mode & 0o666 | 0o600
         return mode | (mode & 0o444) >> 2 | self.mode & stat.S_ISGID if is_directory else mode
 
 
 def grant(fd: int, access: Access) -> None:
-    """Give an open file or directory this mode and group, and as root this owner, as far as this user may."""
+    """Set the mode and group of an open file or directory, and as root its owner, as far as permitted."""
     with contextlib.suppress(OSError):
         os.fchown(fd, -1 if os.geteuid() else access.uid, access.gid)
     status = os.fstat(fd)
@@ -186,16 +187,16 @@ def grant(fd: int, access: Access) -> None:
 def open_file(
     path: Path, *, write: bool, create: bool | Access = False, directory: int | None = None, mode: int = 0o600
 ) -> int:
-    """A descriptor, never inherited by programs that are started.
+    """Open a file, and return a descriptor that is closed on exec.
 
-    With `create`, a missing file is created: with that access, or else with `mode`. With `directory`, an open one, the
-    file is its entry of that name, wherever the directory was moved. The same holds for `unlink` and `flush_directory`.
+    With `create`, a missing file is created with that access, or else with `mode`. With `directory`, a descriptor, the
+    file's name is resolved in that directory, even if it was moved. The same applies to `unlink` and `flush_directory`.
     """
     flags = (os.O_RDWR if write else os.O_RDONLY) | os.O_CLOEXEC
     name = path if directory is None else path.name
     with translated(f"cannot open {path}"):
         if not create:
-            look(f"open {path.name}")
+            read_step(f"open {path.name}")
             return os.open(name, flags, dir_fd=directory)
         step(f"create {path.name}")
         if isinstance(create, Access):
@@ -212,7 +213,7 @@ def close(fd: int) -> None:
 
 
 def write(fd: int, buffers: Sequence[bytes | memoryview], position: int, size: int) -> None:
-    """Write all buffers, of `size` bytes together, from `position` on, however the system slices it."""
+    """Write all buffers, `size` bytes in total, at `position`. Continue after partial writes."""
     if on_step is not None:
         on_step("write")
     written = _pwritev(fd, buffers if len(buffers) <= IOV_MAX else buffers[:IOV_MAX], position)
@@ -234,11 +235,11 @@ def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, w
 
 
 def read(fd: int, size: int, position: int) -> bytes:
-    """At most `size` bytes from `position` on; fewer only at the file's end."""
+    """Read `size` bytes at `position`, or fewer at the end of the file."""
     with translated("cannot read a file of the store"):
         parts = []
         while size > 0:
-            look("read")
+            read_step("read")
             part = os.pread(fd, min(size, 1 << 30), position)
             if not part:
                 break
@@ -249,7 +250,7 @@ def read(fd: int, size: int, position: int) -> bytes:
 
 
 def flush(fd: int) -> None:
-    """Return when the file's bytes, and what is needed to find them, are on the disk; raises OSError when not."""
+    """Flush the file's data, and the metadata needed to read it, to disk. Raises `OSError` on failure."""
     step("flush")
     if sys.platform == "darwin":  # pragma: no cover
         fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
@@ -272,14 +273,18 @@ def flush_directory(path: Path, directory: int | None = None) -> None:
 
 
 def fill_with_zeros(fd: int, start: int, end: int) -> None:
-    """Write zeros over [start, end): written extents survive a failed write-back where preallocated ones do not."""
+    """Write zeros over [start, end).
+
+    After a failed write-back into `fallocate`d extents, ext4 has been seen to report the next flush as successful
+    although the data was lost. That does not happen with written extents.
+    """
     while start < end:
         step("zeros")
         start += _pwritev(fd, (ZEROS[: end - start],), start)
 
 
 def reserve(fd: int, start: int, end: int) -> None:
-    """Give [start, end) space on the disk, reading as zeros, without writing it."""
+    """Allocate disk space for [start, end) without writing it. It reads as zeros."""
     step("reserve")
     if hasattr(os, "posix_fallocate"):
         os.posix_fallocate(fd, start, end - start)
@@ -288,12 +293,12 @@ def reserve(fd: int, start: int, end: int) -> None:
 
 
 _PUNCH_HOLE: Final = 0x02 | 0x01
-"""FALLOC_FL_PUNCH_HOLE, which wants FALLOC_FL_KEEP_SIZE."""
+"""FALLOC_FL_PUNCH_HOLE, which requires FALLOC_FL_KEEP_SIZE."""
 _CANNOT_PUNCH: Final = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 
 def punch_hole(fd: int, start: int, end: int) -> bool:
-    """Give the space of [start, end) back. It reads as zeros, and the file keeps its size.
+    """Deallocate [start, end). It reads as zeros, and the file keeps its size.
 
     Return False on a file system that cannot do this.
     """
@@ -319,19 +324,19 @@ def truncate(fd: int, size: int) -> None:
 
 
 def file_size(fd: int) -> int:
-    """The file's size, without `fstat`.
+    """Return the file's size without `fstat`.
 
-    On kernels with multigrain timestamps a stat makes the next write stamp the inode anew, and the flush after that
-    commit the file system's journal too: 60 µs more on a flush of 120.
+    On kernels with multigrain timestamps, a stat makes the next write update the inode's timestamp, so the following
+    flush must also commit the file system's journal. That adds 60 µs to a flush of 120 µs.
     """
     return os.lseek(fd, 0, os.SEEK_END)
 
 
 class OpenFile:
-    """A descriptor that is closed when nobody holds it any more.
+    """A descriptor that is closed when the last reference to it is dropped.
 
-    A thread that uses `fd` keeps a reference to this object meanwhile. Then no other thread can close the descriptor,
-    and its number cannot become another file's.
+    A thread keeps a reference to this object while it uses `fd`. So no other thread can close the descriptor, and its
+    number cannot be reused for another file, where a write would then land.
     """
 
     __slots__ = ("__weakref__", "fd")
@@ -345,13 +350,13 @@ class OpenFile:
 
 
 def identity(fd: int) -> tuple[int, int]:
-    """(device, inode): the file itself, whatever its names."""
+    """Return the (device, inode) of an open file."""
     status = os.fstat(fd)
     return status.st_dev, status.st_ino
 
 
 def path_identity(path: Path) -> tuple[int, int] | None:
-    """(device, inode) of what a path names now, or None."""
+    """Return the (device, inode) of the file at a path, or None."""
     try:
         status = path.stat()
     except (FileNotFoundError, NotADirectoryError):
@@ -360,7 +365,7 @@ def path_identity(path: Path) -> tuple[int, int] | None:
 
 
 def entry_identity(directory: int, name: str) -> tuple[int, int] | None:
-    """(device, inode) of an entry of an open directory, or None."""
+    """Return the (device, inode) of an entry of an open directory, or None."""
     try:
         status = os.stat(name, dir_fd=directory)
     except FileNotFoundError:
@@ -369,9 +374,9 @@ def entry_identity(directory: int, name: str) -> tuple[int, int] | None:
 
 
 def known_path(fd: int) -> str:
-    """The path under which the system knows an open file now; "" where it does not say. It follows every renaming.
+    """Return the current path of an open file, even after a rename, or "" if the system does not report it.
 
-    This asks for no time stamps, so it costs the next flush nothing, unlike `fstat` (see `file_size`).
+    This reads no timestamps, so unlike `fstat` it does not slow the next flush (see `file_size`).
     """
     try:
         return os.readlink(f"/proc/self/fd/{fd}")  # noqa: PTH115  (for every flush: a Path takes twice as long)
@@ -380,7 +385,7 @@ def known_path(fd: int) -> str:
 
 
 def is_at(fd: int, path: Path) -> bool:
-    """Whether a path names this open file."""
+    """Return whether a path refers to this open file."""
     try:
         return os.path.samestat(path.stat(), os.fstat(fd))
     except OSError:
@@ -388,7 +393,7 @@ def is_at(fd: int, path: Path) -> bool:
 
 
 def path_size(path: Path) -> int:
-    """The size of what a path names; 0 when there is nothing."""
+    """Return the size of the file at a path, or 0 if there is none."""
     try:
         return path.stat().st_size
     except FileNotFoundError:
@@ -406,7 +411,7 @@ def rename(source: Path, target: Path) -> None:
 
 
 def unlink(path: Path, directory: int | None = None) -> None:
-    """Remove a file if it is there."""
+    """Remove a file if it exists."""
     with translated(f"cannot remove {path}"), contextlib.suppress(FileNotFoundError):
         step(f"unlink {path.name}")
         os.unlink(path if directory is None else path.name, dir_fd=directory)
@@ -418,17 +423,15 @@ def make_directory(path: Path, mode: int = 0o775) -> None:
         try:
             path.mkdir(mode=mode, parents=True, exist_ok=True)
         except (NotADirectoryError, FileExistsError) as error:
-            raise NotAStoreError(f"{error.filename} is a file and no directory: choose another path") from error
+            raise NotAStoreError(f"{error.filename} is a file, not a directory: choose another path") from error
 
 
-def remove_files(directory: Path, but: str = "") -> None:
-    """Remove a directory and all in it, of which nothing counts, but the entry of one name; what cannot be removed
-    stays, and the directory with it.
-    """
+def remove_files(directory: Path, keep: str = "") -> None:
+    """Remove a directory recursively, except for the entry named `keep`. Entries that cannot be removed are left."""
     with contextlib.suppress(OSError):
         for entry in list(directory.iterdir()):
             with contextlib.suppress(OSError):
-                if entry.name == but:
+                if entry.name == keep:
                     continue
                 if entry.is_dir():
                     remove_files(entry)
@@ -439,15 +442,15 @@ def remove_files(directory: Path, but: str = "") -> None:
 
 def open_directory(path: Path) -> int:
     with translated(f"cannot open {path}"):
-        look(f"open {path.name}")
+        read_step(f"open {path.name}")
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
 
 def names_in(directory: int) -> list[str]:
-    """The names in an open directory."""
+    """Return the names in an open directory."""
     with translated("cannot list a directory of the store"):
         fd = os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=directory)
-        try:  # on a descriptor of its own: threads that list the same one at once would share its position
+        try:  # on a separate descriptor, because concurrent listings would share its position
             return os.listdir(fd)  # noqa: PTH208  (a Path has no descriptor)
         finally:
             os.close(fd)
@@ -458,13 +461,13 @@ def may_write(path: Path) -> bool:
 
 
 def free_bytes(path: Path) -> int:
-    """Bytes that this user may still write to the file system of `path`."""
+    """Return the bytes available to this user on the file system of `path`."""
     status = os.statvfs(path)
     return status.f_bavail * status.f_frsize
 
 
 def used_bytes(path: Path) -> int:
-    """Bytes that a file takes on its disk; 0 when there is none."""
+    """Return the disk space that a file uses, in bytes, or 0 if it does not exist."""
     try:
         return path.stat().st_blocks * 512
     except FileNotFoundError:
@@ -477,33 +480,33 @@ Map = mmap.mmap
 
 
 def map_read_only(fd: int, start: int, size: int) -> memoryview:
-    """A read-only view of [start, start + size). Its map begins at a page, and some machines' pages exceed 4 KiB."""
+    """Return a read-only view of [start, start + size). The map is aligned to a page, which may exceed 4 KiB."""
     with translated("cannot map a file of the store"):
-        look("map")
+        read_step("map")
         before = start % PAGE
         return memoryview(mmap.mmap(fd, before + size, access=mmap.ACCESS_READ, offset=start - before))[before:]
 
 
 def map_of(view: memoryview) -> Map:
-    """The map of a view from `map_read_only`. Both end at the same byte."""
+    """Return the map underlying a view from `map_read_only`. Both end at the same byte."""
     return cast("Map", view.obj)
 
 
-def find(data: bytes | memoryview, what: bytes, start: int) -> int:
-    """Where something longer than a byte is, from `start` on; -1 when nowhere, and where it ends with the last byte.
+def find(data: bytes | memoryview, pattern: bytes, start: int) -> int:
+    """Return the index of a multibyte pattern, searching from `start`, or -1. The last byte of `data` is not searched.
 
-    That byte is left out because Python before 3.11.5 looks at one more than it searches (python/cpython#105235), and
-    behind a map there may be nothing: SIGSEGV.
+    Python before 3.11.5 reads one byte more than it searches (python/cpython#105235), which causes SIGSEGV at the end
+    of a map.
     """
     whole = data if isinstance(data, bytes) else map_of(data)
     before = len(whole) - len(data)
-    return max(-1, whole.find(what, before + start, len(whole) - 1) - before)
+    return max(-1, whole.find(pattern, before + start, len(whole) - 1) - before)
 
 
 def map_shared(fd: int, size: int) -> Map:
-    """A map that all processes write and read."""
+    """Return a writable map that is shared between processes."""
     with translated("cannot map the shared page"):
-        look("map")
+        read_step("map")
         return mmap.mmap(fd, size)
 
 
@@ -516,14 +519,14 @@ LOCK_CONFLICTS: Final = (errno.EAGAIN, errno.EACCES)
 
 
 def _flock(kind: int, byte: int) -> bytes:
-    """The system's `struct flock` for one byte."""
+    """Return a `struct flock` for one byte."""
     if sys.platform == "darwin":  # pragma: no cover
         return struct.pack("@qqihh", byte, 1, 0, kind, os.SEEK_SET)
     return struct.pack("@hhqqi4x", kind, os.SEEK_SET, byte, 1, 0)
 
 
 def lock_call(fd: int, byte: int, *, exclusive: bool = True) -> Callable[[], object]:
-    """A call that takes the lock now, or raises OSError with one of `LOCK_CONFLICTS`: made once, called often."""
+    """Return a reusable function that acquires the lock, or raises `OSError` with one of `LOCK_CONFLICTS`."""
     if _SET_LOCK is None:  # pragma: no cover
         raise UnsupportedError("this platform has no open-file-description locks (Linux has them since 3.15)")
     kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
@@ -531,14 +534,14 @@ def lock_call(fd: int, byte: int, *, exclusive: bool = True) -> Callable[[], obj
 
 
 def unlock_call(fd: int, byte: int) -> Callable[[], object]:
-    """A call that lets the lock go; harmless when it is not held."""
+    """Return a function that releases the lock, and does nothing if it is not held."""
     if _SET_LOCK is None:  # pragma: no cover
         raise UnsupportedError("this platform has no open-file-description locks (Linux has them since 3.15)")
     return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _flock(fcntl.F_UNLCK, byte))
 
 
 def is_taken(take: Callable[[], object]) -> bool:
-    """Call a `lock_call`; False when another open file description has the lock."""
+    """Call a `lock_call`. Return False if another open file description holds the lock."""
     try:
         take()
     except OSError as error:
@@ -549,11 +552,11 @@ def is_taken(take: Callable[[], object]) -> bool:
 
 
 def is_locked(fd: int, byte: int) -> bool:
-    """Whether another open file description has a lock on the byte; takes none."""
+    """Return whether another open file description holds a lock on the byte, without acquiring it."""
     if _GET_LOCK is None:  # pragma: no cover
         raise UnsupportedError("this platform has no open-file-description locks (Linux has them since 3.15)")
-    said = fcntl.fcntl(fd, _GET_LOCK, _flock(fcntl.F_WRLCK, byte))
-    return bool(struct.unpack_from("@h", said, _KIND_AT)[0] != fcntl.F_UNLCK)
+    result = fcntl.fcntl(fd, _GET_LOCK, _flock(fcntl.F_WRLCK, byte))
+    return bool(struct.unpack_from("@h", result, _KIND_AT)[0] != fcntl.F_UNLCK)
 
 
 # The machine
@@ -567,18 +570,18 @@ def process_id() -> int:
 
 
 def process_state(pid: int) -> str:
-    """A word for what a process is doing, for error messages: running, stopped, gone."""
+    """Describe the state of a process for error messages, for example as running or stopped."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
-        return "gone or of another user"
+        return "exited or owned by another user"
     return {"T": "stopped", "t": "stopped by a debugger", "Z": "ended", "D": "waiting for its disk"}.get(
         fields[0], "running"
     )
 
 
 def is_stopped(pid: int) -> bool:
-    """Whether a process is stopped, by a signal or a debugger."""
+    """Return whether a process is stopped by a signal or a debugger."""
     return process_state(pid).startswith("stopped")
 
 
@@ -586,7 +589,7 @@ PROCESSES: Final = Path("/proc")
 
 
 def processes_with(file: Path) -> list[tuple[int, str]]:
-    """Pid and command line of each process that has a file open, as far as this user may see them."""
+    """Return the pid and command line of each process that has a file open and is visible to this user."""
     try:
         wanted = file.stat()
     except OSError:
@@ -602,7 +605,7 @@ def _has_open(pid: int, wanted: tuple[int, int]) -> bool:
                 found = descriptor.stat()
                 if (found.st_dev, found.st_ino) == wanted:
                     return True
-    except OSError:  # the process is another user's, or has ended
+    except OSError:  # the process belongs to another user, or has exited
         pass
     return False
 
@@ -616,7 +619,7 @@ def _command(pid: int) -> str:
 
 
 def boot_id() -> bytes:
-    """16 bytes that change with every boot; zeros where the system does not say."""
+    """Return 16 bytes that change with every boot, or zeros if the system has no boot id."""
     try:
         return bytes.fromhex(Path("/proc/sys/kernel/random/boot_id").read_text().strip().replace("-", ""))
     except (OSError, ValueError):
@@ -624,7 +627,7 @@ def boot_id() -> bytes:
 
 
 def pid_namespace() -> int:
-    """The number of this process's PID namespace; 0 where there are none."""
+    """Return the id of this process's PID namespace, or 0 if the system has none."""
     try:
         return Path("/proc/self/ns/pid").stat().st_ino
     except OSError:
@@ -632,7 +635,7 @@ def pid_namespace() -> int:
 
 
 def file_system_type(path: Path) -> str:
-    """The type of the file system that a real path lies on, as mount(8) names it; "" when unknown."""
+    """Return the type of the file system that contains a real path, as mount(8) names it, or "" if unknown."""
     try:
         mounts = Path("/proc/self/mountinfo").read_bytes()
     except OSError:
@@ -641,10 +644,10 @@ def file_system_type(path: Path) -> str:
 
 
 def type_in_mounts(mounts: bytes, path: Path) -> str:
-    """`file_system_type`, given the bytes of /proc/self/mountinfo.
+    """Return `file_system_type` from the contents of /proc/self/mountinfo.
 
-    A mount point there is a path's bytes in any encoding, with blanks and backslashes in octal. Of mounts at the same
-    place the last one counts.
+    Mount points there are bytes in any encoding, with spaces and backslashes escaped in octal. If several mounts have
+    the same mount point, the last one wins.
     """
     target = os.fsencode(path) + b"/"
     longest, found = 0, b""
@@ -657,7 +660,7 @@ def type_in_mounts(mounts: bytes, path: Path) -> str:
 
 
 def mount_number(fd: int) -> int:
-    """A number that changes when the file system of an open file is unmounted and mounted again; 0 when unknown.
+    """Return a number that changes when the file system of an open file is remounted, or 0 if unknown.
 
     It is the inode of the directory in /sys/fs that Linux makes for each mounted ext4, XFS, F2FS or btrfs. All
     containers and bind mounts see the same one. Unlike device numbers and mount ids, it is not reused in the same boot.
@@ -669,11 +672,11 @@ def mount_number(fd: int) -> int:
 
 
 def _directories_in_sysfs(fd: int) -> list[Path]:
-    """Where /sys/fs may describe the file system of an open file."""
+    """Return the directories in /sys/fs that may describe the file system of an open file."""
     device = os.fstat(fd).st_dev
     try:
         block_device = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").readlink().name
-    except OSError:  # btrfs files do not have the number of a block device: it is found by its id
+    except OSError:  # btrfs files have no block device number, so find the file system by its id
         try:
             found = fcntl.ioctl(fd, _BTRFS_IOC_FS_INFO, bytes(1024))[16:32].hex()
         except OSError:
@@ -690,7 +693,7 @@ at_fork = os.register_at_fork
 
 
 def abandon(fd: int) -> None:
-    """In a forked child: let go of the parent's socket. The number stays taken, since an object will close it."""
+    """Detach from the parent's socket in a forked child. The descriptor stays allocated, since its owner closes it."""
     nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     os.dup2(nothing, fd, inheritable=False)
     os.close(nothing)
@@ -705,9 +708,10 @@ _AT_FDCWD: Final = -100
 
 
 def copy_range(source: int, start: int, target: int, at: int, size: int) -> int:
-    """Copy at most `size` bytes from `source` at `start` to `target` at `at`; returns how many, 0 at the source's end.
+    """Copy up to `size` bytes from `source` at `start` to `target` at `at`. Return the count, or 0 at end of file.
 
-    The kernel copies, and where it can it shares the blocks; between file systems that it cannot, through memory.
+    The kernel copies the data, and shares the blocks if it can. If it cannot copy between these file systems, the data
+    goes through memory.
     """
     step("copy")
     if hasattr(os, "copy_file_range"):
@@ -717,14 +721,14 @@ def copy_range(source: int, start: int, target: int, at: int, size: int) -> int:
             if error.errno not in _NOT_COPIED_BY_THE_KERNEL:
                 raise
         else:
-            if copied:  # 0 is the end, or a file system that cannot: reading tells which
+            if copied:  # 0 means end of file or no support; the read below distinguishes them
                 return copied
     data = os.pread(source, min(size, len(ZEROS)), start)
     return os.pwrite(target, data, at) if data else 0
 
 
 def rename_new(source: Path, target: Path) -> None:
-    """Rename; raises `FileExistsError` when something has the new name, and replaces nothing."""
+    """Rename a file without replacing anything. Raises `FileExistsError` if the target exists."""
     step(f"rename {source.name}")
     import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
 
@@ -733,7 +737,7 @@ def rename_new(source: Path, target: Path) -> None:
         if not call(_AT_FDCWD, os.fsencode(source), _AT_FDCWD, os.fsencode(target), _RENAME_NOREPLACE):
             return
         number = ctypes.get_errno()
-        if number not in (errno.EINVAL, errno.ENOSYS):  # the file system, the kernel: cannot promise it
+        if number not in (errno.EINVAL, errno.ENOSYS):  # not supported by the file system or kernel
             raise OSError(number, os.strerror(number), os.fspath(target))
     if target.exists():
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), os.fspath(target))
@@ -747,7 +751,7 @@ def remove_directory(path: Path) -> None:
 
 
 def exchange(one: Path, other: Path) -> None:
-    """Exchange what two names of one file system mean, in one step; raises `UnsupportedError` where that cannot be."""
+    """Swap two names on one file system atomically. Raises `UnsupportedError` if the file system cannot."""
     step(f"exchange {one.name}")
     import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
 
@@ -760,12 +764,12 @@ def exchange(one: Path, other: Path) -> None:
     if number not in (errno.EINVAL, errno.ENOSYS):
         raise OSError(number, os.strerror(number), os.fspath(one))
     raise UnsupportedError(
-        f"the file system of {one} cannot exchange two names in one step: copy the store to one that can (ext4, xfs, "
+        f"the file system of {one} cannot swap two names atomically: copy the store to one that can (ext4, xfs, "
         "btrfs, tmpfs) and repair it there"
     )
 
 
 def link(existing: Path, name: Path) -> None:
-    """Give a file a second name."""
+    """Create a hard link."""
     step(f"link {existing.name}")
     name.hardlink_to(existing)

@@ -68,7 +68,7 @@ class MainThread:
         self.call: tuple[list[Action], bool] | None = None
         """The call in progress: the closes that are deferred until it ends, and whether it is resumable."""
         self.wake: Action | None = None
-        """Ends the sleep of that call."""
+        """Interrupts that call's sleep."""
 
 
 class _Woken(BaseException):

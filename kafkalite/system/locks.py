@@ -1,21 +1,29 @@
 """Locks between processes: open-file-description byte ranges of the file that holds the superblock.
 
-They lie at byte 2^61 and beyond. The file is the one that identifies the store, so a deleted index or a second path
-cannot make two locks of one. All threads of a process share the open file description, and would all get a lock at
-once. So each lock also has a lock between threads, `threads`, which a thread takes first.
+They start at byte 2^61. The file is the one that identifies the store, so a deleted index or a second path
+cannot create a second set of locks. All threads of a process share the open file description, and would all get a lock
+at the same time. So each lock also has a lock between threads, `threads`, which a thread takes first.
 
     byte  lock      held by
-       0  OPEN      every process that has the store open, shared; exclusively by one that must be alone
+       0  OPEN      every process that has the store open, shared; exclusively by one that needs sole access
        1  RECOVER   a process that opens or closes the store
-       2  CLEANER   exclusively by the process that cleans or copies the index; shared by those that read all
-       3  FLUSH     the thread that flushes for all
+       2  CLEANER   exclusively by the process that cleans or copies the index; shared by full scans
+       3  FLUSH     the thread that flushes for all waiters
        4  SPARE     the thread that prepares the next segment
-       5  WRITE     the thread that appends, or writes the index at all
+       5  WRITE     the thread that appends, or otherwise writes the index
        6  SERVER    the process that serves the store
-    2^60  members   one byte for each member of a group, for its life (`member_file`)
+    2^60  members   one byte for each member of a group, for its lifetime (`member_file`)
 
-Locks are taken in this order and released in any. They are polled, never waited for inside the kernel, so Ctrl-C works
-and a time limit holds. A holder writes its pid into the shared page, so that an error can name it.
+POSIX locks and LMDB's lock file are not enough: a process loses a POSIX lock when it closes any descriptor of the file,
+and other programs can delete LMDB's lock file. A forked child shares the open file description, so it must never
+unlock: that would release the parent's lock.
+
+Locks are acquired in the order RECOVER, OPEN, CLEANER, SERVER, members, FLUSH, SPARE, WRITE, and released in any order.
+Within a process, a producer's commit lock and the registry of engines come before FLUSH. WRITE precedes every LMDB
+write transaction, because LMDB's own mutex has no timeout. `Index.reading` is innermost.
+
+Locks are polled. A wait inside the kernel would ignore the timeout, so a stopped holder would block all other processes
+forever. The holder writes its pid to the shared page, so that the timeout error can name it.
 """
 
 import functools
@@ -36,8 +44,8 @@ OPEN, RECOVER, CLEANER, FLUSH, SPARE, WRITE, SERVER = range(7)
 NAMES: Final = ("open", "recover", "cleaner", "flush", "spare", "write", "server")
 FIRST_MEMBER: Final = 1 << 60
 YIELDS: Final = 4
-SHORTEST_SLEEP: Final = 20e-6
-LONGEST_SLEEP: Final = 2e-4
+MIN_SLEEP: Final = 20e-6
+MAX_SLEEP: Final = 2e-4
 
 T = TypeVar("T")
 
@@ -45,10 +53,10 @@ _call: Callable[[Callable[[], object]], object] = operator.call
 
 
 def is_free_within(threads: "threading.Lock | threading.RLock", timeout: float | None) -> bool:
-    """Wait until a lock between threads is free, or the caller's own; return False after `timeout` seconds.
+    """Wait until a thread lock is free or held by the caller. Return False after `timeout` seconds.
 
-    Then take it by `with`. Only C code runs between taking and releasing it here, so Ctrl-C cannot leave it held. (A
-    timed `acquire` in Python has such a gap.)
+    The caller then acquires it using `with`. Only C code runs between the acquire and the release here, so Ctrl-C
+    cannot leave it held, as it could after a timed `acquire` in Python.
     """
     acquire = functools.partial(threads.acquire, True, -1 if timeout is None else timeout)
     calls: Iterable[Callable[[], object]] = (acquire, threads.release)
@@ -56,7 +64,7 @@ def is_free_within(threads: "threading.Lock | threading.RLock", timeout: float |
 
 
 class Lock:
-    """A lock that one thread of one process holds, for the length of one call: see `holding`.
+    """A lock that one thread of one process holds, for the duration of one call: see `holding`.
 
     Python runs a signal handler between any two instructions. So only C code takes and releases the lock: Ctrl-C cannot
     leave it held. `threads` is reentrant: a handler that calls the store while it interrupts the holder gets in, finds
@@ -70,7 +78,7 @@ class Lock:
         name: str,
         take: Callable[[], object] = bool,
         release: Callable[[], object] = bool,
-        note: Callable[[], object] = bool,
+        record_holder: Callable[[], object] = bool,
         holder: Callable[[], int] = int,
     ) -> None:
         self.name = name
@@ -84,12 +92,12 @@ class Lock:
         self._take = take
         self.release = release
         """Harmless when the lock is not held."""
-        self._note = note
+        self._record_holder = record_holder
         self.holder = holder
-        """The pid of the process that took it last."""
+        """Returns the pid of the last process that acquired the lock."""
 
     def holding(self, timeout: float | None, call: Callable[..., T], *arguments: Any) -> T:
-        """Call something while holding the lock; raises `StoreBusyError`, with the holder, after `timeout` seconds."""
+        """Call a function while holding the lock. Raises `StoreBusyError` after `timeout` seconds."""
         if self.is_held and not is_free_within(self.threads, timeout):
             raise StoreBusyError(f"another thread of this process holds the {self.name} lock: allow more time")
         with self.threads:
@@ -97,26 +105,26 @@ class Lock:
                 self._refuse()
             self.is_held = True
             try:
-                try:  # as `take`, without the call
+                try:  # `take`, inlined
                     self._take()
                 except OSError:
                     self._poll(Deadline(timeout))
-                self._note()
+                self._record_holder()
                 return call(*arguments)
             finally:
                 self.is_held = False
                 self.release()
 
     def holding_if_free(self, call: Callable[..., object], *arguments: Any) -> bool:
-        """As `holding`, unless another process holds the lock: return False, and call nothing."""
+        """Like `holding`, but return False without calling the function if another process holds the lock."""
         with self.threads:
             if self.is_held or self.is_closed:
                 self._refuse()
             self.is_held = True
             try:
-                if not self._is_taken():
+                if not self._try_acquire():
                     return False
-                self._note()
+                self._record_holder()
                 call(*arguments)
                 return True
             finally:
@@ -124,54 +132,52 @@ class Lock:
                 self.release()
 
     def take(self, timeout: float | None) -> None:
-        """Keep other processes out until `release`, or until the descriptor is closed; raises `StoreBusyError`."""
+        """Exclude other processes until `release`, or until the descriptor is closed. Raises `StoreBusyError`."""
         try:
             self._take()
         except OSError:
             self._poll(Deadline(timeout))
-        self._note()
+        self._record_holder()
 
     def _refuse(self) -> NoReturn:
         if self.is_closed:
-            raise ClosedError("the store was closed meanwhile: open it again")
+            raise ClosedError("the store was closed during the call: open it again")
         raise lifecycle.interrupted_call()
 
-    def _is_taken(self) -> bool:
-        """Take it now, or return False."""
+    def _try_acquire(self) -> bool:
+        """Acquire the lock without waiting, or return False."""
         try:
             self._take()
         except OSError as error:
             if error.errno in disk.LOCK_CONFLICTS:
                 return False
-            raise disk.as_ours(error, f"cannot take the {self.name} lock") from error
+            raise disk.translate_error(error, f"cannot take the {self.name} lock") from error
         return True
 
     def _poll(self, deadline: Deadline) -> None:
         for _ in range(YIELDS):
-            if self._is_taken():
+            if self._try_acquire():
                 return
             clock.sleep(0)
-        pause = SHORTEST_SLEEP
-        while not self._is_taken():
+        pause = MIN_SLEEP
+        while not self._try_acquire():
             if deadline.passed():
                 raise StoreBusyError(self.busy())
             clock.sleep(min(pause, deadline.left()))
-            pause = min(pause * 1.5, LONGEST_SLEEP)
+            pause = min(pause * 1.5, MAX_SLEEP)
 
     def busy(self) -> str:
-        """Which process holds it, for an error message."""
+        """Return an error message that names the holder."""
         pid = self.holder()
-        whose = f"process {pid} ({disk.process_state(pid)})" if pid else "another process"
+        holder = f"process {pid} ({disk.process_state(pid)})" if pid else "another process"
         return (
-            f"the {self.name} lock is held by {whose}: continue or end that process (kill -CONT "
+            f"the {self.name} lock is held by {holder}: resume or stop that process (kill -CONT "
             f"{pid or 'PID'}), or allow more time"
         )
 
 
 class OpenLock:
-    """The lock OPEN: shared by processes that have the store open, exclusive for one that must be alone. Used under
-    RECOVER.
-    """
+    """The OPEN lock: shared while the store is open, exclusive for sole access. Used under RECOVER."""
 
     def __init__(self, fd: int) -> None:
         self._share = disk.lock_call(fd, FIRST_BYTE + OPEN, exclusive=False)
@@ -188,7 +194,7 @@ class OpenLock:
 
 
 class CleanerLock:
-    """The lock CLEANER, held for a `with` block, on a descriptor of its own.
+    """The CLEANER lock, held for a `with` block, on a descriptor of its own.
 
     With its own descriptor, it excludes other threads as well as processes. However the block ends, closing the
     descriptor frees the lock.
@@ -206,7 +212,7 @@ class CleanerLock:
         Lock("store's cleaner", disk.lock_call(self._file.fd, byte, exclusive=not self._shared)).take(self._timeout)
 
     def __exit__(self, *_: object) -> None:
-        self._release()  # a child that was forked meanwhile has the descriptor as well, so closing it is not enough
+        self._release()  # closing is not enough, because a child forked since then shares the descriptor
         del self._file
 
 
@@ -219,7 +225,7 @@ class Locks:
         self.recover = self._lock(RECOVER)
 
     def attach(self, page: SharedPage) -> None:
-        """Create the locks whose holders are noted in the shared page."""
+        """Create the locks whose holders are recorded in the shared page."""
         self.flush = self._lock(FLUSH, page)
         self.spare = self._lock(SPARE, page)
         self.write = self._lock(WRITE, page)
@@ -236,7 +242,7 @@ class Locks:
         return Lock(name, take, release, page.holder_setter(number), functools.partial(page.holder, number))
 
     def is_cleaning(self) -> bool:
-        """Whether any process holds CLEANER; takes nothing."""
+        """Return whether any process holds CLEANER, without acquiring it."""
         return disk.is_locked(self._fd, FIRST_BYTE + CLEANER)
 
     def close(self) -> None:

@@ -2,22 +2,22 @@
 
 The name is a random number of 60 bits in hex; the member's id ends with it. A Kafka client chooses its own id, and the
 name is a digest of that. The member locks the byte of that number, beyond `FIRST_MEMBER`, of the journal's file, and
-holds it for life; for a Kafka client its server does. So a process that tests the lock, without taking it, learns
-whether the member is alive. A pid is never trusted. The file, in words of eight bytes:
+holds it for its lifetime; the server does so for a Kafka client. So a process that tests the lock, without taking it,
+learns whether the member is alive. A pid is never trusted. The file, in words of eight bytes:
 
     0  heartbeat        ms since boot; 0: the member is away or was removed, and no longer writes here
-    1  session timeout  for how long the member may be away, or its process stopped, in ms
+    1  session timeout  how long the member may be away, or its process stopped, in ms
     2  deadline         of the member in its group, ms since boot; 0: none
     3  is passive       1: partitions can be taken from this member without calling it first
-    4  in flight        log id of the partition whose records are being handed out; 0: none
+    4  in flight        log id of the partition whose records are being delivered; 0: none
     5  scratch          written for a partition that has no cell
     6  cells            log id, and confirmed position: the member has processed all records before that offset
 
 Each word is written by one store, so SIGKILL leaves it old or new. The member keeps a cell for each partition that it
-has ever owned. A reader of a cell asks the group which member owns the partition now. The file grows and never shrinks,
-so a map of it stays valid.
+has ever owned. A reader of a cell checks in the group which member owns the partition now. The file grows and never
+shrinks, so a map of it stays valid.
 
-Member files are volatile. They survive a kill of all processes, but neither the store's closing nor a power cut.
+Member files are volatile. They survive if all processes are killed, but not a clean close or a power failure.
 """
 
 import contextlib
@@ -33,69 +33,69 @@ from kafkalite.system.locks import FIRST_BYTE, FIRST_MEMBER
 DIRECTORY: Final = "members"
 HEARTBEAT, TIMEOUT, DEADLINE, PASSIVE, IN_FLIGHT, SCRATCH, CELLS = range(7)
 PAGE: Final = 4096
-MOST_TIMEOUT_MS: Final = 2**40
+MAX_TIMEOUT_MS: Final = 2**40
 _NAME_LENGTH: Final = 15
 
 
 class MemberFile:
     """One member's file. Its owner writes the cells; the deadline is written under WRITE."""
 
-    __slots__ = ("_files", "_places", "at", "name", "words")
+    __slots__ = ("_cell_indexes", "_files", "at", "name", "words")
 
     def __init__(self, files: "MemberFiles", name: str, words: memoryview) -> None:
         self._files = files
         self.name = name
         self.words = words
-        self._places: dict[int, int] = {}
-        """Where the confirmed position of each partition is; known to the owner only."""
+        self._cell_indexes: dict[int, int] = {}
+        """The index of each partition's confirmed position. Only the owner knows it."""
         self.at = SCRATCH
-        """The word that is written while records are handed out."""
+        """The index of the word that is written while records are delivered."""
 
     def keep(self, positions: Mapping[int, int]) -> None:
         """Write the confirmed positions of these partitions, by log id."""
-        for log_id in positions.keys() - self._places.keys():
-            place = CELLS + 2 * len(self._places) + 1
-            if place >= len(self.words):
-                self.words = self._files.map(self.name, 8 * (place + 2 * len(positions)))
-            self.words[place] = positions[log_id]
-            self.words[place - 1] = log_id
-            self._places[log_id] = place
+        for log_id in positions.keys() - self._cell_indexes.keys():
+            index = CELLS + 2 * len(self._cell_indexes) + 1
+            if index >= len(self.words):
+                self.words = self._files.map(self.name, 8 * (index + 2 * len(positions)))
+            self.words[index] = positions[log_id]
+            self.words[index - 1] = log_id
+            self._cell_indexes[log_id] = index
         for log_id, position in positions.items():
-            self.words[self._places[log_id]] = position
+            self.words[self._cell_indexes[log_id]] = position
 
     def move(self, log_id: int, position: int) -> None:
         """Confirm all records of a partition before this offset; does nothing if the partition has no cell."""
-        self.words[self._places.get(log_id, SCRATCH)] = position
+        self.words[self._cell_indexes.get(log_id, SCRATCH)] = position
 
     def advance(self, positions: Mapping[int, int]) -> None:
-        """Confirm all records before these offsets, even if the member has not handed them out yet."""
+        """Confirm all records before these offsets, even if the member has not delivered them yet."""
         for log_id, position in positions.items():
-            place = self._places.get(log_id, SCRATCH)
-            self.words[place] = max(self.words[place], position)
+            index = self._cell_indexes.get(log_id, SCRATCH)
+            self.words[index] = max(self.words[index], position)
 
     def clear(self, logs: Container[int]) -> None:
-        """Set the positions of these partitions to 0, which confirms nothing. Any process may, under WRITE."""
-        for place in range(CELLS, len(self.words) - 1, 2):
-            if self.words[place] in logs:
-                self.words[place + 1] = 0
+        """Reset the positions of these partitions to 0, which confirms nothing. Any process may, under WRITE."""
+        for index in range(CELLS, len(self.words) - 1, 2):
+            if self.words[index] in logs:
+                self.words[index + 1] = 0
 
     def begin(self, log_id: int, offset: int) -> None:
-        """Note that records of this partition are being handed out, the first one with this offset."""
+        """Record that this partition's records are being delivered, starting at this offset."""
         self.words[IN_FLIGHT] = log_id
-        self.at = self._places.get(log_id, SCRATCH)
+        self.at = self._cell_indexes.get(log_id, SCRATCH)
         self.words[self.at] = offset
 
     def end(self) -> None:
-        """Note that no records are in flight."""
+        """Record that no records are in flight."""
         self.words[IN_FLIGHT] = 0
 
     def progress(self) -> tuple[int, int]:
-        """Two numbers that change with every record that the member asks for."""
+        """Return two numbers that change with every record that the member requests."""
         return self.at, self.words[self.at]
 
     def confirmed(self) -> dict[int, int]:
-        """The confirmed positions, by log id, including partitions that other members own now."""
-        words = self.words.tolist()  # at once: no other thread of this process runs meanwhile
+        """Return the confirmed positions by log id, including partitions that other members now own."""
+        words = self.words.tolist()  # atomic with respect to this process's other threads
         found = dict(zip(words[CELLS::2], words[CELLS + 1 :: 2], strict=False))
         found.pop(0, None)
         return found
@@ -107,13 +107,13 @@ class MemberFiles:
     def __init__(self, fd: int, run: Path | None) -> None:
         self._fd = fd
         self._directory = disk.OpenFile(disk.open_directory(run / DIRECTORY)) if run else None
-        """Read it once in a call: another thread may close the store."""
+        """Read this only once per call, because another thread may close the store."""
         self._is_read_only = run is None
         self.own: dict[str, MemberFile] = {}
 
     def _open_directory(self) -> disk.OpenFile:
         if (directory := self._directory) is None:
-            raise ClosedError("the store was closed meanwhile: open it again")
+            raise ClosedError("the store was closed during the call: open it again")
         return directory
 
     def create(self, name: str, session_timeout_ms: int = 0, *, is_passive: bool = False) -> MemberFile:
@@ -123,9 +123,9 @@ class MemberFiles:
         self._open_directory()
         try:
             disk.lock_call(self._fd, _byte(name))()
-            self.own[name] = file = self._made(name, session_timeout_ms)
-        except BaseException:  # a full disk: leave neither a part of the file nor the lock
-            self._open_directory()  # the descriptor of a closed store may be another file's by now
+            self.own[name] = file = self._create_file(name, session_timeout_ms)
+        except BaseException:  # on a full disk, leave neither a partial file nor the lock
+            self._open_directory()  # if the store is closed, its descriptor may have been reused
             disk.unlock_call(self._fd, _byte(name))()
             self.remove(name)
             raise
@@ -133,14 +133,15 @@ class MemberFiles:
         file.words[HEARTBEAT] = clock.boot_ms()
         return file
 
-    def _made(self, name: str, session_timeout_ms: int) -> MemberFile:
+    def _create_file(self, name: str, session_timeout_ms: int) -> MemberFile:
         file = MemberFile(self, name, self.map(name, PAGE))
-        file.words[TIMEOUT] = min(session_timeout_ms, MOST_TIMEOUT_MS)
+        file.words[TIMEOUT] = min(session_timeout_ms, MAX_TIMEOUT_MS)
         return file
 
     def map(self, name: str, size: int) -> memoryview:
-        """The words of a file of at least that size. The file is created or grown as needed, and filled with zeros: on
-        a full disk, a hole in the map would kill the process.
+        """Map a file of at least `size` bytes, and return its words.
+
+        The file is created or extended as needed, and filled with zeros: on a full disk, a hole would kill the process.
         """
         directory = self._open_directory()
         fd = disk.open_file(Path(name), write=True, create=disk.Access.of(directory.fd), directory=directory.fd)
@@ -153,7 +154,7 @@ class MemberFiles:
             disk.close(fd)
 
     def find(self, member_id: str) -> MemberFile | None:
-        """A member's file by the member's id; None when there is none."""
+        """Return a member's file, or None if it has none."""
         name = file_name(member_id)
         if (own := self.own.get(name)) is not None:
             return own
@@ -170,73 +171,67 @@ class MemberFiles:
             disk.close(fd)
 
     def find_or_make(self, member_id: str, session_timeout_ms: int) -> MemberFile:
-        """As `find`, but create the file of an absent static member if it was deleted when the store was last
-        closed.
-        """
-        return self.find(member_id) or self._made(file_name(member_id), session_timeout_ms)
+        """Like `find`, but recreate the file of an absent static member if closing the store deleted it."""
+        return self.find(member_id) or self._create_file(file_name(member_id), session_timeout_ms)
 
     def names(self) -> set[str]:
-        """The names of all files."""
+        """Return the names of all files."""
         directory = self._directory
         return set(disk.names_in(directory.fd)) if directory is not None else set()
 
     def is_alive(self, member_id: str) -> bool:
-        """Whether a member's process runs and has not ended the member."""
+        """Return whether a member's process is running and has not closed the member."""
         name = file_name(member_id)
         return name in self.own or disk.is_locked(self._fd, _byte(name))
 
     def dead(self) -> set[str]:
-        """The names of members whose processes have ended, and which are neither removed nor away."""
-        ended = [name for name in self.names() if not self.is_alive(name)]
-        return {name for name in ended if (file := self.find(name)) is not None and file.words[HEARTBEAT]}
+        """Return the names of members whose processes have exited, and that are neither removed nor away."""
+        exited = [name for name in self.names() if not self.is_alive(name)]
+        return {name for name in exited if (file := self.find(name)) is not None and file.words[HEARTBEAT]}
 
     def beat(self) -> None:
-        """Note that this process is at work."""
+        """Record a heartbeat for each member of this process."""
         now = clock.boot_ms()
         for file in list(self.own.values()):
             if file.words[HEARTBEAT]:
                 file.words[HEARTBEAT] = now
 
     def remove(self, name: str) -> None:
-        """Delete the file of a member that the group has removed. If the member still writes into it, no process reads
-        it.
-        """
+        """Delete the file of a member that the group has removed. Its later writes are never read."""
         if (directory := self._directory) is not None:
             disk.unlink(Path(name), directory.fd)
 
     def release(self, file: MemberFile) -> None:
-        """Unlock a member of this process that has ended. Its file was removed, or is kept for an absent static
-        member.
-        """
+        """Unlock a closed member of this process. Its file was removed, or is kept for a static member."""
         if self.own.pop(file.name, None) is not None:
-            with contextlib.suppress(OSError):  # closed meanwhile
+            with contextlib.suppress(OSError):  # already closed
                 disk.unlock_call(self._fd, _byte(file.name))()
 
     def end(self, file: MemberFile) -> None:
-        """End a member of this process for good."""
+        """Remove a member of this process permanently."""
         self.remove(file.name)
         self.release(file)
 
     def close(self) -> None:
-        """Forget all files. The locks end when the journal's descriptor is closed."""
+        """Forget all files. The locks are released when the journal's descriptor is closed."""
         self._directory = None
         self.own.clear()
 
 
 def new_name() -> str:
-    """A name that no other member has."""
-    return _named(disk.random_bytes(8))
+    """Return a unique member name."""
+    return _name_from(disk.random_bytes(8))
 
 
 def file_name(member_id: str) -> str:
-    """The name of a member's file: the one in its id, else a digest of the id."""
+    """Return the name of a member's file: the suffix of its id if that is a name, or else a digest of the id."""
     name = member_id.rpartition("-")[2]
     if len(name) == _NAME_LENGTH and not name.strip("0123456789abcdef"):
         return name
-    return _named(blake2b(member_id.encode(), digest_size=8).digest())
+    return _name_from(blake2b(member_id.encode(), digest_size=8).digest())
 
 
-def _named(raw: bytes) -> str:
+def _name_from(raw: bytes) -> str:
     return f"{int.from_bytes(raw) >> 4:0{_NAME_LENGTH}x}"
 
 

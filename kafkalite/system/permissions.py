@@ -1,4 +1,4 @@
-"""Gives existing files the access of their store. `disk.open_file` does so for the files that it creates.
+"""Applies a store's permissions to its existing files. `disk.open_file` does so for the files that it creates.
 
 Root does this in directories that another user controls. So nothing here follows a link.
 """
@@ -13,9 +13,9 @@ from kafkalite.system.disk import Access
 
 
 def correct(path: Path, access: Access, directory: int | None = None) -> None:
-    """Give a file or a socket, or a directory and all in it, this access, as far as this user may.
+    """Apply this access to a file, a socket or a directory tree, as far as permitted.
 
-    With `directory`, an open one, `path` is relative to it.
+    With `directory`, a descriptor, `path` is relative to it.
     """
     with contextlib.suppress(OSError, NotImplementedError):  # gone, or another user's
         status = os.stat(path, dir_fd=directory, follow_symlinks=False)
@@ -39,7 +39,7 @@ def correct(path: Path, access: Access, directory: int | None = None) -> None:
 
 
 def is_foreign(path: Path, access: Access) -> bool:
-    """Whether a file belongs to another user, and either this user cannot write it or too many can read it."""
+    """Return whether a file belongs to another user, and is either not writable or too widely accessible."""
     try:
         found = Access.of(path)
     except FileNotFoundError:
@@ -50,11 +50,11 @@ def is_foreign(path: Path, access: Access) -> bool:
 
 
 def of_directory_store(directory: Access, superblock: Access) -> Access:
-    """The access of a directory store.
+    """Return the access of a directory store.
 
-    Users change the directory alone, its files alone, or both. The superblock decides, so that files never become
-    readable that somebody has made private. But while the superblock is still readable by all, a directory that was
-    made private, or shared with a group, passes its mode and group on.
+    Users may change the permissions of the directory, of its files, or both. The superblock's permissions win, so that
+    files that were made private never become readable. But while the superblock is still world-readable, a directory
+    that was made private or shared with a group passes on its mode and group.
     """
     mode, gid = superblock.mode, superblock.gid
     is_chosen = directory.mode & 0o077 != 0o055 and not directory.mode & stat.S_IWOTH

@@ -1,4 +1,4 @@
-"""The shared page `run/page`: a few KiB that all processes with the store open map and see at once. Volatile.
+"""The shared page `run/page`: a few KiB of volatile memory, mapped by every process that has the store open.
 
 Little-endian, written without locks, each field by one store of at most eight bytes:
 
@@ -12,14 +12,14 @@ Little-endian, written without locks, each field by one store of at most eight b
                 failed or was abandoned
      152    32  flushed: everything before this position is on the disk and visible, even if the index does not say so
                 yet (8), and its check value (8); then both once more. The two are written in turn, so a kill leaves one
-                of them whole
+                of them intact
     1024   256  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 256 grows
     4096  8192  group epochs: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
 
-A process that opens the store alone makes the page and empties `run/`. If all processes were killed but the machine
-kept running, it copies the old page, because the last flush may have failed without a report. It also keeps the member
-files, because their confirmed positions are still to be committed. After a power cut it uses neither.
+A process that is the first to open the store creates the page and empties `run/`. If all processes were killed but the
+machine kept running, it copies the old page, because the last flush may have failed without a report. It also keeps the
+member files, because their confirmed positions are still to be committed. After a power failure it uses neither.
 """
 
 import contextlib
@@ -51,7 +51,7 @@ ARMED_MASK: Final = 0xFF
 
 
 class Flushed(NamedTuple):
-    """Result of the flushes: everything before `end` is on the disk; their number, and the time that they took."""
+    """The state of flushing: everything before `end` is on disk, after `count` flushes that took `took_us` in total."""
 
     end: int
     count: int  # type: ignore[assignment]  # it is no tuple to count in
@@ -61,7 +61,7 @@ class Flushed(NamedTuple):
 class SharedPage:
     """The map, or private memory of the same size where no map is possible.
 
-    A process that opens the store alone gives the `contents`. A process that joins others uses the page as it is.
+    The first process to open the store passes the `contents`. A process that joins others uses the page as it is.
     """
 
     def __init__(self, directory: Path | None, contents: bytes | None = None) -> None:
@@ -80,28 +80,28 @@ class SharedPage:
         self.lock_file = self._words(_LOCK_FILE, 1)
         self._flush = self._words(_FLUSH, 7)
         self.flush_count = self._flush[_COUNT : _COUNT + 1]
-        """One number that changes with every flush, cheap to read."""
+        """A counter that changes with every flush, and is cheap to read."""
         self.epochs = self._words(_EPOCHS, GROUPS)
 
     def _words(self, start: int, count: int) -> memoryview:
-        """`count` numbers of 8 bytes, each read and written at once."""
+        """Return a view of `count` 8-byte numbers, each of which is read and written atomically."""
         return memoryview(self._map)[start : start + 8 * count].cast("Q")
 
     def holder_setter(self, lock: int) -> Callable[[], None]:
-        """A function that notes this process as the last one to take the lock: created once, called often."""
+        """Return a reusable function that records this process as the last holder of the lock."""
         return functools.partial(operator.setitem, self._holders, lock, disk.process_id())
 
     def holder(self, lock: int) -> int:
-        """Pid of the process that took the lock last; 0 if none has."""
+        """Return the pid of the last holder of the lock, or 0."""
         return self._holders[lock]
 
     def set_flush_due(self, due_ns: int) -> None:
-        """Note when the flush that begins now should have ended."""
-        with contextlib.suppress(ValueError):  # closed meanwhile
+        """Record when the flush that is starting is expected to finish."""
+        with contextlib.suppress(ValueError):  # already closed
             self._flush[_DUE] = due_ns
 
     def set_flushed(self, end: int, took_us: int) -> None:
-        """Note that a flush of everything before `end` succeeded. The caller holds FLUSH."""
+        """Record that everything before `end` was flushed. The caller holds FLUSH."""
         flush = self._flush
         with contextlib.suppress(ValueError):
             self._set_end(flush[_COUNT], end)
@@ -115,15 +115,13 @@ class SharedPage:
         self._flush[at + 1] = end ^ _CHECK
 
     def begin_flushed(self, flushed: Flushed) -> None:
-        """Copy the flushed position from the index if the page has an older one. The caller has opened the store
-        alone.
-        """
+        """Copy the flushed position from the index if the page's is older. The caller has sole access to the store."""
         if self.flushed().end < flushed.end:
             self._flush[_COUNT], self._flush[_TOOK] = flushed.count, flushed.took_us
             self._set_end(flushed.count - 1, flushed.end)
 
     def flushed(self) -> Flushed:
-        """The flushed position and counters in this page; all 0 once it is closed."""
+        """Return the flushed position and the counters, or zeros if the page is closed."""
         try:
             count = self._flush[_COUNT]  # read before the end: a newer end does no harm
             return Flushed(self.flush_state()[0], count, self._flush[_TOOK])
@@ -131,7 +129,7 @@ class SharedPage:
             return Flushed(0, 0, 0)
 
     def flush_state(self) -> tuple[int, int]:
-        """The position before which everything is on the disk and visible, and the due time of the current flush."""
+        """Return the position before which everything is durable and visible, and the current flush's due time."""
         try:
             _, _, due_ns, one, check, other, other_check = self._flush.tolist()
         except ValueError:
@@ -139,15 +137,15 @@ class SharedPage:
         return max(one if one ^ check == _CHECK else 0, other if other ^ other_check == _CHECK else 0), due_ns
 
     def arm(self, log_id: int) -> None:
-        """Note that a reader is about to sleep until this log grows."""
+        """Record that a reader is about to sleep until this log grows."""
         with contextlib.suppress(ValueError):
             self.armed[log_id & ARMED_MASK] = 1
 
     def disarm(self, log_id: int) -> bool:
-        """Clear a log's byte; return whether readers sleep, perhaps on this log. The caller wakes them.
+        """Clear a log's byte, and return whether readers may be sleeping on this log. The caller wakes them.
 
-        A byte that is 0 is not written. A reader might set it between the look and the write, and would then not be
-        woken.
+        A byte that is 0 is not written: a reader might set it between the read and the write, and would miss its
+        wake-up.
         """
         try:
             if not self.armed[log_id & ARMED_MASK]:
@@ -165,13 +163,13 @@ class SharedPage:
             self._map.close()
 
 
-def epoch_place(group_id: str) -> int:
-    """The place of a group's epoch in the page."""
+def epoch_slot(group_id: str) -> int:
+    """Return the slot of a group's epoch in the page."""
     return hash64(group_id.encode()) % GROUPS
 
 
 def left_behind(directory: Path) -> bytes:
-    """The page that killed processes left behind; empty when there is no whole one."""
+    """Return the page left by killed processes, or empty bytes if there is no complete one."""
     try:
         fd = disk.open_file(directory / FILE_NAME, write=False)
     except (OSError, StoreFailedError):

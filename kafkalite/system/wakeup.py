@@ -3,8 +3,8 @@
 A process that waits binds a UNIX datagram socket in `run/`, sets the log's byte in the shared page, checks once more
 whether there are records, and sleeps on the socket for at most a second. A process that publishes reads the byte.
 Usually the byte is 0, and nothing else happens. If it is 1, the process clears it and sends a datagram to every socket
-in `run/`. The order makes sure that no wake-up is lost: bind, arm, look on one side; publish, disarm, send on the
-other. The limit of a second is for processes that are killed in between.
+in `run/`. The order makes sure that no wake-up is lost: bind, arm, check on one side; publish, disarm, send on the
+other. The one-second limit covers writers that are killed in between.
 
 The path of a socket has at most 108 bytes, and a store's directory may be longer. So the socket is named relative to a
 directory descriptor.
@@ -24,7 +24,7 @@ from kafkalite.system.shared_page import SharedPage
 if TYPE_CHECKING:
     import socket
 
-LONGEST_SLEEP: Final = 1.0
+MAX_SLEEP: Final = 1.0
 POLL_SLEEP: Final = 0.01
 _SUFFIX: Final = ".wait"
 
@@ -43,7 +43,7 @@ class Wakeup:
     def poke(self, log_ids: Iterable[int]) -> None:
         """Wake all readers that wait for one of these logs. Call this after publishing.
 
-        Without a free descriptor it wakes none: readers look for records themselves within `LONGEST_SLEEP`.
+        Without a free descriptor it wakes none: readers check for records themselves within `MAX_SLEEP`.
         """
         sleepers = [log_id for log_id in log_ids if self.page.disarm(log_id)]
         if sleepers:
@@ -71,9 +71,7 @@ class Wakeup:
             sender.close()
 
     def wait(self, log_ids: Iterable[int], ready: Callable[[], bool], deadline: Deadline) -> bool:
-        """Sleep until `ready()` is true, which is called after every wake-up. Return False if the deadline passes
-        first.
-        """
+        """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline."""
         logs = list(log_ids)
         if ready():
             return True
@@ -88,7 +86,7 @@ class Wakeup:
                 sleeper.sleep(deadline.left())
 
     def sleeper(self) -> "Sleeper":
-        """A `Sleeper`, for callers that wait in their own way. `wait` shows the order of its calls."""
+        """Return a `Sleeper` for callers that wait in their own way. `wait` shows how to use it."""
         return Sleeper(self.page, *self._bind())
 
     def _bind(self) -> "tuple[socket.socket | None, disk.OpenFile | None, str]":
@@ -120,8 +118,8 @@ def _address(directory: disk.OpenFile, name: str) -> str:
 class Sleeper:
     """A socket in `run/`, which becomes readable when an armed log has grown.
 
-    Repeat these steps: `arm`; look for records; sleep. Sleep with `sleep`, or in an event loop that watches `fileno`
-    for at most `longest` seconds and then calls `drain`. At the end, `close`. Without a socket (`fileno` is -1),
+    Repeat these steps: `arm`; check for records; sleep. Sleep with `sleep`, or in an event loop that watches `fileno`
+    for at most `max_sleep` seconds and then calls `drain`. At the end, `close`. Without a socket (`fileno` is -1),
     sleeping is polling.
     """
 
@@ -137,22 +135,22 @@ class Sleeper:
             receiver.setblocking(False)
 
     @property
-    def longest(self) -> float:
-        """Seconds after which to look again, with or without a wake-up."""
-        return POLL_SLEEP if self._receiver is None else LONGEST_SLEEP
+    def max_sleep(self) -> float:
+        """The seconds after which to check again, with or without a wake-up."""
+        return POLL_SLEEP if self._receiver is None else MAX_SLEEP
 
     def fileno(self) -> int:
-        """The socket's descriptor, or -1."""
+        """Return the socket's descriptor, or -1."""
         return -1 if self._receiver is None else self._receiver.fileno()
 
     def arm(self, log_ids: Iterable[int]) -> None:
-        """Ask for a wake-up when one of these logs grows."""
+        """Request a wake-up when one of these logs grows."""
         for log_id in log_ids:
             self._page.arm(log_id)
 
     def sleep(self, seconds: float) -> None:
-        """Sleep until a wake-up, for at most `seconds` and at most `longest`."""
-        seconds = min(seconds, self.longest)
+        """Sleep until a wake-up, for at most `seconds` and at most `max_sleep`."""
+        seconds = min(seconds, self.max_sleep)
         if self._receiver is None:
             clock.sleep(seconds)
             return

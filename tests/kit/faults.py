@@ -177,8 +177,8 @@ class Injector:
 
     def __enter__(self) -> Self:
         assert disk.on_step is None
-        assert disk.on_look is None
-        disk.on_step, disk.on_look = self._step, self._look
+        assert disk.on_read_step is None
+        disk.on_step, disk.on_read_step = self._step, self._look
         self._kept = disk._pwritev, disk.flush
         disk._pwritev, disk.flush = self._pwritev, self._flush
         return self
@@ -186,7 +186,7 @@ class Injector:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        disk.on_step = disk.on_look = None
+        disk.on_step = disk.on_read_step = None
         disk._pwritev, disk.flush = self._kept
 
     def _step(self, name: str) -> None:

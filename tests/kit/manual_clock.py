@@ -146,7 +146,7 @@ class ManualClock:
 
     def _wait(self, sleeper: Sleeper, seconds: float) -> None:
         """A wait for records or for a change of a group. It may end early: the caller checks and waits again."""
-        seconds = min(seconds, sleeper.longest)
+        seconds = min(seconds, sleeper.max_sleep)
         if _has_other_threads():
             end_ns = self._after(min(seconds, STEP_S))
             _real_sleep(sleeper, min(seconds, STEP_S))

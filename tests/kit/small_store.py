@@ -205,7 +205,7 @@ def journal_files(path: Path) -> list[Path]:
 # Apart
 
 PATIENCE_S = 60
-MOST_SAID = 60_000
+MAX_ACKNOWLEDGEMENTS = 60_000
 SIZE = Struct("<I")
 
 
@@ -277,7 +277,7 @@ def _serve(work: Callable[[], str], asked: int, answered: int) -> None:
             except BaseException as error:
                 said = f"error: {type(error).__name__}: {error}"
             signal.alarm(0)
-            data = said.encode()[:MOST_SAID]
+            data = said.encode()[:MAX_ACKNOWLEDGEMENTS]
             os.write(answered, SIZE.pack(len(data)) + data)
     finally:
         os._exit(0)

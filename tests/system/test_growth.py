@@ -89,7 +89,7 @@ def until_asleep(store: Store) -> None:
 
 
 def test_a_follower_that_sleeps_is_woken_by_new_partitions(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wakeup, "LONGEST_SLEEP", 2.0 * PATIENCE)  # by nothing else
+    monkeypatch.setattr(wakeup, "MAX_SLEEP", 2.0 * PATIENCE)  # by nothing else
     topic = store.topic("t")
     found: Queue[Record[bytes, bytes | None]] = Queue()
     follower = threading.Thread(target=lambda: [found.put(record) for record in islice(topic.read(until=None), 2)])

@@ -1,1 +1,1 @@
-"""Consumer groups: the state machine, a member of it, and workers."""
+"""Consumer groups: the state machine, its records in the index, and local members."""

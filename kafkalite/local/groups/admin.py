@@ -2,7 +2,7 @@
 
 A description comes from one snapshot of the index, so it shows one moment. Offsets can be changed, and groups deleted,
 only while a group has no members. This is decided under WRITE, so no member can join in between. Each call first
-removes members whose process has died: after a crash of all members no other process would do it.
+removes members whose process has died: if all members have crashed, no other process would.
 """
 
 import contextlib
@@ -32,7 +32,7 @@ from kafkalite.local.groups import classic_log
 from kafkalite.local.groups.group_log import (
     KINDS,
     Committed,
-    Topics,
+    TopicLookup,
     existing_topic,
     groups,
     is_of,
@@ -64,13 +64,13 @@ STATEMENT_GROUP: Final = re.compile(r"sql-.+-[0-9a-f]{12}")
 
 
 def list_groups(engine: Engine) -> list[GroupInfo]:
-    """All groups that have members, had some, or have offsets, by name."""
+    """Return all groups that have or had members, or have offsets, sorted by name."""
     try_remove_dead(engine)
     return [_info(engine, name) for name in group_ids(engine)]
 
 
 def describe_group(engine: Engine, group_id: str) -> GroupInfo:
-    """One group; raises `GroupNotFoundError`, `InvalidGroupIdError`."""
+    """Describe one group. Raises `GroupNotFoundError` or `InvalidGroupIdError`."""
     check_group_id(group_id)
     try_remove_dead(engine)
     if not engine.read(lambda snapshot: _exists(snapshot, group_id)):
@@ -79,13 +79,14 @@ def describe_group(engine: Engine, group_id: str) -> GroupInfo:
 
 
 def group_ids(engine: Engine) -> list[str]:
-    """The ids of the groups that `list_groups` describes."""
+    """Return the ids of the groups that `list_groups` describes."""
     return engine.read(lambda snapshot: sorted({*groups(snapshot), *share_groups.share_groups(snapshot)}))
 
 
 def outline(engine: Engine, group_id: str) -> GroupInfo | None:
-    """A group without its `partitions`, whose lag takes long to find, and a share group without its members. Returns
-    None if there is no such group.
+    """Describe a group briefly, or return None if it does not exist.
+
+    This omits `partitions`, whose lag is slow to compute, and the members of a share group.
     """
 
     def describe(snapshot: Snapshot) -> GroupInfo | None:
@@ -103,9 +104,9 @@ def outline(engine: Engine, group_id: str) -> GroupInfo | None:
 
 
 def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
-    """Commit offsets, the *next* ones, for a group without members, in one atomic commit. The group need not exist yet.
+    """Atomically commit the next offsets to read for a group without members. The group need not exist yet.
 
-    A share group begins again at its offsets: records behind them are delivered again even if they were done.
+    A share group restarts at these offsets: later records are redelivered even if they were acknowledged.
 
     Raises `GroupNotEmptyError`, `UnknownTopicError`, `UnknownPartitionError`, and `OffsetOutOfRangeError` for an offset
     outside of its partition.
@@ -117,10 +118,10 @@ def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         _refuse_members(engine, snapshot, group_id)
         if is_share_group(snapshot, group_id):
-            topics = Topics(snapshot)
+            topics = TopicLookup(snapshot)
             starts = {(existing_topic(topics, name), number): offset for (name, number), offset in offsets.items()}
             return share_groups.restart(engine, snapshot, group_id, starts)
-        committed = {place: Committed(offset) for place, offset in offsets.items()}
+        committed = {topic_partition: Committed(offset) for topic_partition, offset in offsets.items()}
         records = offset_records(snapshot, group_id, committed)
         return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
 
@@ -128,10 +129,10 @@ def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition
 
 
 def read_offsets(engine: Engine, group_id: str) -> dict[TopicPartition, Committed]:
-    """All offsets that a group has committed of existing topics."""
+    """Return a group's committed offsets for all existing topics."""
 
     def offsets(snapshot: Snapshot) -> dict[TopicPartition, Committed]:
-        topics = Topics(snapshot)
+        topics = TopicLookup(snapshot)
         return {
             TopicPartition(one.topic, one.partition): Committed(one.offset, one.metadata, one.leader_epoch)
             for one in _commits(snapshot, group_id)
@@ -164,14 +165,15 @@ def delete_group(engine: Engine, group_id: str) -> None:
 def delete_unused(engine: Engine, oldest_ms: int) -> None:
     """Delete the consumer groups that have had neither members nor commits since a time (KIP-211).
 
-    Share groups and the groups of `INSERT INTO … EMIT CHANGES` statements stay: they would repeat finished work.
+    Share groups and the groups of `INSERT INTO … EMIT CHANGES` statements are kept, because they would otherwise repeat
+    finished work.
     """
     remove_dead(engine)
 
     def is_unused(snapshot: Snapshot, group_id: str) -> bool:
         if STATEMENT_GROUP.fullmatch(group_id) or is_share_group(snapshot, group_id):
             return False
-        is_old = all(used_ms < oldest_ms for used_ms in _uses(snapshot, group_id))
+        is_old = all(used_ms < oldest_ms for used_ms in _activity_times(snapshot, group_id))
         return is_old and not _all_members(engine, snapshot, group_id)
 
     def decide(group_id: str, snapshot: WritableSnapshot) -> list[Append]:
@@ -183,8 +185,8 @@ def delete_unused(engine: Engine, oldest_ms: int) -> None:
             log().info("group %r was deleted: it was not used for offsets_retention_minutes", group_id)
 
 
-def _uses(snapshot: Snapshot, group_id: str) -> Iterator[int]:
-    """When a group's membership last changed, and when each of its offsets was committed."""
+def _activity_times(snapshot: Snapshot, group_id: str) -> Iterator[int]:
+    """Yield the times of a group's last membership change, and of each offset's commit."""
     for kind in (ConsumerGroupTargetAssignmentMetadata, GroupMetadata):
         for key, value in snapshot.states(OFFSETS_LOG, group_prefix(kind, group_id)):
             record = decode(OFFSETS_LOG, key, value)
@@ -196,20 +198,19 @@ def _uses(snapshot: Snapshot, group_id: str) -> Iterator[int]:
 
 
 def _deletion(snapshot: WritableSnapshot, group_id: str) -> list[Append]:
-    """The records that delete a consumer group and its offsets."""
-    gone: list[KeyedRecord] = [
+    """Return the records that delete a consumer group and its offsets."""
+    tombstones: list[KeyedRecord] = [
         (key, None)
         for kind in (OffsetCommit, GroupMetadata, *KINDS)
         for key, _ in snapshot.states(OFFSETS_LOG, group_prefix(kind, group_id))
     ]
-    return [Append(OFFSETS_LOG, internal.batch_of(gone))] if gone else []
+    return [Append(OFFSETS_LOG, internal.batch_of(tombstones))] if tombstones else []
 
 
-def delete_offsets(engine: Engine, group_id: str, places: Iterable[TopicPartition]) -> None:
-    """Delete the offsets that a group without members has committed for these partitions, in one commit. A share group
-    forgets what it has delivered of them.
+def delete_offsets(engine: Engine, group_id: str, topic_partitions: Iterable[TopicPartition]) -> None:
+    """Delete a group's offsets for these partitions, in one commit. The group must have no members.
 
-    Raises `GroupNotFoundError`, `GroupNotEmptyError`.
+    A share group loses its delivery state for them. Raises `GroupNotFoundError` or `GroupNotEmptyError`.
     """
     check_group_id(group_id)
     remove_dead(engine)
@@ -219,10 +220,12 @@ def delete_offsets(engine: Engine, group_id: str, places: Iterable[TopicPartitio
             raise group_not_found(group_id)
         _refuse_members(engine, snapshot, group_id)
         if is_share_group(snapshot, group_id):
-            topics = Topics(snapshot)
-            known = [(existing_topic(topics, name).topic_id, number) for name, number in places]
+            topics = TopicLookup(snapshot)
+            known = [(existing_topic(topics, name).topic_id, number) for name, number in topic_partitions]
             return share_groups.forget_partitions(snapshot, group_id, known)
-        keys = [OffsetCommit.key_of(group_id=group_id, topic=name, partition=number) for name, number in places]
+        keys = [
+            OffsetCommit.key_of(group_id=group_id, topic=name, partition=number) for name, number in topic_partitions
+        ]
         found = [(key, None) for key in keys if snapshot.state(OFFSETS_LOG, key) is not None]
         return [Append(OFFSETS_LOG, internal.batch_of(found))] if found else []
 
@@ -242,14 +245,14 @@ def forget_topic(snapshot: WritableSnapshot, name: str, topic_id: bytes) -> list
 def remove_dead(engine: Engine) -> None:
     """Remove the members of processes that died, and commit the offsets that they had confirmed."""
     if not engine.is_read_only:
-        members_of_store(engine).expel_dead()
+        members_of_store(engine).remove_dead_members()
 
 
 def try_remove_dead(engine: Engine) -> None:
-    """As `remove_dead`, unless another process keeps the write lock. Descriptions leave dead members out anyway."""
+    """Like `remove_dead`, but skip it if the write lock is busy. Descriptions omit dead members anyway."""
     if not engine.is_read_only:
         with contextlib.suppress(StoreBusyError):
-            members_of_store(engine).expel_dead(DESCRIBE_TIMEOUT)
+            members_of_store(engine).remove_dead_members(DESCRIBE_TIMEOUT)
 
 
 def _info(engine: Engine, group_id: str) -> GroupInfo:
@@ -260,7 +263,7 @@ def _info(engine: Engine, group_id: str) -> GroupInfo:
 def _share_info(engine: Engine, group_id: str) -> GroupInfo:
 
     def describe(snapshot: Snapshot) -> tuple[list[ShareGroupMemberMetadata], set[TopicState | None]]:
-        topics = Topics(snapshot)
+        topics = TopicLookup(snapshot)
         members = living(snapshot, engine.member_files, group_id)
         found = {topics.identified(topic_id) for topic_id in share_groups.topic_ids(snapshot, group_id)}
         found |= {topics.named(name) for member in members for name in member.subscribed_topic_names}
@@ -276,14 +279,16 @@ def _share_info(engine: Engine, group_id: str) -> GroupInfo:
         )
         for key, one in share_groups.progress(engine, group_id, states)
     ]  # fmt: skip
-    shown = []
+    described = []
     for member in members:
         names = member.subscribed_topic_names
-        places = tuple(TopicPartition(one.topic, one.partition) for one in partitions if one.topic in names)
+        topic_partitions = tuple(TopicPartition(one.topic, one.partition) for one in partitions if one.topic in names)
         host = member.client_host or LOCAL_HOST
-        shown.append(GroupMember(member.member_id, member.client_id, host, None, SHARE_EPOCH, places, places))
+        described.append(
+            GroupMember(member.member_id, member.client_id, host, None, SHARE_EPOCH, topic_partitions, topic_partitions)
+        )
     state = "Stable" if members else "Empty"
-    return GroupInfo(group_id, state, SHARE_EPOCH, "", tuple(shown), tuple(partitions), "Share")
+    return GroupInfo(group_id, state, SHARE_EPOCH, "", tuple(described), tuple(partitions), "Share")
 
 
 def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
@@ -294,7 +299,7 @@ def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
         classic = classic_log.classic_group(snapshot, group_id)
         info = _embedded(group, topics) if classic is None else _classic(engine, classic)
         names = {name for name, _ in offsets} | {name for one in group.members.values() for name in one.topics}
-        names |= {place.topic for one in info.members for place in one.partitions}
+        names |= {topic_partition.topic for one in info.members for topic_partition in one.partitions}
         states = [state for name in sorted(names) if (state := topics.named(name)) is not None]
         return info, offsets, states
 
@@ -313,24 +318,28 @@ def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
     return info._replace(partitions=tuple(partitions))
 
 
-def _embedded(group: Group, topics: Topics) -> GroupInfo:
-    """A consumer group, without its partitions."""
+def _embedded(group: Group, topics: TopicLookup) -> GroupInfo:
+    """Describe a consumer group, without its partitions."""
     members = tuple(_member(group, topics, member_id) for member_id in sorted(group.members))
     return GroupInfo(group.group_id, str(group.state).capitalize(), group.epoch, group.assignor(""), members, ())
 
 
 def _classic(engine: Engine, group: GroupMetadata) -> GroupInfo:
-    """A classic group, without its partitions. It has members only while a server runs."""
+    """Describe a classic group, without its partitions. It has members only while a server is running."""
     members = []
     for one in group.members if engine.is_served() else ():
-        places = classic_log.assigned(group, one.assignment)
+        topic_partitions = classic_log.assigned(group, one.assignment)
         host, instance_id = one.client_host, one.group_instance_id
-        members.append(GroupMember(one.member_id, one.client_id, host, instance_id, group.generation, places, places))
+        members.append(
+            GroupMember(
+                one.member_id, one.client_id, host, instance_id, group.generation, topic_partitions, topic_partitions
+            )
+        )
     state = "Stable" if members else "Empty"
     return GroupInfo(group.group_id, state, group.generation, group.protocol or "", tuple(members), (), "Classic")
 
 
-def _member(group: Group, topics: Topics, member_id: str) -> GroupMember:
+def _member(group: Group, topics: TopicLookup, member_id: str) -> GroupMember:
     one = group.members[member_id]
     return GroupMember(
         member_id, one.client_id, one.client_host, one.instance_id, one.epoch, _names(topics, one.owned),
@@ -338,7 +347,7 @@ def _member(group: Group, topics: Topics, member_id: str) -> GroupMember:
     )  # fmt: skip
 
 
-def _names(topics: Topics, logs: frozenset[int]) -> tuple[TopicPartition, ...]:
+def _names(topics: TopicLookup, logs: frozenset[int]) -> tuple[TopicPartition, ...]:
     owners = filter(None, map(topics.owner, logs))
     return tuple(sorted(TopicPartition(topic.name, number) for topic, number in owners))
 
@@ -358,7 +367,7 @@ def _exists(snapshot: Snapshot, group_id: str) -> bool:
 
 
 def consumer_members(engine: Engine, snapshot: Snapshot, group_id: str) -> list[str]:
-    """The members of a consumer group or share group."""
+    """Return the member ids of a consumer group or share group."""
     group, _ = living_group(engine, snapshot, group_id)
     return [*group.members, *(one.member_id for one in living(snapshot, engine.member_files, group_id))]
 
@@ -372,7 +381,7 @@ def _refuse_members(engine: Engine, snapshot: Snapshot, group_id: str) -> None:
     members = _all_members(engine, snapshot, group_id)
     if members:
         raise GroupNotEmptyError(
-            f"group {group_id!r} has members, {', '.join(sorted(members))}: end them first, then try again"
+            f"group {group_id!r} has members, {', '.join(sorted(members))}: stop them, then try again"
         )
 
 

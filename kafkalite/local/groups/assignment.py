@@ -1,8 +1,8 @@
-"""The partitions that a member reads: its position in each, and which one is next.
+"""The partitions that a member reads, its position in each, and their order.
 
-Partitions take turns. A turn lasts as long as one look-up of the partition's batches (`LogReader`: some thousand
-batches or 1 MiB), because a change of partition discards the rest of the look-up. The reader keeps its batch until all
-its records are handed out (`has_rest`).
+Partitions take turns. A turn lasts for one lookup of the partition's batches (about a thousand batches or 1 MiB, see
+`LogReader`), because switching partitions discards the rest of the lookup. The reader keeps its batch until all its
+records are delivered (`has_rest`).
 """
 
 from bisect import bisect_left
@@ -20,11 +20,11 @@ from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.engine import Engine
 
 PART_RECORDS: Final = 1000
-"""When a batch is handed out in parts, the most records of one part: each part is a copy."""
+"""The maximum number of records in one part of a batch that is delivered in parts. Each part is a copy."""
 
 
-class Assignment:
-    """A member's partitions, by log id. `positions` are the offsets of the next records to hand out."""
+class OwnedPartitions:
+    """A member's partitions, by log id. `positions` are the offsets of the next records to deliver."""
 
     def __init__(self, engine: Engine, subscription: Subscription, settings: Mapping[str, Any]) -> None:
         self._settings = settings
@@ -42,11 +42,13 @@ class Assignment:
         reader.log.reads_committed = self._settings["isolation_level"] == "read_committed"
 
     def begin(self, member: Membership, owners: Sequence[Owner]) -> None:
-        """Begin partitions at the group's offsets. Without an offset a new partition begins at its start, others by
-        `auto_offset_reset`; this is committed at once.
+        """Start reading partitions at the group's committed offsets.
 
-        Raises `OffsetOutOfRangeError`, or `FencedMemberError` if another member has had one of them meanwhile. Then
-        none is begun.
+        Without an offset, a newly added partition starts at its log start offset, and others according to
+        `auto_offset_reset`. That offset is committed immediately.
+
+        Raises `OffsetOutOfRangeError`, or `FencedMemberError` if another member has owned one of them in the meantime.
+        In both cases none is started.
         """
         starts: dict[int, int] = {}
         logs = frozenset(topic.log_ids[number] for topic, number in owners)
@@ -60,8 +62,8 @@ class Assignment:
                 offset, (first, end) = offsets.get(log_id), bounds[log_id]
                 if offset is None and member.is_new(topic, number):
                     offset = starts[log_id] = first
-                elif offset is None or offset > end:  # beyond: a user's commit, or lost records
-                    offset = starts[log_id] = self._first(log_id, first, end)
+                elif offset is None or offset > end:  # a user's commit, or lost records
+                    offset = starts[log_id] = self._reset_offset(log_id, first, end)
                 self.go_to(log_id, offset)
             self._turns[:0] = [topic.log_ids[number] for topic, number in reversed(owners)]
             for log_id, offset in starts.items():
@@ -74,8 +76,8 @@ class Assignment:
             raise
 
     def reset(self, member: Membership, log_id: int) -> None:
-        """Move a partition to where `auto_offset_reset` says, and commit that at once."""
-        offset = self._first(log_id, *self.bounds(log_id))
+        """Reset a partition according to `auto_offset_reset`, and commit the new offset immediately."""
+        offset = self._reset_offset(log_id, *self.bounds(log_id))
         self.go_to(log_id, offset)
         member.moved(log_id, offset)
         member.commit({log_id: offset})
@@ -89,25 +91,25 @@ class Assignment:
         self._turns = [log_id for log_id in self._turns if log_id not in logs]
 
     def go_to(self, log_id: int, offset: int) -> None:
-        """Continue a partition at another offset than its reader's."""
+        """Move a partition's position and its reader to an offset."""
         self.positions[log_id] = offset
         reader = self.readers[log_id]
         reader.has_rest = False
         reader.log.seek(offset)
 
     def bounds(self, log_id: int) -> tuple[int, int]:
-        """A partition's first offset, and its end offset for readers; raises `FencedMemberError` if it is replaced."""
+        """Return a partition's start and end offsets. Raises `FencedMemberError` after a repartition."""
         reader = self.readers[log_id]
         found = self._bounds_of([(reader.source.topic, reader.log.partition)])
         if log_id not in found:
             raise FencedMemberError(
-                f"topic {reader.source.topic.name!r} was repartitioned, and has other offsets: ask for records, which "
-                "resumes in the new partitions"
+                f"topic {reader.source.topic.name!r} was repartitioned, and its offsets changed: poll "
+                "again to resume in the new partitions"
             )
         return found[log_id]
 
     def extend(self, ends: dict[int, int]) -> bool:
-        """Add the present ends of partitions that have replaced ones in `ends`; return whether there were any."""
+        """Add the current ends of partitions that replaced those in `ends`. Return whether there were any."""
         owners = [
             (reader.source.topic, reader.log.partition)
             for log_id, reader in self.readers.items()
@@ -118,12 +120,12 @@ class Assignment:
         return bool(added)
 
     def lag(self, log_id: int, position: int) -> int:
-        """How many offsets of a partition this member has still to read, from its position on."""
+        """Return the number of offsets between this position and the end of the partition."""
         reader = self.readers[log_id]
         return log_reader.lag(self._engine, reader.source.topic, reader.log.partition, position, self.bounds(log_id)[1])
 
     def _bounds_of(self, owners: Iterable[Owner]) -> dict[int, tuple[int, int]]:
-        """The first offset of each partition, and its end offset for readers, by log id."""
+        """Return each partition's log start offset and visible end offset, by log id."""
         numbers: dict[TopicState, list[int]] = {}
         for topic, number in owners:
             numbers.setdefault(topic, []).append(number)
@@ -133,21 +135,21 @@ class Assignment:
             for number, bounds in log_reader.bounds(self._engine, topic, wanted).items()
         }
 
-    def _first(self, log_id: int, first: int, end: int) -> int:
-        """Where to begin a partition without a valid committed offset. May raise `OffsetOutOfRangeError`."""
-        how = self._settings["auto_offset_reset"]
-        if how == "error":
+    def _reset_offset(self, log_id: int, first: int, end: int) -> int:
+        """Return the start of a partition without a valid committed offset. May raise `OffsetOutOfRangeError`."""
+        policy = self._settings["auto_offset_reset"]
+        if policy == "error":
             reader = self.readers[log_id]
             raise OffsetOutOfRangeError(
                 f"there is no valid offset for {reader.source.topic.name!r}, partition {reader.log.partition}, and "
-                "auto_offset_reset='error': commit one, or give 'earliest' or 'latest'"
+                "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
             )
-        return first if how == "earliest" else end
+        return first if policy == "earliest" else end
 
     def catch_up(self, member: Membership, kept: Iterable[int]) -> None:
-        """Go to the group's offsets in partitions that were other members' since this member last looked at the group.
+        """Move to the committed offsets in partitions that other members have owned since the last sync.
 
-        The step that gave such a partition back has cleared its position in the member's file.
+        The step that returned such a partition cleared its position in the member's file.
         """
         owners = [member.owned[log_id] for log_id in kept if log_id in self.positions]
         confirmed = member.file.confirmed()
@@ -156,15 +158,15 @@ class Assignment:
                 self.go_to(log_id, offset)
 
     def is_at(self, ends: Mapping[int, int]) -> bool:
-        """Whether all records before these ends were read. Call it when `ready` finds nothing: it looks at paused
-        partitions.
+        """Return whether all records before these ends were read.
 
-        An end may lie behind the last stable offset. The records of an open transaction in between cannot be read yet.
+        Call this only when `ready` finds nothing: it checks just the paused partitions. An end may be beyond the last
+        stable offset, and the records of an open transaction in between cannot be read yet.
         """
         return all(self.positions[log_id] >= ends.get(log_id, 0) for log_id in self.paused)
 
     def readable(self, ends: Mapping[int, int] | None) -> list[int]:
-        """Partitions that are neither paused nor at their end, if there are `ends`."""
+        """Return the partitions that are neither paused nor at their end in `ends`."""
         return [
             log_id
             for log_id in self._turns
@@ -172,7 +174,7 @@ class Assignment:
         ]
 
     def has_next(self, log_id: int) -> bool:
-        """Whether a partition has a next record; raises `OffsetOutOfRangeError` if its position was removed."""
+        """Return whether a partition has a record. Raises `OffsetOutOfRangeError` if its position was removed."""
         reader = self.readers[log_id]
         try:
             return reader.has_rest or reader.log.has_next()
@@ -180,21 +182,21 @@ class Assignment:
             return False
 
     def ready(self, ends: Mapping[int, int] | None) -> int | None:
-        """The next partition in turn that has a record, before its end if there are `ends`; else None.
+        """Return the next partition in turn that has a record before its end in `ends`, or None.
 
-        The empty partitions before it go to the end of the queue. So 10,000 of them are not looked at for each record.
+        Skipped partitions move to the back of the queue, so that empty ones are not checked again for each record.
         """
-        for place, log_id in enumerate(self._turns):
+        for index, log_id in enumerate(self._turns):
             if log_id in self.paused or (ends is not None and self.positions[log_id] >= ends.get(log_id, 0)):
                 continue
             if self.has_next(log_id):
-                if place:
-                    self._turns = self._turns[place:] + self._turns[:place]
+                if index:
+                    self._turns = self._turns[index:] + self._turns[:index]
                 return log_id
         return None
 
     def lost(self) -> list[int]:
-        """Partitions whose position was removed."""
+        """Return the partitions whose position is before the log start offset."""
         found = []
         for log_id in self._turns:
             try:
@@ -203,41 +205,41 @@ class Assignment:
                 found.append(log_id)
         return found
 
-    def next_columns(self, log_id: int, most: int | None) -> Columns | None:
-        """The next records of a partition, at most `most`, from one batch; None if there are none."""
+    def next_columns(self, log_id: int, max_records: int | None) -> Columns | None:
+        """Return up to `max_records` records from a partition's next batch, or None if there are none."""
         reader = self.readers[log_id]
         if reader.has_rest:
             reader.has_rest = False
-            most = PART_RECORDS if most is None else most
+            max_records = PART_RECORDS if max_records is None else max_records
         else:
             try:
                 fetched = reader.log.next_batch()
-            except (OffsetOutOfRangeError, UnknownTopicError):  # gone since the look-up: the next `ready` finds that
+            except (OffsetOutOfRangeError, UnknownTopicError):  # removed since the lookup; `ready` handles that
                 return None
             if fetched is None or fetched.envelope.is_control:
                 self.positions[log_id] = reader.log.offset
                 return None
             reader.fetched = fetched
         assert reader.fetched is not None
-        columns = self._part(reader, self.positions[log_id], most)
+        columns = self._part(reader, self.positions[log_id], max_records)
         if not columns.values:
             self.positions[log_id] = reader.log.offset
             return None
         if not reader.log.has_looked_up():
             turns = [*self._turns, log_id]
             turns.remove(log_id)
-            self._turns = turns  # at once: Ctrl-C must not leave the partition without a turn
+            self._turns = turns  # atomically: Ctrl-C must not leave the partition without a turn
         return columns
 
     def shortened(self, log_id: int, columns: Columns, count: int) -> Columns:
-        """The first `count` of these records; the partition's next turn continues behind them."""
+        """Return the first `count` of these records. The partition's next turn continues after them."""
         return self._part(self.readers[log_id], columns.offsets[0], count)
 
     @staticmethod
-    def _part(reader: PartitionReader, start: int, most: int | None) -> Columns:
-        """At most `most` records of the reader's batch, beginning at an offset; notes whether more are left."""
+    def _part(reader: PartitionReader, start: int, max_records: int | None) -> Columns:
+        """Return up to `max_records` records of the reader's batch from an offset on, and set `has_rest`."""
         assert reader.fetched is not None
         offsets = reader.fetched.columns.offsets
-        end = len(offsets) if most is None else bisect_left(offsets, start) + most
+        end = len(offsets) if max_records is None else bisect_left(offsets, start) + max_records
         reader.has_rest = end < len(offsets)
         return log_reader.between(reader.fetched.columns, start, offsets[end] if reader.has_rest else None)

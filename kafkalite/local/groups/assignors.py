@@ -1,8 +1,8 @@
-"""Assignors: which member gets which partition, computed from what each member wants.
+"""Assignors: they compute which member gets which partition from the members' subscriptions.
 
 An assignor is a pure function, `(wants, topics) -> assignment`:
 
-    wants        member id -> `Wants`: its subscribed topics, its partitions in the present target, its instance id
+    wants        member id -> `Wants`: its subscribed topics, its partitions in the current target, its instance id
     topics       topic name -> its partitions' log ids, in order of partition number; a missing topic has none
     assignment   member id -> its partitions; every member of `wants` has an entry
 
@@ -14,8 +14,8 @@ target.
                                 many partitions and the same subscribers are co-partitioned
     roundrobin                  all partitions of all topics in turn
     sticky, cooperative-sticky  balanced, with as few moves as possible. Both names mean the same function. In Kafka
-                                they differ in what members give up before a rebalance: everything, or only what moves.
-                                Here members always give up only what moves
+                                they differ in what members revoke before a rebalance: everything, or only what moves.
+                                Here members always revoke only what moves
 
 *Balanced* means: if a member could take a partition from another, directly or through a third member, the other has at
 most one partition more. So among members with equal subscriptions, counts differ by one at most.
@@ -41,7 +41,7 @@ Partitions = frozenset[int]
 
 @dataclass(frozen=True, slots=True)
 class Wants:
-    """What an assignor knows of a member: the names of its topics, the log ids it has, its `group_instance_id`."""
+    """An assignor's input for one member: its topic names, the log ids that it owns, and its `group_instance_id`."""
 
     topics: tuple[str, ...] | frozenset[str]
     owned: Partitions = frozenset()
@@ -54,21 +54,21 @@ Assignor = Callable[[Mapping[str, Wants], Topics], Assignments]
 
 
 def range_assignor(wants: Mapping[str, Wants], topics: Topics) -> Assignments:
-    """Kafka's RangeAssignor (without racks)."""
-    given: dict[str, list[int]] = {member_id: [] for member_id in wants}
+    """Assign like Kafka's RangeAssignor, without racks."""
+    assigned: dict[str, list[int]] = {member_id: [] for member_id in wants}
     for topic, members in _subscribers(wants, topics).items():
         share, extra = divmod(len(topics[topic]), len(members))
         start = 0
         for number, member_id in enumerate(members):
             end = start + share + (number < extra)
-            given[member_id] += topics[topic][start:end]
+            assigned[member_id] += topics[topic][start:end]
             start = end
-    return _frozen(given)
+    return _frozen(assigned)
 
 
 def round_robin_assignor(wants: Mapping[str, Wants], topics: Topics) -> Assignments:
-    """Kafka's RoundRobinAssignor: the turn passes over members that do not subscribe the topic."""
-    given: dict[str, list[int]] = {member_id: [] for member_id in wants}
+    """Assign like Kafka's RoundRobinAssignor. Members that do not subscribe to a topic are skipped."""
+    assigned: dict[str, list[int]] = {member_id: [] for member_id in wants}
     subscribers = {topic: frozenset(members) for topic, members in _subscribers(wants, topics).items()}
     members = _in_order(wants)
     turn = 0
@@ -76,18 +76,18 @@ def round_robin_assignor(wants: Mapping[str, Wants], topics: Topics) -> Assignme
         for partition in topics[topic]:
             while members[turn % len(members)] not in subscribers[topic]:
                 turn += 1
-            given[members[turn % len(members)]].append(partition)
+            assigned[members[turn % len(members)]].append(partition)
             turn += 1
-    return _frozen(given)
+    return _frozen(assigned)
 
 
 def sticky_assignor(wants: Mapping[str, Wants], topics: Topics) -> Assignments:
-    """Kafka's StickyAssignor: balanced, with as few moves as possible; see the module's docstring."""
+    """Assign like Kafka's StickyAssignor: balanced, with as few moves as possible."""
     balance = _Balance(_in_order(wants), wants)
     for subscribers, partitions in _pools(wants, topics).items():
         balance.keep(subscribers, partitions)
-    balance.hand_out()
-    balance.even_out()
+    balance.assign_unassigned()
+    balance.rebalance()
     return balance.assignment()
 
 
@@ -97,72 +97,72 @@ ASSIGNORS: Final[Mapping[str, Assignor]] = {
     "sticky": sticky_assignor,
     "cooperative-sticky": sticky_assignor,
 }
-"""By the name that `partition_assignment_strategy` takes, Kafka's names."""
+"""The assignors by their Kafka names, as `partition_assignment_strategy` accepts them."""
 
 
 def named(strategy: "str | Assignor") -> tuple[str, Assignor]:
-    """An assignor, and the name under which members vote for it. The name of a function is `module.qualname`.
+    """Return an assignor with the name under which members vote for it. A function's name is `module.qualname`.
 
     Raises `ConfigError` for an unknown name.
     """
     if not isinstance(strategy, str):
         if not callable(strategy):
-            raise ConfigError(f"partition_assignment_strategy={strategy!r} is not valid: give a name or a function")
+            raise ConfigError(f"partition_assignment_strategy={strategy!r} is not valid: pass a name or a function")
         return f"{strategy.__module__}.{getattr(strategy, '__qualname__', type(strategy).__qualname__)}", strategy
     check_assignor(strategy)
     return strategy, ASSIGNORS[strategy]
 
 
 def assign(strategy: "str | Assignor", wants: Mapping[str, Wants], topics: Topics) -> Assignments:
-    """The assignment that `strategy` makes, verified: each subscribed partition goes to one subscriber.
+    """Run `strategy`, and verify that it assigns each subscribed partition to exactly one subscriber.
 
-    Raises `ConfigError` for an unknown name. It also does so for a function that leaves a partition out, gives it to
-    two members, or to a member that does not want it: it may take weeks to notice a partition that no member reads.
+    Raises `ConfigError` for an unknown name or an invalid assignment. Without this check, a partition that no member
+    reads could go unnoticed for weeks.
     """
     name, assignor = named(strategy)
-    made = assignor(wants, topics)
-    if not isinstance(made, Mapping):
-        raise ConfigError(f"assignor {name} returned {type(made).__name__}: return a dict, member id to log ids")
-    assignment = {member_id: frozenset(made.get(member_id, ())) for member_id in wants}
-    problem = next(iter(_problems(made, assignment, wants, topics)), None)
+    result = assignor(wants, topics)
+    if not isinstance(result, Mapping):
+        raise ConfigError(f"assignor {name} returned {type(result).__name__}: return a dict, member id to log ids")
+    assignment = {member_id: frozenset(result.get(member_id, ())) for member_id in wants}
+    problem = next(iter(_problems(result, assignment, wants, topics)), None)
     if problem is not None:
         raise ConfigError(f"assignor {name} {problem}")
     return assignment
 
 
 def _problems(
-    made: Mapping[str, Iterable[int]], assignment: Assignments, wants: Mapping[str, Wants], topics: Topics
+    result: Mapping[str, Iterable[int]], assignment: Assignments, wants: Mapping[str, Wants], topics: Topics
 ) -> Iterable[str]:
-    """What is wrong with an assignment, as sentences."""
-    for member_id in made.keys() - wants.keys():
-        yield f"gave partitions to {member_id}, which is no member: give them to one of {', '.join(wants)}"
+    """Yield a message for each problem of an assignment."""
+    for member_id in result.keys() - wants.keys():
+        yield f"gave partitions to {member_id}, which is not a member: assign them to one of {', '.join(wants)}"
     owners: dict[int, str] = {}
     for member_id, partitions in assignment.items():
         for partition in partitions:
             if partition in owners:
-                yield f"gave log {partition} to {owners[partition]} and to {member_id}: give it to one of them"
+                yield f"gave log {partition} to {owners[partition]} and to {member_id}: assign it to one of them"
             owners[partition] = member_id
     for topic, members in _subscribers(wants, topics).items():
         for number, partition in enumerate(topics[topic]):
             owner = owners.pop(partition, None)
             if owner is None:
-                yield f"gave {topic}-{number} (log {partition}) to nobody: give it to one of {', '.join(members)}"
+                yield f"gave {topic}-{number} (log {partition}) to no member: assign it to one of {', '.join(members)}"
             elif owner not in members:
-                yield f"gave {topic}-{number} to {owner}, which does not subscribe it: one of {', '.join(members)} does"
+                yield f"gave {topic}-{number} to {owner}, which is not a subscriber: use one of {', '.join(members)}"
     for partition, owner in owners.items():
-        yield f"gave log {partition} to {owner}, which is of no topic that anyone subscribes: leave it out"
+        yield f"gave log {partition} to {owner}, but no member subscribes to its topic: omit it"
 
 
-# The sticky one
+# The sticky assignor
 
 
 Pool = int
-"""Topics with the same subscribers, as a number: tuples of subscribers as keys would be hashed at each step."""
+"""The index of a set of topics with the same subscribers. Tuples as keys would be hashed at each step."""
 
 
 @dataclass(slots=True)
 class _Balance:
-    """An unfinished assignment. `held` lists a member's partitions by pool, those that it had first."""
+    """An assignment in progress. `held` lists a member's partitions by pool, with previously owned ones first."""
 
     members: list[str]
     wants: Mapping[str, Wants]
@@ -170,7 +170,7 @@ class _Balance:
     rank: dict[str, int] = field(default_factory=dict)
     held: dict[str, dict[Pool, list[int]]] = field(default_factory=dict)
     pools: list[tuple[str, ...]] = field(default_factory=list)
-    homeless: list[list[int]] = field(default_factory=list)
+    unassigned: list[list[int]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.load = dict.fromkeys(self.members, 0)
@@ -178,11 +178,10 @@ class _Balance:
         self.held = {member_id: defaultdict(list) for member_id in self.members}
 
     def keep(self, subscribers: tuple[str, ...], partitions: Sequence[tuple[int, int]]) -> None:
-        """Add a pool: each member keeps its partitions. If several had the same one, the first keeps it. The rest is
-        free.
+        """Add a pool. Each partition stays with its first previous owner, and the others are unassigned.
 
-        Partitions are kept in the order of their numbers, not topic by topic, and given away from the end. So a member
-        gives away partitions of all its topics.
+        Partitions are kept in order of partition number, not topic by topic, and are moved from the end. So a member
+        loses partitions of all its topics evenly.
         """
         pool = len(self.pools)
         self.pools.append(subscribers)
@@ -193,22 +192,22 @@ class _Balance:
                 self.held[member_id][pool].append(log_id)
                 self.load[member_id] += 1
                 del left[log_id]
-        self.homeless.append(list(left))
+        self.unassigned.append(list(left))
 
-    def hand_out(self) -> None:
-        """Give each free partition to the subscriber that has the fewest."""
+    def assign_unassigned(self) -> None:
+        """Assign each unassigned partition to the subscriber that has the fewest."""
         for pool in sorted(range(len(self.pools)), key=lambda pool: len(self.pools[pool])):
             heap = [(self.load[member_id], self.rank[member_id], member_id) for member_id in self.pools[pool]]
             heapify(heap)
-            for partition in self.homeless[pool]:
+            for partition in self.unassigned[pool]:
                 load, rank, member_id = heap[0]
                 self._put(member_id, pool, partition)
                 heapreplace(heap, (load + 1, rank, member_id))
 
-    def even_out(self) -> None:
+    def rebalance(self) -> None:
         """Move partitions from the fullest to emptier members until the assignment is balanced.
 
-        A member is finished when no path leads from it to a member with two partitions less. Later moves, all between
+        A member is finished when no path leads from it to a member with two fewer partitions. Later moves, all between
         members that have no more than it had, never open such a path.
         """
         left = set(self.members)
@@ -225,68 +224,68 @@ class _Balance:
 
     def _relieve(self, fullest: str) -> bool:
         """Move a partition away from `fullest`; return False if that is impossible."""
-        came = self._reachable(fullest)
-        emptier = [one for one in came if self.load[one] <= self.load[fullest] - 2]
+        predecessors = self._reachable(fullest)
+        emptier = [one for one in predecessors if self.load[one] <= self.load[fullest] - 2]
         if not emptier:
             return False
-        paths = {one: _path(one, fullest, came) for one in emptier}
+        paths = {one: _path(one, fullest, predecessors) for one in emptier}
         chosen = min(emptier, key=lambda one: (len(paths[one]), self.load[one], self.rank[one]))
         path = paths[chosen]
-        for _ in range(self._bulk(fullest, chosen, came) if len(path) == 1 else 1):
-            for giver, pool, taker in path:
-                self._move(giver, pool, taker)
+        for _ in range(self._bulk(fullest, chosen, predecessors) if len(path) == 1 else 1):
+            for source, pool, target in path:
+                self._move(source, pool, target)
         return True
 
-    def _bulk(self, giver: str, taker: str, came: Iterable[str]) -> int:
-        """How many to move at once: neither member passes the mean of all that share, so none moves twice."""
-        share = [self.load[giver], *(self.load[one] for one in came)]
+    def _bulk(self, source: str, target: str, predecessors: Iterable[str]) -> int:
+        """Return how many partitions to move together. Neither member crosses the mean, so none moves twice."""
+        share = [self.load[source], *(self.load[one] for one in predecessors)]
         mean, rest = divmod(sum(share), len(share))
-        return max(1, min(self.load[giver] - mean - bool(rest), mean - self.load[taker]))
+        return max(1, min(self.load[source] - mean - bool(rest), mean - self.load[target]))
 
     def _reachable(self, start: str) -> dict[str, tuple[str, Pool]]:
-        """The members that `start` can give to, even through others: each with its giver and pool; nearest first."""
-        came: dict[str, tuple[str, Pool]] = {}
+        """Return the members reachable from `start`, nearest first, each with its predecessor and pool."""
+        predecessors: dict[str, tuple[str, Pool]] = {}
         queue, seen_pools = [start], set[Pool]()
-        for giver in queue:
-            for pool in self.held[giver]:
-                if len(came) == len(self.members) - 1:
-                    return came
+        for source in queue:
+            for pool in self.held[source]:
+                if len(predecessors) == len(self.members) - 1:
+                    return predecessors
                 if pool in seen_pools:
                     continue
                 seen_pools.add(pool)
-                fresh = [one for one in self.pools[pool] if one != start and one not in came]
-                came.update(dict.fromkeys(fresh, (giver, pool)))
-                queue += fresh
-        return came
+                unvisited = [one for one in self.pools[pool] if one != start and one not in predecessors]
+                predecessors.update(dict.fromkeys(unvisited, (source, pool)))
+                queue += unvisited
+        return predecessors
 
-    def _move(self, giver: str, pool: Pool, taker: str) -> None:
-        partitions = self.held[giver].get(pool)
+    def _move(self, source: str, pool: Pool, target: str) -> None:
+        partitions = self.held[source].get(pool)
         if not partitions:  # moving several may empty a pool: the next round finds another
             return
-        self.load[giver] -= 1
-        self._put(taker, pool, partitions.pop())
+        self.load[source] -= 1
+        self._put(target, pool, partitions.pop())
         if not partitions:
-            del self.held[giver][pool]
+            del self.held[source][pool]
 
     def _put(self, member_id: str, pool: Pool, partition: int) -> None:
-        """Insert a partition. Those that a member had come first: the last one is moved first."""
+        """Insert a partition. Previously owned ones come first, because partitions are moved from the end."""
         held = self.held[member_id][pool]
         held.insert(0 if partition in self.wants[member_id].owned else len(held), partition)
         self.load[member_id] += 1
 
 
-def _path(end: str, start: str, came: Mapping[str, tuple[str, Pool]]) -> list[tuple[str, Pool, str]]:
-    """The moves, first from `start`, after which `start` has one partition less and `end` one more."""
+def _path(end: str, start: str, predecessors: Mapping[str, tuple[str, Pool]]) -> list[tuple[str, Pool, str]]:
+    """Return the moves that take one partition from `start` and add one to `end`."""
     moves: list[tuple[str, Pool, str]] = []
     while end != start:
-        giver, pool = came[end]
-        moves.append((giver, pool, end))
-        end = giver
+        source, pool = predecessors[end]
+        moves.append((source, pool, end))
+        end = source
     return moves[::-1]
 
 
 def _pools(wants: Mapping[str, Wants], topics: Topics) -> dict[tuple[str, ...], list[tuple[int, int]]]:
-    """The partitions, as (number, log id), of topics with the same subscribers, by these subscribers."""
+    """Return the partitions as (number, log id), grouped by the subscribers of their topics."""
     pools: dict[tuple[str, ...], list[tuple[int, int]]] = defaultdict(list)
     for topic, members in sorted(_subscribers(wants, topics).items()):
         pools[tuple(members)] += enumerate(topics[topic])
@@ -297,12 +296,12 @@ def _pools(wants: Mapping[str, Wants], topics: Topics) -> dict[tuple[str, ...], 
 
 
 def _in_order(wants: Mapping[str, Wants]) -> list[str]:
-    """The members in Kafka's order."""
+    """Return the members in Kafka's order."""
     return sorted(wants, key=lambda one: (wants[one].instance_id is None, wants[one].instance_id or "", one))
 
 
 def _subscribers(wants: Mapping[str, Wants], topics: Topics) -> dict[str, list[str]]:
-    """The subscribers, in order, of each topic that has subscribers and partitions."""
+    """Return the sorted subscribers of each topic that has both subscribers and partitions."""
     subscribers: dict[str, list[str]] = defaultdict(list)
     for member_id in _in_order(wants):
         for topic in dict.fromkeys(wants[member_id].topics):
@@ -311,5 +310,5 @@ def _subscribers(wants: Mapping[str, Wants], topics: Topics) -> dict[str, list[s
     return subscribers
 
 
-def _frozen(given: Mapping[str, Iterable[int]]) -> Assignments:
-    return {member_id: frozenset(partitions) for member_id, partitions in given.items()}
+def _frozen(assigned: Mapping[str, Iterable[int]]) -> Assignments:
+    return {member_id: frozenset(partitions) for member_id, partitions in assigned.items()}

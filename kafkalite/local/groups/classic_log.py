@@ -8,7 +8,7 @@ change its type when it has no members:
   members (`groups.admin`).
 - A consumer group just adds its own records. So if both exist, the classic record is the old one.
 
-Offsets are the same records for both types, and stay.
+Offsets are the same records for both types, and are kept.
 """
 
 from collections.abc import Sequence
@@ -34,7 +34,7 @@ CONSUMER_TYPE: Final = "consumer"
 
 
 def classic_group(snapshot: Snapshot, group_id: str) -> GroupMetadata | None:
-    """The last record of a classic group; None if there is none with that id."""
+    """Return the last record of a classic group, or None if there is no such group."""
     if snapshot.state(OFFSETS_LOG, ConsumerGroupMetadata.key_of(group_id=group_id)) is not None:
         return None
     key = GroupMetadata.key_of(group_id=group_id)
@@ -44,7 +44,7 @@ def classic_group(snapshot: Snapshot, group_id: str) -> GroupMetadata | None:
 
 
 def classic_groups(snapshot: Snapshot) -> list[GroupMetadata]:
-    """All classic groups."""
+    """Return all classic groups."""
     found = snapshot.states(OFFSETS_LOG, GroupMetadata.KIND.to_bytes(2))
     records = (decode(OFFSETS_LOG, key, value) for key, value in found)
     names = [record.group_id for record in records if isinstance(record, GroupMetadata)]
@@ -52,7 +52,7 @@ def classic_groups(snapshot: Snapshot) -> list[GroupMetadata]:
 
 
 def records_of(snapshot: Snapshot, group: GroupMetadata) -> list[KeyedRecord]:
-    """The records that write a classic group, and delete a consumer group without members."""
+    """Return the records that write a classic group, and delete an empty consumer group with the same id."""
     former = [
         (key, None) for kind in KINDS for key, _ in snapshot.states(OFFSETS_LOG, group_prefix(kind, group.group_id))
     ]
@@ -60,7 +60,7 @@ def records_of(snapshot: Snapshot, group: GroupMetadata) -> list[KeyedRecord]:
 
 
 def served_members(engine: Engine, snapshot: Snapshot, group_id: str) -> Sequence[ClassicMember]:
-    """The recorded members of a classic group; none while no server runs."""
+    """Return the recorded members of a classic group, or none if no server is running."""
     group = classic_group(snapshot, group_id)
     return group.members if group is not None and engine.is_served() else ()
 
@@ -68,17 +68,19 @@ def served_members(engine: Engine, snapshot: Snapshot, group_id: str) -> Sequenc
 def refuse_other_type(engine: Engine, snapshot: Snapshot, group_id: str) -> None:
     """Raise `ConfigError` if the id belongs to a share group, or to a classic group with members."""
     if snapshot.state(OFFSETS_LOG, ShareGroupMetadata.key_of(group_id=group_id)) is not None:
-        raise ConfigError(f"the group {group_id!r} is a share group: a group has one type, so give this one another id")
+        raise ConfigError(
+            f"the group {group_id!r} is a share group: a group has one type, so use another id for this one"
+        )
     members = served_members(engine, snapshot, group_id)
     if members:
         raise ConfigError(
             f"the group {group_id!r} has members that are Kafka clients with the classic protocol, such as "
-            f"{members[0].member_id}: give those group.protocol=consumer, or give this group another id"
+            f"{members[0].member_id}: set group.protocol=consumer on those clients, or use another group id"
         )
 
 
 def assigned(group: GroupMetadata, assignment: bytes) -> tuple[TopicPartition, ...]:
-    """The partitions in an assignment; none if the group assigns something else, or the assignment is unreadable."""
+    """Return the partitions in an assignment, or none if it is unreadable or of another protocol type."""
     if group.protocol_type != CONSUMER_TYPE or not assignment:
         return ()
     try:

@@ -1,6 +1,6 @@
 """`LocalMember`: a member of a consumer group in a process that has the store open.
 
-It combines the `Membership`, which runs the group protocol, with the `Assignment`, which reads the partitions. The key
+It combines the `Membership`, which runs the group protocol, with `OwnedPartitions`, which reads the partitions. The key
 of a partition is its log id.
 
 The member's file has a position for each partition: all records before it are confirmed. In the partition that is being
@@ -11,6 +11,15 @@ delivered, that is the offset of the in-flight record. These positions are commi
 - by the process that takes a partition from the member, or removes the member after it was killed, in the same step.
 
 When the group changes, the background thread interrupts the delivery. The member applies the change in the next `sync`.
+
+A member writes these positions without a lock, and its partitions may move away and back while it processes one record.
+Three rules keep the commits correct:
+
+1. Its own process commits them only while the member has applied the group's latest epoch.
+2. A step that takes a partition from the member commits its position there in the same transaction.
+3. None of these commits moves an offset back.
+
+`tests/default/local/groups/test_confirmed_positions.py` tries all orders of events.
 """
 
 import contextlib
@@ -20,7 +29,7 @@ from operator import setitem
 
 from kafkalite.backend import Fetched, MemberConfig
 from kafkalite.errors import FencedMemberError, OffsetOutOfRangeError
-from kafkalite.local.groups.assignment import Assignment
+from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import members_of_store
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.step import fence
@@ -44,20 +53,20 @@ class LocalMember:
         self._config = config
         self._listener = config.listener
         self._auto_commits: bool = config.settings["enable_auto_commit"]
-        self._assignment = Assignment(engine, config.subscription, config.settings)
+        self._assignment = OwnedPartitions(engine, config.subscription, config.settings)
         self._join()
 
     def _join(self) -> None:
         subscription = self._config.subscription
         is_passive = self._auto_commits and not self._listener.has_callbacks
-        members_of_store(self._engine).expel_dead()
+        members_of_store(self._engine).remove_dead_members()
         membership = Membership(self._engine, self.group_id, self._config.settings, is_passive=is_passive)
         try:
             membership.join(tuple(sorted(subscription.serdes)), subscription.patterns)
         except BaseException:
             membership.end()
             raise
-        membership.interrupts(self._listener.interrupt)
+        membership.set_interrupt(self._listener.interrupt)
         members_of_store(self._engine).add(membership)
         self.membership = membership
         self._is_synced = False
@@ -140,12 +149,12 @@ class LocalMember:
         lost = self._names(self.positions)
         self.has_forfeited |= self.membership.is_held
         log().warning(
-            "group %r has removed this member, which joins again; its unconfirmed records are repeated. If one record "
-            "takes longer than max_poll_interval_ms=%d, raise that setting",
+            "group %r has removed this member, which is rejoining; its unconfirmed records are redelivered. If one "
+            "record takes longer than max_poll_interval_ms=%d, raise that setting",
             self.group_id, self._config.settings["max_poll_interval_ms"],
         )  # fmt: skip
         members_of_store(self._engine).remove(self.membership)
-        self._assignment = Assignment(self._engine, self._config.subscription, self._config.settings)
+        self._assignment = OwnedPartitions(self._engine, self._config.subscription, self._config.settings)
         self.membership.end()
         self._listener.on_lost(lost)
         self._join()
@@ -169,7 +178,7 @@ class LocalMember:
         return ends
 
     def ready(self, ends: Mapping[int, int] | None) -> int | None:
-        self.membership.works()  # the next record may have the last one's offset, and so show no progress
+        self.membership.stop_waiting()  # the next record may have the last one's offset, and so show no progress
         while True:
             try:
                 return self._assignment.ready(ends)
@@ -189,23 +198,23 @@ class LocalMember:
 
         def is_ready() -> bool:
             try:
-                has_news = self._listener.is_stopping() or membership.has_changed()
-                return has_news or any(map(self._assignment.has_next, log_ids))
+                has_event = self._listener.is_stopping() or membership.has_changed()
+                return has_event or any(map(self._assignment.has_next, log_ids))
             except OffsetOutOfRangeError:  # `ready` handles it
                 return True
 
-        membership.waits()  # a `wait` that raises leaves the sleeping to its caller, so the member stays waiting
+        membership.start_waiting()  # if `wait` raises, its caller sleeps, so the member stays waiting
         if self._config.wait is not None:
-            self._config.wait([*log_ids, membership.place], is_ready, deadline)
+            self._config.wait([*log_ids, membership.slot], is_ready, deadline)
             return True
         try:
-            self._engine.wakeup.wait([*log_ids, membership.place], is_ready, deadline)
+            self._engine.wakeup.wait([*log_ids, membership.slot], is_ready, deadline)
         finally:
-            membership.works()
+            membership.stop_waiting()
         return True
 
     def wake(self) -> None:
-        self._engine.wakeup.poke([self.membership.place])
+        self._engine.wakeup.poke([self.membership.slot])
 
     def take(self, partition: int, max_records: int | None, ends: Mapping[int, int] | None) -> Fetched | None:
         membership, assignment = self.membership, self._assignment
@@ -240,7 +249,7 @@ class LocalMember:
         self._assignment.go_to(partition, offset)
         self.membership.moved(partition, offset)
         if self._auto_commits:  # immediately: `catch_up` would take the group's offset if that is ahead
-            with contextlib.suppress(FencedMemberError):  # it is another member's by now: the next `sync` notices
+            with contextlib.suppress(FencedMemberError):  # it was reassigned: the next `sync` notices
                 self.membership.commit({partition: offset})
 
     # Offsets
@@ -249,7 +258,7 @@ class LocalMember:
         return {log_id: at for log_id, at in offsets.items() if not self.membership.has_committed(log_id, at)}
 
     def commit(self, offsets: Mapping[int, int], metadata: Mapping[int, str], *, is_explicit: bool) -> None:
-        self.membership.commit(offsets, metadata, is_handed_out=not is_explicit, is_given=is_explicit)
+        self.membership.commit(offsets, metadata, is_delivered=not is_explicit, is_explicit=is_explicit)
 
     def commit_confirmed(self) -> bool:
         return not self._auto_commits or self.membership.commit_confirmed()
@@ -263,7 +272,7 @@ class LocalMember:
             raise
 
     def record_commit(self, offsets: Mapping[int, int]) -> None:
-        self.membership.noted(offsets)
+        self.membership.record_commit(offsets)
 
     def hold(self, is_held: bool) -> None:
         self.membership.is_held = is_held
@@ -287,4 +296,4 @@ class LocalMember:
         return self._assignment.lag(partition, position)
 
     def members(self) -> dict[str, list[TopicPartition]]:
-        return self.membership.everybody()
+        return self.membership.all_assignments()

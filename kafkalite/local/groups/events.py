@@ -1,7 +1,7 @@
-"""The parts of a consumer group: members and their phases, events, outputs, and THE table.
+"""The types of a consumer group: members and their phases, events, outputs, and the transition table.
 
-`state_machine` runs by this table. An event is about one member (it has a `member_id`) or about the group. Either may
-change a member's phase, and so may an event about another member.
+`state_machine` follows this table. An event concerns either one member (it has a `member_id`) or the group. Both kinds
+may change a member's phase, and so may an event about another member.
 """
 
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ STATIC_LEAVE_EPOCH: Final = -2
 
 
 class State(StrEnum):
-    """A member's state, as in its record; see the table above."""
+    """A member's state, as stored in its record."""
 
     STABLE = "stable"
     UNREVOKED_PARTITIONS = "unrevoked partitions"
@@ -39,7 +39,7 @@ _PHASES: Final = {state: Phase(state) for state in State}
 
 
 class GroupState(StrEnum):
-    """A group's state, in Kafka's words. It follows from the members' states."""
+    """A group's state, with Kafka's names. It is derived from the members' states."""
 
     EMPTY = "empty"
     ASSIGNING = "assigning"
@@ -48,7 +48,7 @@ class GroupState(StrEnum):
 
 
 class GroupError(Exception):
-    """An event was refused. `reason` is one word for the sender's program:
+    """An event was refused. `reason` is a machine-readable code:
 
     unknown_member_id, fenced_member_epoch, stale_member_epoch, unreleased_instance_id, inconsistent_protocol,
     invalid_request (a member cannot change its instance id), invalid_assignment (a target assigns a partition twice).
@@ -64,9 +64,9 @@ class GroupError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """A member joins, or changes what it wants.
+    """A member joins, or changes its subscription.
 
-    `topics` are the names that it gave and those that its `patterns` match now. The caller resolves the patterns, and
+    `topics` are the names that it listed and those that its `patterns` match now. The caller resolves the patterns, and
     sends `TopicsChanged` when they match other topics. `assignors` are the strategies that the member supports, the
     preferred one first; if empty, it accepts any.
     """
@@ -84,7 +84,7 @@ class Join:
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """A member leaves. A static one that does not leave for good keeps its partitions until its session ends."""
+    """A member leaves. Unless `is_final`, a static member keeps its partitions until its session expires."""
 
     member_id: str
     is_final: bool = True
@@ -92,14 +92,14 @@ class Leave:
 
 @dataclass(frozen=True, slots=True)
 class Gone:
-    """A member's process has ended: a dynamic member is removed at once, a static one when its session ends."""
+    """A member's process has exited. A dynamic member is removed immediately, a static one when its session expires."""
 
     member_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """A member sent no heartbeat, or asked for no records, for too long: it is removed, even if it is static."""
+    """A member has not sent a heartbeat, or not polled, for too long. It is removed even if it is static."""
 
     member_id: str
     why: str
@@ -107,7 +107,7 @@ class Fence:
 
 @dataclass(frozen=True, slots=True)
 class Owns:
-    """A heartbeat: the member is at `epoch`, and owns exactly `owned`, or with None what it was last told."""
+    """A heartbeat: the member is at `epoch` and owns exactly `owned`. None means its last assignment."""
 
     member_id: str
     epoch: int
@@ -124,10 +124,10 @@ class Install:
 
 @dataclass(frozen=True, slots=True)
 class TopicsChanged:
-    """A subscribed topic was created, deleted or given partitions; `existing` has all partitions that exist.
+    """A subscribed topic was created, deleted or expanded. `existing` contains all partitions that exist.
 
-    `topics` has what members with patterns want now, by member: the names that they gave, which stay subscribed even if
-    the topic does not exist, and the topics that the patterns match.
+    `topics` has the new subscription of each member with patterns: the names that it listed, which stay subscribed even
+    if the topic does not exist, and the topics that its patterns match.
     """
 
     existing: Partitions
@@ -152,7 +152,7 @@ Event = Join | Leave | Gone | Fence | Owns | Install | TopicsChanged | Tick
 
 @dataclass(frozen=True, slots=True)
 class Assigned:
-    """A member's assignment changed: it is at `epoch`, may read `assigned`, and must give up `revoking`."""
+    """A member's assignment changed: it is at `epoch`, may read `assigned`, and must revoke `revoking`."""
 
     member_id: str
     epoch: int
@@ -221,14 +221,14 @@ _FOLLOWING: Final[dict[Row, tuple[Phase, ...]]] = {
 }
 
 TRANSITIONS: Final[Mapping[Row, frozenset[Phase]]] = {row: frozenset(phases) for row, phases in _FOLLOWING.items()}
-"""THE table: (phase of a member, event) to the phases that may follow; None is any event about another member.
+"""The transition table: maps (phase, event) to the possible next phases. None is any event about another member.
 
-An event without a row is refused: from a process that is not a member, or a heartbeat of a member that is away.
+An event without a row is refused: one from a non-member, or a heartbeat from a member that is away.
 """
 
 
 def picture() -> str:
-    """The table as a mermaid state diagram, for the documentation, without events that change nothing."""
+    """Return the table as a Mermaid state diagram for the documentation, without events that change nothing."""
     labels: dict[tuple[Phase, Phase], list[str]] = {}
     for (phase, event), following in TRANSITIONS.items():
         for after in sorted(following - {phase}):
@@ -264,7 +264,7 @@ class Member:
     assigned: Partitions = NONE
     revoking: Partitions = NONE
     deadline_ms: int | None = None
-    """When the member is fenced, unless it has given up its `revoking` partitions, or has returned if it is away."""
+    """When the member is fenced, unless it has released `revoking` by then, or has returned if it is away."""
 
     @property
     def owned(self) -> Partitions:
@@ -273,17 +273,17 @@ class Member:
 
     @property
     def wanted(self) -> frozenset[str]:
-        """The names of the topics that it wants, in any order."""
+        """The names of its subscribed topics."""
         return frozenset(self.topics)
 
     @property
     def is_away(self) -> bool:
-        """Whether it is a static member whose process has ended."""
+        """Whether it is a static member whose process has exited."""
         return self.epoch == STATIC_LEAVE_EPOCH
 
     @property
     def is_client(self) -> bool:
-        """Whether it is a Kafka client, whose server is a member in its place."""
+        """Whether it is a Kafka client, on whose behalf a server acts."""
         return self.client_host != LOCAL_HOST
 
     @property
@@ -293,7 +293,7 @@ class Member:
 
     @property
     def allowed_ms(self) -> int | None:
-        """How long it may take to give up partitions, or to return; None if it has to do neither."""
+        """The time allowed for revoking partitions or for returning, or None if it has to do neither."""
         if self.is_away:
             return self.session_timeout_ms
         return self.rebalance_timeout_ms if self.revoking else None

@@ -1,10 +1,11 @@
 """A group in the index: loaded into the state machine, and written back as records of `__consumer_offsets`.
 
-The state machine uses log ids; Kafka's records use topic ids and partition numbers. `Topics` translates. A group is
-loaded as a whole, changed by the state machine, and only its changed records are written.
+The state machine uses log ids; Kafka's records use topic ids and partition numbers. `TopicLookup` translates. A group
+is loaded as a whole, changed by the state machine, and only its changed records are written.
 
 `ConsumerGroupPartitionMetadata` records how many partitions a topic had when the group first subscribed to it. Later
-partitions are new to the group. Each begins at its start, whichever member gets it first and however late.
+partitions are new to the group. Each is read from its start, whichever member gets it first and however late. A missing
+committed offset could not identify them: it is also missing for a partition that its first owner has not read yet.
 `auto_offset_reset` applies only to the partitions that existed before.
 """
 
@@ -64,8 +65,8 @@ Owner = tuple[TopicState, int]
 """A log id's topic, and its partition there."""
 
 
-class Topics:
-    """The topics of one moment, by name and by id, loaded when needed."""
+class TopicLookup:
+    """The topics of one snapshot, by name and by id, loaded on demand."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
@@ -73,48 +74,48 @@ class Topics:
         self._by_name: dict[str, TopicState | None] = {}
         self._by_id: dict[bytes, TopicState] = {}
         self._owners: dict[int, Owner] = {}
-        self._unsorted: list[TopicState] = []
-        """Topics whose logs are not among the owners yet: often they are not needed."""
+        self._unindexed: list[TopicState] = []
+        """Topics whose logs are not in `_owners` yet, because they are often not needed."""
 
     def named(self, name: str) -> TopicState | None:
-        """A topic by its name, or None if it does not exist."""
+        """Return a topic by name, or None if it does not exist."""
         if name not in self._by_name:
             found = self._by_name[name] = self._snapshot.topic(name)
             if found is not None:
-                self._note(found)
+                self._add(found)
         return self._by_name[name]
 
-    def _note(self, topic: TopicState) -> None:
+    def _add(self, topic: TopicState) -> None:
         self._by_id[topic.topic_id] = topic
-        self._unsorted.append(topic)
+        self._unindexed.append(topic)
 
-    def _all(self) -> None:
+    def _load_all(self) -> None:
         for topic_id, name in self._snapshot.topic_names().items():
             if topic_id not in self._by_id:
                 self.named(name)
 
     def identified(self, topic_id: bytes) -> TopicState | None:
-        """A topic by its id, or None if it was deleted."""
+        """Return a topic by id, or None if it was deleted."""
         if topic_id not in self._by_id:
-            self._all()
+            self._load_all()
         return self._by_id.get(topic_id)
 
     def owner(self, log_id: int) -> Owner | None:
-        """The topic and partition of a log, or None if it was deleted."""
+        """Return the topic and partition of a log, or None if it was deleted."""
         if log_id not in self._owners:
-            self._sort()
+            self._index_owners()
         if log_id not in self._owners:
-            self._all()
-            self._sort()
+            self._load_all()
+            self._index_owners()
         return self._owners.get(log_id)
 
-    def _sort(self) -> None:
-        while self._unsorted:
-            topic = self._unsorted.pop()
+    def _index_owners(self) -> None:
+        while self._unindexed:
+            topic = self._unindexed.pop()
             self._owners.update(zip(topic.log_ids, zip(repeat(topic), count()), strict=False))
 
     def logs(self, assignment: Mapping[bytes, Iterable[int]]) -> Partitions:
-        """The log ids of partitions in Kafka's form, without those that were deleted."""
+        """Convert partitions in Kafka's form to log ids, omitting deleted ones."""
         found: set[int] = set()
         for topic_id, numbers in assignment.items():
             topic = self.identified(topic_id)
@@ -124,7 +125,7 @@ class Topics:
         return frozenset(found)
 
     def partitions(self, logs: Partitions) -> dict[bytes, tuple[int, ...]]:
-        """Log ids as partitions in Kafka's form."""
+        """Convert log ids to partitions in Kafka's form."""
         found: dict[bytes, list[int]] = {}
         for log_id in sorted(logs):
             owner = self.owner(log_id)
@@ -138,17 +139,17 @@ class Loaded:
     """A group loaded from the index, with the records that it was loaded from."""
 
     group: Group
-    topics: Topics
+    topics: TopicLookup
     snapshot: Snapshot
     raw: dict[bytes, bytes] = field(default_factory=dict)
     met: dict[bytes, TopicMetadata] = field(default_factory=dict)
-    """For each topic that the group knows, by id, its partitions at the first subscription."""
+    """The partition count of each topic, by id, when the group first subscribed to it."""
 
     def changes(self) -> list[KeyedRecord]:
-        """The records that have changed since."""
+        """Return the records that have changed since the group was loaded."""
         group = self.group
         records: list[Record] = []
-        gone: list[bytes] = []
+        deleted: list[bytes] = []
         if "" in group.changed:
             records.append(ConsumerGroupMetadata(group_id=group.group_id, epoch=group.epoch))
             records.append(
@@ -156,22 +157,22 @@ class Loaded:
                     group_id=group.group_id, assignment_epoch=group.target_epoch, assignment_timestamp_ms=clock.now_ms()
                 )
             )
-            self._meet()
+            self._record_new_topics()
             records.append(ConsumerGroupPartitionMetadata(group_id=group.group_id, topics=tuple(self.met.values())))
         for member_id in sorted(group.changed - {""}):
             member = group.members.get(member_id)
             if member is not None:
                 records += self._records_of(member)
             else:
-                gone += [kind.key_of(group_id=group.group_id, member_id=member_id) for kind in MEMBER_KINDS]
-        written: list[KeyedRecord] = [(key, None) for key in gone if key in self.raw]
+                deleted += [kind.key_of(group_id=group.group_id, member_id=member_id) for kind in MEMBER_KINDS]
+        written: list[KeyedRecord] = [(key, None) for key in deleted if key in self.raw]
         for record in records:
             key, value = record.key(), record.value()
             if self.raw.get(key) != value:
                 written.append((key, value))
         return written
 
-    def _meet(self) -> None:
+    def _record_new_topics(self) -> None:
         """Record the subscribed topics that are new to the group, and forget deleted ones."""
         names = sorted({name for member in self.group.members.values() for name in member.topics})
         for topic in filter(None, map(self.topics.named, names)):
@@ -215,7 +216,7 @@ class Loaded:
 
 def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> Loaded:
     """Load a group as of a snapshot. An unknown group is empty, at epoch 0."""
-    topics, raw = Topics(snapshot), {}
+    topics, raw = TopicLookup(snapshot), {}
     epoch = target_epoch = 0
     members: dict[str, Member] = {}
     met: dict[bytes, TopicMetadata] = {}
@@ -235,7 +236,7 @@ def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> Loaded:
                 case ConsumerGroupTargetAssignmentMember():
                     target[record.member_id] = topics.logs(record.topic_partitions)
                 case ConsumerGroupCurrentMemberAssignment(member_id=member_id) if member_id in members:
-                    _owns(members[member_id], record, topics)
+                    _set_partitions(members[member_id], record, topics)
     for member in members.values():
         if member.instance_id is not None or member.revoking:
             _read_times(member, files)
@@ -243,7 +244,7 @@ def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> Loaded:
     return Loaded(group, topics, snapshot, raw, met)
 
 
-def _owns(member: Member, record: ConsumerGroupCurrentMemberAssignment, topics: Topics) -> None:
+def _set_partitions(member: Member, record: ConsumerGroupCurrentMemberAssignment, topics: TopicLookup) -> None:
     """Set a member's partitions from its record, without those that were deleted since."""
     member.epoch, member.previous_epoch = record.member_epoch, record.previous_member_epoch
     member.assigned = topics.logs(record.assigned_partitions)
@@ -269,7 +270,7 @@ def _member(record: ConsumerGroupMemberMetadata) -> Member:
 
 
 def _read_times(member: Member, files: MemberFiles) -> None:
-    """Read from its file how long a member may be away, and its deadline."""
+    """Read a member's session timeout and deadline from its file."""
     file = files.find(member.member_id)
     if file is not None:
         member.session_timeout_ms = file.words[TIMEOUT]
@@ -285,7 +286,7 @@ def keep_deadlines(group: Group, files: MemberFiles) -> None:
 
 
 def groups(snapshot: Snapshot) -> list[str]:
-    """The names of all groups that have members, had some, or have offsets."""
+    """Return the names of all groups that have or had members, or have offsets."""
     found: set[str] = set()
     for kind in (ConsumerGroupMetadata, GroupMetadata, OffsetCommit):
         prefix = kind.KIND.to_bytes(2)
@@ -297,7 +298,7 @@ def groups(snapshot: Snapshot) -> list[str]:
 
 
 def members_of(snapshot: Snapshot, names: Container[str]) -> dict[str, list[str]]:
-    """The members with files of these names, by group."""
+    """Return the ids of the members whose files have these names, by group."""
     found: dict[str, list[str]] = {}
     prefix = ConsumerGroupMemberMetadata.KIND.to_bytes(2)
     for key, value in snapshot.states(OFFSETS_LOG, prefix):
@@ -308,7 +309,7 @@ def members_of(snapshot: Snapshot, names: Container[str]) -> dict[str, list[str]
 
 
 def groups_with_clients(snapshot: Snapshot) -> list[str]:
-    """The names of consumer groups with Kafka clients among their members."""
+    """Return the names of the consumer groups that have Kafka clients as members."""
     prefix = ConsumerGroupMemberMetadata.KIND.to_bytes(2)
     records = (decode(OFFSETS_LOG, *row) for row in snapshot.states(OFFSETS_LOG, prefix))
     members = [record for record in records if isinstance(record, ConsumerGroupMemberMetadata)]
@@ -316,7 +317,7 @@ def groups_with_clients(snapshot: Snapshot) -> list[str]:
 
 
 def offsets_of(snapshot: Snapshot, topic: str) -> list[bytes]:
-    """The keys under which groups have committed offsets for a topic."""
+    """Return the keys of all groups' committed offsets for a topic."""
     found: list[bytes] = []
     for key, value in snapshot.states(OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2)):
         record = decode(OFFSETS_LOG, key, value)
@@ -326,7 +327,7 @@ def offsets_of(snapshot: Snapshot, topic: str) -> list[bytes]:
 
 
 def committed(snapshot: Snapshot, group_id: str, topic: str, partition: int) -> OffsetCommit | None:
-    """The offset that a group committed for a partition, published or not."""
+    """Return a group's committed offset for a partition, whether or not it is published."""
     key = OffsetCommit.key_of(group_id=group_id, topic=topic, partition=partition)
     value = snapshot.state(OFFSETS_LOG, key)
     record = decode(OFFSETS_LOG, key, value) if value is not None else None
@@ -334,9 +335,9 @@ def committed(snapshot: Snapshot, group_id: str, topic: str, partition: int) -> 
 
 
 def committed_offset(snapshot: Snapshot, commits: OffsetCommits, topic: TopicState, number: int) -> int | None:
-    """A group's offset of a partition; None if it has none, or only one of an earlier topic with that name.
+    """Return a group's offset for a partition, or None if it has none for this incarnation of the topic.
 
-    Kafka clients commit a negative offset to say that there is none.
+    Kafka clients commit a negative offset to mean none.
     """
     key = commits.key(topic.name, number)
     value = snapshot.state(OFFSETS_LOG, key)
@@ -345,14 +346,12 @@ def committed_offset(snapshot: Snapshot, commits: OffsetCommits, topic: TopicSta
 
 
 def is_of(found: OffsetCommit, topic: TopicState) -> bool:
-    """Whether an offset belongs to this topic, not to an earlier one with its name. (Old versions have no topic id.)"""
+    """Return whether an offset belongs to this incarnation of the topic. Old records have no topic id."""
     return found.topic_id in (NO_TOPIC_ID, topic.topic_id)
 
 
 class Committed(NamedTuple):
-    """A committed offset: the next one to read, the metadata committed with it, and the leader epoch of the record
-    before it, which only Kafka clients give.
-    """
+    """A committed offset, with its metadata and the previous record's leader epoch, which only Kafka clients send."""
 
     offset: int
     metadata: str = ""
@@ -360,10 +359,12 @@ class Committed(NamedTuple):
 
 
 def offset_records(snapshot: Snapshot, group_id: str, offsets: Mapping[TopicPartition, Committed]) -> list[KeyedRecord]:
-    """The records that commit offsets; raises `UnknownTopicError`, `UnknownPartitionError`, and
-    `OffsetOutOfRangeError` for an offset from before a repartition.
+    """Return the records that commit these offsets.
+
+    Raises `UnknownTopicError`, `UnknownPartitionError`, or `OffsetOutOfRangeError` for an offset from before a
+    repartition.
     """
-    encoder, topics = OffsetCommits(group_id), Topics(snapshot)
+    encoder, topics = OffsetCommits(group_id), TopicLookup(snapshot)
     stamp = clock.now_ms()
     records: list[KeyedRecord] = []
     for (name, number), (offset, metadata, leader_epoch) in offsets.items():
@@ -375,16 +376,16 @@ def offset_records(snapshot: Snapshot, group_id: str, offsets: Mapping[TopicPart
     return records
 
 
-def existing_topic(topics: Topics, name: str) -> TopicState:
-    """A topic by its name; raises `UnknownTopicError`."""
+def existing_topic(topics: TopicLookup, name: str) -> TopicState:
+    """Return a topic by name. Raises `UnknownTopicError`."""
     topic = topics.named(name)
     if topic is None:
-        raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists what there is")
+        raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists the existing ones")
     return topic
 
 
-def living_group(engine: Engine, snapshot: Snapshot, group_id: str) -> tuple[Group, Topics]:
-    """A group without its dead members. In a read-only store they cannot be removed."""
+def living_group(engine: Engine, snapshot: Snapshot, group_id: str) -> tuple[Group, TopicLookup]:
+    """Return a group without its dead members, which a read-only store cannot remove."""
     loaded = load(snapshot, group_id, engine.member_files)
     members = loaded.group.members
     for member_id, member in list(members.items()):

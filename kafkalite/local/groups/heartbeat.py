@@ -1,15 +1,16 @@
-"""Heartbeat: this process's members of the groups of one store, and the thread that looks after them.
+"""Heartbeat: this process's group members in one store, and the thread that maintains them.
 
-The thread belongs to the store, so that a member stays alive while other work, or another store, keeps the background
-thread waiting. Every 50 ms it
-- writes into the members' files that the process is alive,
+Each store has its own thread, so that members stay alive while the background thread is busy. Every 50 ms it
+
+- writes a heartbeat to each member's file,
 - commits the offsets that each member has confirmed,
-- cuts short the run of a member whose group has changed,
-- computes the target of a group if its member did not stop to do so,
-- checks the next member in the ring of files. If that one is dead, it commits the confirmed offsets of all dead members
-  and removes them.
+- interrupts the delivery to a member whose group has changed,
+- computes a group's target assignment if its member did not stop to do so,
+- checks the next member in the ring of files. If that member is dead, it commits the confirmed offsets of all dead
+  members and removes them.
 
-A member holds its lock for life, so a death is noticed within a round. A thread that ran late removes no member.
+A member holds its lock for its lifetime, so its death is noticed within one round. A thread that ran late removes no
+member.
 """
 
 import contextlib
@@ -32,20 +33,20 @@ from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.member_file import HEARTBEAT, TIMEOUT, file_name
-from kafkalite.system.shared_page import epoch_place
+from kafkalite.system.shared_page import epoch_slot
 
 PROBE_SECONDS: Final = 0.05
 QUIET_MS: Final = 150
-"""After three rounds without a heartbeat, a member may be stopped. Then others watch the members that it watches."""
+"""After three rounds without a heartbeat, a member may be stopped, so others monitor the members that it monitors."""
 LATE_MS: Final = 1000
-"""A thread that ran so late removes no member: its own process was stopped."""
+"""A thread that ran this late removes no member, because its own process was stopped."""
 
 Removal = Gone | Fence
 """The events for members that do not leave by themselves."""
 
 
 class Heartbeat:
-    """This process's members of the groups of one store; one for an engine."""
+    """This process's group members in one store. There is one instance per engine."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
@@ -53,14 +54,14 @@ class Heartbeat:
         self._members: list[Membership] = []
         self._is_due = False
         self._last = 0
-        self._guard = Guard("looking after the members of groups")
+        self._guard = Guard("maintaining group members")
         self._thread = BackgroundThread("kafkalite-heartbeat")
-        lifecycle.reset_in_child(self._begin)
+        lifecycle.reset_in_child(self._reset_in_child)
 
-    def _begin(self) -> None:
-        """In a forked child: forget the members, which are the parent's.
+    def _reset_in_child(self) -> None:
+        """Forget the parent's members in a forked child.
 
-        End their runs first: going on with one would write positions into the file of the parent's member.
+        Interrupt their deliveries first: continuing one would write positions to the file of the parent's member.
         """
         for member in self._members:
             member.interrupt()
@@ -70,7 +71,7 @@ class Heartbeat:
         self._thread = BackgroundThread("kafkalite-heartbeat")
 
     def add(self, member: Membership) -> None:
-        """Look after a member from now on."""
+        """Start maintaining a member."""
         with self._lock:
             self._members.append(member)
             self._last = clock.boot_ms()
@@ -79,7 +80,7 @@ class Heartbeat:
                 self._thread.after(PROBE_SECONDS, self.round)
 
     def remove(self, member: Membership) -> None:
-        """Stop looking after a member."""
+        """Stop maintaining a member."""
         with self._lock:
             if member in self._members:
                 self._members.remove(member)
@@ -87,7 +88,7 @@ class Heartbeat:
     # The thread's round
 
     def round(self) -> None:
-        """Look after all members once, and schedule the next round."""
+        """Maintain all members once, and schedule the next round."""
         with self._lock:
             members = list(self._members)
             if not members or not self.engine.is_open:
@@ -101,12 +102,12 @@ class Heartbeat:
             failure: Exception | None = None
             for member in members:
                 try:
-                    self._look_after(member, now, catalogue, is_late=is_late)
+                    self._maintain(member, now, catalogue, is_late=is_late)
                 except FencedMemberError:  # the member's own thread notices at its next request
                     member.interrupt()
-                except StoreBusyError:  # the others would wait as long, for nothing
+                except StoreBusyError:  # the other members would time out as well
                     raise
-                except Exception as error:  # noqa: BLE001  (a user's assignor may fail: the others still need a look)
+                except Exception as error:  # noqa: BLE001  (a user's assignor may fail: the others still need maintenance)
                     failure = error
             if not is_late:
                 self._probe(now)
@@ -119,15 +120,15 @@ class Heartbeat:
         finally:
             self._thread.after(PROBE_SECONDS, self.round)
 
-    def _look_after(self, member: Membership, now: int, catalogue: int, *, is_late: bool) -> None:
-        if catalogue not in (member.catalogue, member.told):
-            member.told = catalogue
-            self.engine.wakeup.poke([member.place])
+    def _maintain(self, member: Membership, now: int, catalogue: int, *, is_late: bool) -> None:
+        if catalogue not in (member.catalogue, member.announced_catalog):
+            member.announced_catalog = catalogue
+            self.engine.wakeup.poke([member.slot])
         if member.has_changed():
             member.interrupt()
-        self._judge(member, now, is_late=is_late)
-        if member.owes_look:
-            self._look(member)
+        self._check_poll_interval(member, now, is_late=is_late)
+        if member.needs_refresh:
+            self._refresh(member)
         if member.deadline_ms is not None and member.deadline_ms <= now:
             member.tick(is_late=is_late)
         if now >= member.commits_at_ms:
@@ -135,56 +136,56 @@ class Heartbeat:
             if not member.commit_confirmed():
                 member.commits_at_ms = 0
 
-    def _look(self, member: Membership) -> None:
-        """Look at a member's group once, for all members of this process whose look is due."""
-        alike = [other for other in list(self._members) if other.owes_look and other.group_id == member.group_id]
-        for other in alike:  # clear first: a later change needs another look
-            other.owes_look = False
+    def _refresh(self, member: Membership) -> None:
+        """Refresh a member's group once, on behalf of all members of this process that need it."""
+        peers = [other for other in list(self._members) if other.needs_refresh and other.group_id == member.group_id]
+        for other in peers:  # clear first: a later change needs another refresh
+            other.needs_refresh = False
         try:
-            member.look()
+            member.refresh()
         except BaseException:
-            for other in alike:
-                other.owes_look = True
+            for other in peers:
+                other.needs_refresh = True
             raise
-        for other in alike:
-            other.note_deadline(member.deadline_ms, member.deadline_seen)
+        for other in peers:
+            other.record_deadline(member.deadline_ms, member.deadline_seen)
 
-    def _judge(self, member: Membership, now: int, *, is_late: bool) -> None:
-        """Fence a member that has not asked for records for too long. Waiting for records does not count."""
+    def _check_poll_interval(self, member: Membership, now: int, *, is_late: bool) -> None:
+        """Fence a member that has not polled for too long. Time spent waiting for records does not count."""
         progress, limit = member.file.progress(), member.settings["max_poll_interval_ms"]
         if member.is_waiting or is_late or member.progress != progress:
             member.progress, member.polled_ms = progress, now
         elif now - member.polled_ms > limit:
-            member.remove(f"it asked for no records for more than max_poll_interval_ms={limit}")
+            member.remove(f"it did not poll for more than max_poll_interval_ms={limit}")
 
     def _probe(self, now: int) -> None:
-        """Check the members behind each of this process's in the ring of names, up to the first that is well."""
+        """Check the members that follow each of this process's in the ring of names, up to the first healthy one."""
         own, names = self.engine.member_files.own, sorted(self.engine.member_files.names())
         start = next((at for at, name in enumerate(names) if name in own), 0)
-        is_well = True
+        is_healthy = True
         for name in [*names[start:], *names[:start]]:
             if name in own:
-                is_well = False
-            elif not is_well:
-                is_well = self._is_well(name, now)
+                is_healthy = False
+            elif not is_healthy:
+                is_healthy = self._is_healthy(name, now)
 
-    def _is_well(self, name: str, now: int) -> bool:
-        """Whether a member watches those behind it. Removes one that is dead, or was stopped for too long."""
+    def _is_healthy(self, name: str, now: int) -> bool:
+        """Return whether a member monitors its successors. Remove it if it is dead, or was stopped for too long."""
         files = self.engine.member_files
         file = files.find(name)
         if file is None or not file.words[HEARTBEAT]:
             return False
         if not files.is_alive(name):
-            self.expel_dead()
+            self.remove_dead_members()
             return False
         silent = now - file.words[HEARTBEAT]
         if silent >= LATE_MS and silent > file.words[TIMEOUT]:
-            why = f"its process gave no sign for {silent} ms"
-            self._remove({name}, lambda member_id: Fence(member_id, why))
+            reason = f"its process sent no heartbeat for {silent} ms"
+            self._remove({name}, lambda member_id: Fence(member_id, reason))
         return silent < QUIET_MS
 
-    def expel_dead(self, timeout: float = DEFAULT_TIMEOUT) -> None:
-        """Remove all members whose processes have ended, and commit the offsets that they had confirmed.
+    def remove_dead_members(self, timeout: float = DEFAULT_TIMEOUT) -> None:
+        """Remove all members whose processes have exited, and commit the offsets that they had confirmed.
 
         A joining member calls this first, and so can take over their partitions.
         """
@@ -196,7 +197,7 @@ class Heartbeat:
     def _remove(
         self, names: Container[str], event: Callable[[str], Removal], timeout: float = DEFAULT_TIMEOUT
     ) -> set[str]:
-        """Remove the members with files of these names from their groups; returns the names that were found."""
+        """Remove the members whose files have these names from their groups. Return the names that were found."""
         groups: set[str] = set()
         all_stepped: list[Stepped] = []
         files, page = self.engine.member_files, self.engine.wakeup.page
@@ -206,7 +207,7 @@ class Heartbeat:
             all_stepped.clear()
             for group_id, members in members_of(snapshot, names).items():
                 loaded = load(snapshot, group_id, files)
-                all_stepped.append(step(loaded, list(map(event, members)), files, page, epoch_place(group_id)))
+                all_stepped.append(step(loaded, list(map(event, members)), files, page, epoch_slot(group_id)))
                 groups.add(group_id)
             records = [record for stepped in all_stepped for record in stepped.records]
             return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
@@ -217,21 +218,21 @@ class Heartbeat:
         self.engine.decide(decide, timeout, waits=False)
         for stepped in all_stepped:
             stepped.settle(files)
-        self.engine.wakeup.poke(map(epoch_place, groups))
+        self.engine.wakeup.poke(map(epoch_slot, groups))
         for member in list(self._members):
             if member.group_id in groups:
                 groups.discard(member.group_id)
-                with contextlib.suppress(KafkaliteError):  # the look stays due: the next round tries again
-                    self._look(member)
+                with contextlib.suppress(KafkaliteError):  # the next round retries the refresh
+                    self._refresh(member)
         return {file_name(member_id) for members in found.values() for member_id in members}
 
 
-_making = threading.Lock()
+_creation_lock = threading.Lock()
 _heartbeats: "weakref.WeakValueDictionary[Engine, Heartbeat]" = weakref.WeakValueDictionary()
 """A heartbeat that has members is kept alive by its next task."""
 
 
 def members_of_store(engine: Engine) -> Heartbeat:
-    """The members of this process in a store."""
-    with _making:
+    """Return this process's `Heartbeat` for a store."""
+    with _creation_lock:
         return _heartbeats.get(engine) or _heartbeats.setdefault(engine, Heartbeat(engine))

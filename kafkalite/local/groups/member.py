@@ -5,7 +5,7 @@ the group from the index, applies the event, and appends the changed records to 
 It computes a target assignment outside of the transaction, and installs it only if the group has not changed since.
 
 A member that keeps its partitions needs no step. It reads its own record and continues, so it never waits for another
-process that holds WRITE (`_stays`). The background thread computes targets and keeps deadlines for it (`look`).
+process that holds WRITE (`_is_unchanged`). The background thread computes its targets and deadlines (`refresh`).
 
 A commit of offsets reads in its transaction what the member owns, and refuses partitions that now belong to another
 member. It does not wait for a flush: a lost commit only means that records are read again.
@@ -21,7 +21,7 @@ from kafkalite.formats.schemas.group_records import LOCAL_HOST, ConsumerGroupCur
 from kafkalite.formats.schemas.internal_records import OffsetCommits, decode
 from kafkalite.local.groups.assignors import ASSIGNORS, assign, named
 from kafkalite.local.groups.classic_log import refuse_other_type
-from kafkalite.local.groups.group_log import Loaded, Owner, Topics, committed_offset, load
+from kafkalite.local.groups.group_log import Loaded, Owner, TopicLookup, committed_offset, load
 from kafkalite.local.groups.state_machine import (
     NONE,
     Event,
@@ -48,10 +48,10 @@ from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.member_file import HEARTBEAT, PASSIVE, file_name, new_name
-from kafkalite.system.shared_page import SharedPage, epoch_place
+from kafkalite.system.shared_page import SharedPage, epoch_slot
 
-MOST_ROUNDS: Final = 100
-MOST_CLIENT_ID: Final = 100
+MAX_ROUNDS: Final = 100
+MAX_CLIENT_ID_BYTES: Final = 100
 
 Offsets = Mapping[int, int]
 """Next offsets by log id."""
@@ -72,58 +72,59 @@ class Membership:
     ) -> None:
         self.group_id = group_id
         self.settings = settings
-        self.member_id = member_id or f"{beginning(settings['client_id'])}-{new_name()}"
+        self.member_id = member_id or f"{member_id_prefix(settings['client_id'])}-{new_name()}"
         self._host = host
         self.epoch = 0
         self.applied_epoch = 0
         """The member's epoch when it last brought its positions up to date."""
         self.owned: dict[int, Owner] = {}
-        """The partitions that this member may hand out, by log id."""
+        """The partitions that this member may deliver, by log id."""
         self.deadline_ms: int | None = None
         self.deadline_seen = 0
-        """The number of the newest transaction that a deadline was taken from."""
+        """The version of the newest snapshot from which a deadline was read."""
         self.is_waiting = False
         self.polled_ms = clock.boot_ms()
-        """When the member last asked for records."""
+        """When the member last polled for records."""
         self.progress = (0, 0)
-        """`MemberFile.progress` at the background thread's last look."""
+        """`MemberFile.progress` at the background thread's last check."""
         self.commits_at_ms = 0
         """When the background thread commits confirmed positions next."""
         self.is_held = False
-        """Whether a transaction holds this member's offsets. Until it ends, the member applies no change of the group,
-        unless it is fenced, or owns nothing that it could have to give up.
+        """Whether a transaction holds this member's offsets.
+
+        Until it ends, the member applies no change of the group, unless it is fenced or owns no partitions.
         """
-        self.owes_look = False
-        """Whether the group changed without changing this member's partitions: `look` must follow."""
+        self.needs_refresh = False
+        """Whether the group changed without changing this member's partitions, so that `refresh` must follow."""
         self.is_settled = False
         """Whether it had its whole target assignment at the last `sync`."""
-        self._cut: Callable[[], Callable[[], None] | None] = lambda: None
+        self._interrupt: Callable[[], Callable[[], None] | None] = lambda: None
         self._engine = engine
-        self._place = epoch_place(group_id)
+        self._slot = epoch_slot(group_id)
         self._encoder = OffsetCommits(group_id)
         self._seen = self._applied = -1
-        """The group's epoch in the shared page: the one last looked at, and the one last applied."""
+        """The group's epoch in the shared page when it was last read, and when it was last applied."""
         self._key = ConsumerGroupCurrentMemberAssignment.key_of(group_id=group_id, member_id=self.member_id)
-        """The key of the record that says which partitions the member owns."""
+        """The key of the record that lists the member's partitions."""
         self._valid = b""
         self._valid_logs: Partitions = NONE
         """The partitions that it owns as long as that record is still `_valid`."""
         self._valid_catalogue = -1
-        """The catalogue for which that is true: a topic may have been repartitioned since."""
+        """The catalog version for which that holds: a topic may have been repartitioned since."""
         self.catalogue = -1
-        """The catalogue that the group's topics were compared with."""
-        self.told = -1
-        """The newest catalogue that the background thread has announced to this member."""
+        """The catalog version that the group's topics were last compared with."""
+        self.announced_catalog = -1
+        """The newest catalog version that the background thread has announced to this member."""
         self._committed: dict[int, int] = {}
         self.sought: dict[int, int] = {}
-        """Where the member was sent since its last commit: an aborted transaction begins there again."""
+        """The targets of seeks since the last commit. An aborted transaction restarts there."""
         self._met: Mapping[bytes, TopicMetadata] = {}
         self._subscription: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
         self.file = engine.member_files.create(
             file_name(self.member_id), settings["session_timeout_ms"], is_passive=is_passive
         )
 
-    # The group's life
+    # Group membership
 
     @property
     def page(self) -> SharedPage:
@@ -131,28 +132,28 @@ class Membership:
         return self._engine.wakeup.page
 
     @property
-    def place(self) -> int:
+    def slot(self) -> int:
         """The byte to arm in the shared page, so that a change of the group wakes this member."""
-        return self._place
+        return self._slot
 
-    def interrupts(self, cut: Callable[[], None]) -> None:
-        """Set the function that ends the current run of records: a bound method, whose object is not kept alive."""
-        self._cut = weakref.WeakMethod(cut)
+    def set_interrupt(self, interrupt: Callable[[], None]) -> None:
+        """Set the bound method that interrupts the current delivery. Its object is not kept alive."""
+        self._interrupt = weakref.WeakMethod(interrupt)
 
     def interrupt(self) -> None:
-        """End the current run. The background thread calls this when the group has changed."""
-        cut = self._cut()
-        if cut is not None:
-            cut()
+        """Interrupt the current delivery. The background thread calls this when the group has changed."""
+        interrupt = self._interrupt()
+        if interrupt is not None:
+            interrupt()
 
     def has_changed(self) -> bool:
-        """Whether the catalogue or the group changed since `sync`. So may a group with the same place in the page."""
+        """Return whether the catalog, the group, or another group in the same slot has changed since `sync`."""
         if self.is_held and self.owned and self.file.words[HEARTBEAT]:
             return False
         try:
-            return bool(self.page.epochs[self._place] != self._seen) or self.told > self.catalogue
+            return bool(self.page.epochs[self._slot] != self._seen) or self.announced_catalog > self.catalogue
         except ValueError as error:  # the page was closed with the store
-            raise ClosedError("the store was closed meanwhile: open it again") from error
+            raise ClosedError("the store was closed during the call: open it again") from error
 
     def join(self, topics: tuple[str, ...], patterns: tuple[str, ...]) -> None:
         """Become a member; raises `FencedMemberError` if the group refuses.
@@ -164,21 +165,21 @@ class Membership:
         self._step(lambda group: [*self._former(group), *self._expired(group), joining])
 
     def _former(self, group: Group) -> list[Event]:
-        """Events for a static member of this name whose process has ended: the new member takes its place."""
+        """Return the events that let this member replace a static member whose process has exited."""
         instance_id = self.settings["group_instance_id"]
         former = [one for one in group.members.values() if instance_id is not None and one.instance_id == instance_id]
         files = self._engine.member_files
         return [Gone(one.member_id) for one in former if not one.is_away and not files.is_alive(one.member_id)]
 
     def _expired(self, group: Group) -> list[Event]:
-        """Events for other static members that did not return in time.
+        """Return the events that fence other static members that did not return in time.
 
-        The background thread removes them too, but a short job may end before its first round.
+        The background thread removes them too, but a short job may exit before its first round.
         """
         now, instance_id = clock.boot_ms(), self.settings["group_instance_id"]
         away = [one for one in group.members.values() if one.is_away and one.instance_id != instance_id]
-        is_over = "it did not come back before its session was over"
-        return [Fence(one.member_id, is_over) for one in away if one.deadline_ms is not None and one.deadline_ms <= now]
+        reason = "it did not return before its session expired"
+        return [Fence(one.member_id, reason) for one in away if one.deadline_ms is not None and one.deadline_ms <= now]
 
     def _joining(self, topics: tuple[str, ...]) -> Join:
         settings, (_, patterns) = self.settings, self._subscription
@@ -190,18 +191,18 @@ class Membership:
         )  # fmt: skip
 
     def sync(self) -> tuple[Partitions, Partitions]:
-        """Return the partitions that this member may begin with, and those that it must give up, by log id.
+        """Return the log ids of the partitions that this member may read, and of those that it must revoke.
 
         It owns the latter until `release`. Raises `FencedMemberError`.
         """
-        epoch = self.page.epochs[self._place]
-        if self._stays(epoch):
-            self._seen, self.owes_look = epoch, True
+        epoch = self.page.epochs[self._slot]
+        if self._is_unchanged(epoch):
+            self._seen, self.needs_refresh = epoch, True
             return frozenset(self.owned), NONE
-        for _ in range(MOST_ROUNDS):
-            self._seen = self.page.epochs[self._place]
+        for _ in range(MAX_ROUNDS):
+            self._seen = self.page.epochs[self._slot]
             group = self._step(self._owning)
-            if self._notice_topics():
+            if self._check_topics():
                 continue
             if group.target_epoch == group.epoch or not self._compute():
                 break
@@ -210,8 +211,8 @@ class Membership:
         self.is_settled = member.state is State.STABLE and member.epoch == group.target_epoch
         return member.assigned, member.revoking | (frozenset(self.owned) - member.owned)
 
-    def _stays(self, epoch: int) -> bool:
-        """Whether the group at this epoch leaves the member's partitions as they are. Reads the index without WRITE.
+    def _is_unchanged(self, epoch: int) -> bool:
+        """Return whether the member's partitions are unchanged at this epoch. This does not need WRITE.
 
         Returns False if that cannot be seen yet: the epoch is raised before its transaction is committed.
         """
@@ -228,49 +229,51 @@ class Membership:
             or record.partitions_pending_revocation
         ):
             return False
-        has = {(topic_id, number) for topic_id, numbers in record.assigned_partitions.items() for number in numbers}
-        if has != {(topic.topic_id, number) for topic, number in self.owned.values()}:
+        assigned = {
+            (topic_id, number) for topic_id, numbers in record.assigned_partitions.items() for number in numbers
+        }
+        if assigned != {(topic.topic_id, number) for topic, number in self.owned.values()}:
             return False
         self.epoch = record.member_epoch
         return True
 
-    def look(self) -> None:
-        """In the background thread: compute the group's target if necessary, and read the member's deadline."""
-        self.owes_look = False
+    def refresh(self) -> None:
+        """Compute the group's target if necessary, and read its next deadline. The background thread calls this."""
+        self.needs_refresh = False
         try:
             group, seen = self._engine.read(lambda snapshot: (self._load(snapshot).group, snapshot.version()))
-            self.note_deadline(group.next_deadline(), seen)
-            self._see_to_target(group)
+            self.record_deadline(group.next_deadline(), seen)
+            self._ensure_target(group)
         except BaseException:
-            self.owes_look = True
+            self.needs_refresh = True
             raise
 
-    def note_deadline(self, deadline_ms: int | None, seen: int) -> None:
+    def record_deadline(self, deadline_ms: int | None, seen: int) -> None:
         """Keep the group's deadline as of the snapshot with this version.
 
-        Both threads call this. If the one with the older transaction comes last, the group must be looked at again.
+        Both threads call this. If the one with the older transaction comes last, the group must be refreshed again.
         """
         self.deadline_seen = max(self.deadline_seen, seen)
         self.deadline_ms = deadline_ms
         if self.deadline_seen != seen:
-            self.owes_look = True
+            self.needs_refresh = True
 
-    def _see_to_target(self, group: Group) -> None:
+    def _ensure_target(self, group: Group) -> None:
         if group.members and group.target_epoch < group.epoch:
             self._compute()
 
     def _owning(self, group: Group) -> list[Event]:
-        """A heartbeat with the partitions that steps of others have left to this member, at its epoch in the group."""
+        """Return a heartbeat at the member's recorded epoch, with the partitions that it still owns."""
         known = group.members.get(self.member_id)
         if known is None:
             return [Owns(self.member_id, self.epoch, NONE)]
         return [Owns(self.member_id, known.epoch, known.owned & self.owned.keys())]
 
     def take(self, gained: Partitions) -> list[Owner]:
-        """Add these partitions to the owned ones, except those that were deleted meanwhile."""
+        """Add these partitions to the owned ones, except those that were deleted since."""
 
         def owners(snapshot: Snapshot) -> dict[int, Owner]:
-            topics = Topics(snapshot)
+            topics = TopicLookup(snapshot)
             return {log_id: owner for log_id in sorted(gained) if (owner := topics.owner(log_id)) is not None}
 
         found = self._engine.read(owners)
@@ -278,7 +281,7 @@ class Membership:
         return list(found.values())
 
     def release(self, revoked: Partitions) -> None:
-        """Give partitions up: other members may take them now."""
+        """Release partitions, so that other members may take them."""
         for log_id in revoked:
             for known in (self.owned, self._committed, self.sought):
                 known.pop(log_id, None)
@@ -293,28 +296,28 @@ class Membership:
         finally:
             self._engine.member_files.release(self.file)
         with contextlib.suppress(KafkaliteError):  # it has left, and the remaining members compute the target as well
-            self._see_to_target(left)
+            self._ensure_target(left)
 
     def end(self) -> None:
-        """End a member that was removed or never joined. Its own thread calls this."""
+        """Clean up a member that was removed or never joined. Its own thread calls this."""
         self._engine.member_files.end(self.file)
 
     def remove(self, why: str) -> None:
         """Remove the member from the group. The background thread calls this."""
-        self._see_to_target(self._step(lambda _: [Fence(self.member_id, why)]))
+        self._ensure_target(self._step(lambda _: [Fence(self.member_id, why)]))
 
-    def waits(self) -> None:
-        """Note that it waits for records, and have its confirmed positions committed now."""
+    def start_waiting(self) -> None:
+        """Mark the member as waiting for records, and have its confirmed positions committed now."""
         self.is_waiting, self.commits_at_ms = True, 0
 
-    def works(self) -> None:
-        """Note that it stops waiting: from now on it has `max_poll_interval_ms` to ask for the next records."""
+    def stop_waiting(self) -> None:
+        """Mark the member as processing. It now has `max_poll_interval_ms` to poll again."""
         self.is_waiting = False
         self.polled_ms = clock.boot_ms()
 
     def tick(self, *, is_late: bool) -> None:
         """Have the group check its deadlines."""
-        self._see_to_target(self._step(lambda _: [Tick(is_late=is_late)]))
+        self._ensure_target(self._step(lambda _: [Tick(is_late=is_late)]))
 
     # Steps
 
@@ -328,25 +331,25 @@ class Membership:
             loaded = self._load(snapshot)
             refuse_other_type(self._engine, snapshot, self.group_id)
             try:
-                stepped = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self._place)
+                stepped = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self._slot)
             except GroupError as error:
                 raise FencedMemberError(str(error)) from error
             found[:] = [loaded.group]
             self._met = loaded.met
-            seen = snapshot.version() - (not stepped.records)  # without writes the next one gets its number
+            seen = snapshot.version() - (not stepped.records)  # an empty transaction's number is reused
             return [Append(OFFSETS_LOG, internal.batch_of(stepped.records))] if stepped.records else []
 
         self._engine.decide(decide, waits=False)
         stepped.settle(self._engine.member_files)
         if stepped.is_changed:
-            self._engine.wakeup.poke([self._place])
-        self.note_deadline(found[0].next_deadline(), seen)
+            self._engine.wakeup.poke([self._slot])
+        self.record_deadline(found[0].next_deadline(), seen)
         return found[0]
 
     def _compute(self) -> bool:
         """Compute the target assignment for the group's epoch. Another member may install one first.
 
-        Return False if only the other members can: they have the function that the group chose.
+        Return False if only the other members can: the group chose a function that this member does not have.
         """
 
         def subscribed(snapshot: Snapshot) -> tuple[Group, dict[str, TopicState | None]]:
@@ -366,8 +369,8 @@ class Membership:
         self._step(lambda _: [install])
         return True
 
-    def _notice_topics(self) -> bool:
-        """If the catalogue changed, tell the group which subscribed topics came, went or grew. False if none did."""
+    def _check_topics(self) -> bool:
+        """Notify the group of subscribed topics that were created, deleted or expanded. Return False if none were."""
         if self._engine.positions().catalogue == self.catalogue:
             return False
         names = self._engine.topic_names()
@@ -388,21 +391,21 @@ class Membership:
         return change is not None
 
     @staticmethod
-    def _topics_change(loaded: Loaded, names_there: Sequence[str]) -> TopicsChanged | None:
+    def _topics_change(loaded: Loaded, existing_names: Sequence[str]) -> TopicsChanged | None:
         group = loaded.group
-        meant = {
-            member.member_id: matching(names_there, member.patterns)
+        matched = {
+            member.member_id: matching(existing_names, member.patterns)
             for member in group.members.values()
             if member.patterns and not member.is_client
         }
-        names = {name for one in group.members.values() for name in meant.get(one.member_id, one.topics)}
+        names = {name for one in group.members.values() for name in matched.get(one.member_id, one.topics)}
         states = [state for name in names if (state := loaded.topics.named(name)) is not None]
         existing = frozenset(log_id for state in states for log_id in state.log_ids)
-        is_same = all(group.members[member_id].topics == topics for member_id, topics in meant.items())
-        had = frozenset().union(*group.target.values()) if group.target else NONE
-        if is_same and had == existing:
+        is_same = all(group.members[member_id].topics == topics for member_id, topics in matched.items())
+        targeted = frozenset().union(*group.target.values()) if group.target else NONE
+        if is_same and targeted == existing:
             return None
-        return TopicsChanged(existing, meant)
+        return TopicsChanged(existing, matched)
 
     # Offsets
 
@@ -411,45 +414,44 @@ class Membership:
         offsets: Offsets,
         metadata: Mapping[int, str] | None = None,
         *,
-        is_handed_out: bool = False,
-        is_given: bool = False,
+        is_delivered: bool = False,
+        is_explicit: bool = False,
     ) -> None:
-        """Commit next offsets. Raises `FencedMemberError`, committing nothing, unless this member owns all the
-        partitions.
+        """Commit the next offsets to read. Raises `FencedMemberError` unless this member owns all the partitions.
 
-        With `is_handed_out` they are the member's own positions, which may be out of date: see `_ahead`. With
-        `is_given` the user gives them, and may have computed them before a partition was another member's.
+        With `is_delivered`, they are the member's own positions, which may be stale (see `_ahead`). With `is_explicit`,
+        the user passed them, and may have computed them before another member owned a partition.
         """
 
-        def wanted(snapshot: Snapshot) -> Offsets:
-            given = self._ahead(snapshot, offsets) if is_handed_out else offsets
-            self._refuse_foreign(snapshot, given)
-            if is_given:
-                for log_id, offset in given.items():
+        def select(snapshot: Snapshot) -> Offsets:
+            selected = self._ahead(snapshot, offsets) if is_delivered else offsets
+            self._refuse_foreign(snapshot, selected)
+            if is_explicit:
+                for log_id, offset in selected.items():
                     topic, number = self.owned[log_id]
                     topic.refuse_stale(number, offset)
-                self._refuse_outdated(snapshot, given)
-            return given
+                self._refuse_outdated(snapshot, selected)
+            return selected
 
-        self._commit(wanted, metadata)
-        self.noted(offsets)
+        self._commit(select, metadata)
+        self.record_commit(offsets)
 
     def commit_starts(self, starts: Offsets, known: Offsets) -> None:
-        """Commit where partitions begin. Raises `FencedMemberError` unless their offsets are still the known ones."""
+        """Commit starting offsets. Raises `FencedMemberError` if the committed offsets differ from `known`."""
 
-        def wanted(snapshot: Snapshot) -> Offsets:
+        def select(snapshot: Snapshot) -> Offsets:
             self._refuse_foreign(snapshot, starts)
             for log_id in starts:
                 topic, number = self.owned[log_id]
                 if committed_offset(snapshot, self._encoder, topic, number) != known.get(log_id):
-                    raise FencedMemberError(f"another member of group {self.group_id!r} began {topic.name}-{number}")
+                    raise FencedMemberError(f"another member of group {self.group_id!r} started {topic.name}-{number}")
             return starts
 
-        self._commit(wanted)
-        self.noted(starts)
+        self._commit(select)
+        self.record_commit(starts)
 
     def _ahead(self, snapshot: Snapshot, offsets: Offsets) -> Offsets:
-        """These offsets, without those that would take back what was committed for another member; under WRITE.
+        """Return these offsets, except those that would undo another member's commit. Requires WRITE.
 
         A passive member that has not applied the group's latest epoch may have lost a partition, or lost it and got it
         back. The step that took the partition has committed this member's position.
@@ -464,11 +466,11 @@ class Membership:
         }
 
     def _is_current(self) -> bool:
-        """Whether no partition can have been another member's unnoticed; under WRITE."""
-        return not self.file.words[PASSIVE] or bool(self._applied == self.page.epochs[self._place])
+        """Return whether no partition can have moved to another member unnoticed. Requires WRITE."""
+        return not self.file.words[PASSIVE] or bool(self._applied == self.page.epochs[self._slot])
 
     def _refuse_outdated(self, snapshot: Snapshot, offsets: Offsets) -> None:
-        """Raise `FencedMemberError` if an offset would take back what another member committed; under WRITE."""
+        """Raise `FencedMemberError` if an offset would undo another member's commit. Requires WRITE."""
         if self._is_current():
             return
         for log_id, offset in offsets.items():
@@ -476,25 +478,25 @@ class Membership:
             committed = committed_offset(snapshot, self._encoder, topic, number)
             if committed is not None and offset < committed != self._committed.get(log_id):
                 raise FencedMemberError(
-                    f"{topic.name}-{number} of group {self.group_id!r} was another member's meanwhile, and offset "
-                    f"{committed} is committed, not {offset}: nothing was committed; iterating goes on there"
+                    f"{topic.name}-{number} of group {self.group_id!r} has had another owner, and offset "
+                    f"{committed} is committed, not {offset}: nothing was committed; iteration resumes there"
                 )
 
     def applied(self) -> None:
-        """Note that the member has applied the group's decisions, up to the epoch that it looked at last."""
+        """Record that the member has applied the group's changes up to the last epoch that it read."""
         self._applied, self.applied_epoch = self._seen, self.epoch
 
     def commit_confirmed(self) -> bool:
         """Commit the confirmed positions. If the member has not applied the group's latest epoch, return False instead.
 
-        In that case a partition may have belonged to another member meanwhile, so that this member's position is out of
-        date. The background thread calls this as well. Epochs are raised under WRITE only.
+        In that case a partition may have belonged to another member in the meantime, so that this member's position is
+        out of date. The background thread calls this as well. Epochs are raised under WRITE only.
         """
         is_current = True
 
-        def wanted(logs: Container[int]) -> Offsets:
+        def select(logs: Container[int]) -> Offsets:
             nonlocal is_current
-            is_current = bool(self._applied == self.page.epochs[self._place])
+            is_current = bool(self._applied == self.page.epochs[self._slot])
             positions = self.file.confirmed() if is_current else {}  # in this order: their update comes first
             return {
                 log_id: position
@@ -502,65 +504,65 @@ class Membership:
                 if log_id in logs and position > self._committed.get(log_id, -1)
             }
 
-        if wanted(self.owned):  # not those that were deleted, or have other logs since a repartition
-            self._commit(lambda snapshot: wanted(self.recorded(snapshot) or NONE))
+        if select(self.owned):  # not those that were deleted, or have other logs since a repartition
+            self._commit(lambda snapshot: select(self.recorded(snapshot) or NONE))
         return is_current
 
-    def _commit(self, wanted: Callable[[Snapshot], Offsets], metadata: Mapping[int, str] | None = None) -> None:
-        """Commit the offsets that `wanted` returns under WRITE. So no thread moves an offset back."""
-        given: dict[int, int] = {}
+    def _commit(self, select: Callable[[Snapshot], Offsets], metadata: Mapping[int, str] | None = None) -> None:
+        """Commit the offsets that `select` returns under WRITE, so that no thread moves an offset back."""
+        selected: dict[int, int] = {}
 
         def decide(snapshot: Snapshot) -> list[Append]:
-            given.update(wanted(snapshot))
-            if not given:
+            selected.update(select(snapshot))
+            if not selected:
                 return []
-            records = self._offset_records(self._topics(snapshot), given, metadata)
-            self._committed.update(given)
+            records = self._offset_records(self._topics(snapshot), selected, metadata)
+            self._committed.update(selected)
             return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
 
         try:
             self._engine.decide(decide, waits=False)
         except BaseException:
-            for log_id in given:
+            for log_id in selected:
                 self._committed.pop(log_id, None)
             raise
 
-    def noted(self, offsets: Offsets) -> None:
-        """Note that these offsets were committed, perhaps in a transaction. Records in hand before them are done."""
+    def record_commit(self, offsets: Offsets) -> None:
+        """Record that these offsets were committed, possibly in a transaction. This confirms earlier records."""
         self._committed.update(offsets)
         self.file.advance(offsets)
         for log_id in offsets:
             self.sought.pop(log_id, None)
 
-    def _owner(self, topics: Topics, log_id: int) -> Owner | None:
-        """A log's topic and partition. For this member's own logs it reads no other topics."""
+    def _owner(self, topics: TopicLookup, log_id: int) -> Owner | None:
+        """Return a log's topic and partition. For this member's own logs, no other topics are loaded."""
         return self.owned.get(log_id) or topics.owner(log_id)
 
     def _load(self, snapshot: Snapshot) -> Loaded:
         return load(snapshot, self.group_id, self._engine.member_files)
 
     @staticmethod
-    def _topics(snapshot: Snapshot) -> Topics:
-        return Topics(snapshot)
+    def _topics(snapshot: Snapshot) -> TopicLookup:
+        return TopicLookup(snapshot)
 
     def _refuse_foreign(self, snapshot: Snapshot, offsets: Offsets) -> None:
         """Raise `FencedMemberError` unless the member exists and owns all these logs; under WRITE."""
         owned = self.recorded(snapshot)
         if owned is None:
             raise FencedMemberError(
-                f"{self.member_id} is no longer a member of group {self.group_id!r}: its records are others' now; "
+                f"{self.member_id} is no longer a member of group {self.group_id!r}: its partitions were reassigned; "
                 "iterating joins again"
             )
         if foreign := sorted(offsets.keys() - owned):
             owners = map(self._topics(snapshot).owner, foreign)
             names = [f"{topic.name}-{number}" for topic, number in filter(None, owners)]
-            shown = ", ".join(names) or "a partition that its topic no longer has"
+            description = ", ".join(names) or "a partition that its topic no longer has"
             raise FencedMemberError(
-                f"{shown} of group {self.group_id!r} is not, or no longer, this member's: nothing was committed"
+                f"{description} of group {self.group_id!r} is not assigned to this member: nothing was committed"
             )
 
     def recorded(self, snapshot: Snapshot) -> Partitions | None:
-        """The partitions that this member owns in the group's records; None if it is not a member."""
+        """Return this member's partitions according to the group's records, or None if it is not a member."""
         raw, topics = snapshot.state(OFFSETS_LOG, self._key), self._topics(snapshot)
         if raw is None or raw != self._valid or topics.epoch != self._valid_catalogue:
             found = self._as_recorded(raw, topics)
@@ -569,8 +571,8 @@ class Membership:
             self._valid, self._valid_catalogue, self._valid_logs = raw or b"", topics.epoch, found[1]
         return self._valid_logs
 
-    def _as_recorded(self, raw: bytes | None, topics: Topics) -> tuple[int, Partitions] | None:
-        """This member's epoch and partitions, as the group has recorded them; None if it is not a member."""
+    def _as_recorded(self, raw: bytes | None, topics: TopicLookup) -> tuple[int, Partitions] | None:
+        """Return this member's recorded epoch and partitions, or None if it is not a member."""
         record = decode(OFFSETS_LOG, self._key, raw) if raw is not None else None
         if not isinstance(record, ConsumerGroupCurrentMemberAssignment):
             return None
@@ -579,7 +581,7 @@ class Membership:
 
     def _offset_records(
         self,
-        topics: Topics,
+        topics: TopicLookup,
         offsets: Offsets,
         metadata: Mapping[int, str] | None = None,
     ) -> list[KeyedRecord]:
@@ -589,24 +591,24 @@ class Membership:
             owner = self._owner(topics, log_id)
             if owner is not None:
                 topic, number = owner
-                said = (metadata or {}).get(log_id, "")
-                value = self._encoder.value(offset, stamp, said, topic_id=topic.topic_id)
+                text = (metadata or {}).get(log_id, "")
+                value = self._encoder.value(offset, stamp, text, topic_id=topic.topic_id)
                 records.append((self._encoder.key(topic.name, number), value))
         return records
 
     def offset_records(
         self, snapshot: Snapshot, offsets: Offsets, metadata: Mapping[int, str] | None = None
     ) -> list[KeyedRecord]:
-        """The records that commit offsets, for a commit with other records; under WRITE. Raises `FencedMemberError`."""
+        """Return the records that commit offsets as part of another commit. Raises `FencedMemberError`."""
         self._refuse_foreign(snapshot, offsets)
         return self._offset_records(self._topics(snapshot), offsets, metadata)
 
     def committed(self, topic: TopicState, number: int) -> int | None:
-        """The group's offset of a partition; None if it has none, or only one of an earlier topic with that name."""
+        """Return the group's offset for a partition, or None if it has none for this incarnation of the topic."""
         return self.committed_offsets([(topic, number)]).get(topic.log_ids[number])
 
     def committed_offsets(self, owners: Iterable[Owner]) -> dict[int, int]:
-        """The group's offsets of these partitions, by log id, where there are any."""
+        """Return the group's offsets for those of these partitions that have one, by log id."""
         found = self._engine.read(
             lambda snapshot: {
                 topic.log_ids[number]: offset
@@ -618,22 +620,22 @@ class Membership:
         return found
 
     def is_new(self, topic: TopicState, number: int) -> bool:
-        """Whether a partition was added after the group first subscribed to its topic."""
+        """Return whether a partition was added after the group first subscribed to its topic."""
         met = self._met.get(topic.topic_id)
         return met is not None and number >= met.partition_count
 
     def has_committed(self, log_id: int, offset: int) -> bool:
-        """Whether this member knows of a committed offset that is not below this one. A user may commit ahead."""
+        """Return whether this offset, or a later one, is known to be committed. A user may commit ahead."""
         return self._committed.get(log_id, -1) >= offset
 
     def moved(self, log_id: int, offset: int) -> None:
-        """Note that the member continues at this offset: its next commit may lie before the last one."""
+        """Record a seek. The member's next commit may be lower than its last one."""
         self.file.move(log_id, offset)
         self._committed.pop(log_id, None)
         self.sought[log_id] = offset
 
-    def everybody(self) -> dict[str, list[TopicPartition]]:
-        """All members of the group, with their partitions."""
+    def all_assignments(self) -> dict[str, list[TopicPartition]]:
+        """Return all members of the group, with their partitions."""
 
         def assignments(snapshot: Snapshot) -> dict[str, list[TopicPartition]]:
             loaded = self._load(snapshot)
@@ -648,6 +650,6 @@ class Membership:
         return self._engine.read(assignments)
 
 
-def beginning(client_id: str) -> str:
-    """What member ids have of a client's id: in bytes, since they are parts of keys."""
-    return client_id.encode(errors="replace")[:MOST_CLIENT_ID].decode(errors="ignore")
+def member_id_prefix(client_id: str) -> str:
+    """Return the prefix of member ids for a client id. It is limited in bytes, because member ids are part of keys."""
+    return client_id.encode(errors="replace")[:MAX_CLIENT_ID_BYTES].decode(errors="ignore")

@@ -1,16 +1,16 @@
-"""The consumer group: which member owns which partition. A pure state machine after KIP-848.
+"""The consumer group: which member owns which partition. A pure state machine based on KIP-848.
 
 Every join, leave and change of subscriptions or topics raises the *group epoch*. For the new epoch a member computes a
 *target assignment*, outside of any lock, and installs it. Each member then moves to its target on its own: first it
-gives up partitions, then it takes those that others have given up. Partitions that do not move keep being processed.
+revokes partitions, then it takes those that others have released. Partitions that do not move keep being processed.
 
     phase                  the member                                              left by
     ABSENT                 is not in the group                                     `Join`
     STABLE                 has all of its target, or has no target yet (epoch 0)   a new target
-    UNREVOKED_PARTITIONS   must give partitions up, and keeps its epoch            `Owns` without them, or fencing
+    UNREVOKED_PARTITIONS   must release partitions, and keeps its epoch            `Owns` without them, or fencing
     UNRELEASED_PARTITIONS  is at the target's epoch, and waits for partitions      the others' release of them
-                           that others have not given up yet
-    AWAY                   is static (KIP-345), and its process has ended. It      `Join` with its instance id, or the
+                           that others have not released yet
+    AWAY                   is static (KIP-345), and its process exited. It      `Join` with its instance id, or the
                            keeps the partitions of its target; others are free     end of its session
 
 `TRANSITIONS` (`events`) says which phase may follow after which event. `step` refuses an event without a row, and
@@ -20,22 +20,22 @@ A partition is an opaque number, here a log id, and is never used again. Nor is 
 time, in ms of one monotonic clock. Deadlines may be lost: `load` then gives each member that must do something one more
 interval.
 
-`step` applies one event, and returns what members must be told. The members whose records must be written are in
+`step` applies one event, and returns the notifications for members. The members whose records must be written are in
 `changed`. An invalid event raises `GroupError`, and leaves the group as it was.
 
 Where this departs from Kafka, and why:
 - Kafka moves a member only in that member's heartbeat. Here each step moves all members as far as possible. Members of
-  one process may share a thread, and would wait for each other's heartbeat for ever. So a member may be several epochs
+  one process may share a thread, and would wait for each other's heartbeat forever. So a member may be several epochs
   behind. `previous_epoch` is the last epoch that the member itself has sent, and a heartbeat with any epoch from there
-  to `epoch` is valid. But a member can give partitions up only at its present epoch: an older heartbeat says nothing of
-  partitions that it was given since.
-- In Kafka, partitions that a member gives up become free together. Here each is free at once.
+  to `epoch` is valid. But a member can release partitions only at its current epoch: an older heartbeat says nothing
+  about partitions that were assigned since.
+- In Kafka, partitions that a member revokes become free together. Here each is free immediately.
 - In Kafka, an absent static member even keeps partitions that its target gives to others. Here they are free, since no
   member reads them.
-- A change of `assignors` has an effect only if it changes the group's choice, but then at once, not with the next
+- A change of `assignors` has an effect only if it changes the group's choice, but then immediately, not with the next
   rebalance.
 
-INV-5: a partition has at most one owner at any moment. A member that must give a partition up still owns it. `check`
+INV-5: a partition has at most one owner at any moment. A member that must revoke a partition still owns it. `check`
 proves this, and that every member's state fits its partitions.
 """
 
@@ -102,7 +102,7 @@ __all__ = [
 TARGET_TIMEOUT_MS: Final = 1_000
 """How long a member may take to answer `NeedsTarget` before another member is asked."""
 
-WISHES: Final = (
+JOIN_FIELDS: Final = (
     "topics", "patterns", "assignors",
     "session_timeout_ms", "rebalance_timeout_ms", "client_id", "client_host",
 )  # fmt: skip
@@ -123,7 +123,7 @@ class Group:
         self.changed: set[str] = set()
         """Members whose records must be written or removed; "" stands for the group itself."""
         self._is_current = False
-        self._unsaid: list[Output] = []
+        self._pending_outputs: list[Output] = []
 
     @classmethod
     def load(
@@ -136,10 +136,10 @@ class Group:
         now_ms: int,
         target_deadline_ms: int | None = None,
     ) -> "Group":
-        """Load a group from its records; it takes the `members` over.
+        """Load a group from its records; the group takes ownership of `members`.
 
         If a member must do something and has no `deadline_ms`, it gets one more interval from `now_ms` on. So does a
-        missing target. A caller that knows the deadlines sets them before.
+        missing target. A caller that knows the deadlines sets them first.
         """
         group = cls(group_id)
         group.epoch, group.target_epoch = epoch, target_epoch
@@ -152,11 +152,11 @@ class Group:
             group.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS if target_deadline_ms is None else target_deadline_ms
         return group
 
-    # Look-ups
+    # Queries
 
     @property
     def state(self) -> GroupState:
-        """The group's state, in Kafka's words."""
+        """The group's state, with Kafka's names."""
         if not self.members:
             return GroupState.EMPTY
         if self.target_epoch < self.epoch:
@@ -165,11 +165,11 @@ class Group:
         return GroupState.STABLE if is_settled else GroupState.RECONCILING
 
     def owner(self, partition: int) -> str | None:
-        """The member that owns a partition now, even if it must give it up."""
+        """Return the member that owns a partition now, even if it must revoke it."""
         return next((member.member_id for member in self.members.values() if partition in member.owned), None)
 
     def wants(self) -> dict[str, Wants]:
-        """The input for an assignor. A member "has" its target, so that a move in progress is not undone."""
+        """Return an assignor's input. A member counts as owning its target, so a move in progress is not undone."""
         return {
             member.member_id: Wants(
                 member.wanted, self.target.get(member.member_id, member.assigned), member.instance_id
@@ -178,26 +178,26 @@ class Group:
         }
 
     def assignor(self, default: str) -> str:
-        """The strategy that all members support and most prefer; `default` if they accept any."""
+        """Return the strategy that all members support and most prefer, or `default` if they accept any."""
         return _vote(member.assignors for member in self.members.values()) or default
 
     def next_deadline(self) -> int | None:
-        """When the next `Tick` is due, in ms; None if no deadline is set."""
+        """Return when the next `Tick` is due, in ms, or None if there is no deadline."""
         deadlines = [self.target_deadline_ms, *(member.deadline_ms for member in self.members.values())]
         return min((one for one in deadlines if one is not None), default=None)
 
     def refuse_stale(self, member_id: str, epoch: int) -> None:
-        """Raise `GroupError` unless the member is there and at that epoch: else it may have lost its partitions."""
-        self._refuse_stranger(member_id, Owns)
+        """Raise `GroupError` unless the member exists at that epoch. Otherwise it may have lost its partitions."""
+        self._refuse_unknown_member(member_id, Owns)
         if self.members[member_id].epoch != epoch:
             raise GroupError(
                 "stale_member_epoch",
-                f"member {member_id} of group {self.group_id!r} is at epoch {self.members[member_id].epoch}, and what "
-                f"it commits is of epoch {epoch}",
+                f"member {member_id} of group {self.group_id!r} is at epoch {self.members[member_id].epoch}, but its "
+                f"commit is for epoch {epoch}",
             )
 
     def describe(self) -> dict[str, Any]:
-        """The group as plain data, for people to read."""
+        """Return the group as human-readable data."""
         return {
             "group": self.group_id, "state": str(self.state), "epoch": self.epoch, "target epoch": self.target_epoch,
             "members": {
@@ -211,10 +211,10 @@ class Group:
         }  # fmt: skip
 
     def check(self) -> list[str]:
-        """What is wrong with the group: always nothing (INV-5)."""
+        """Return the violations of INV-5. There should never be any."""
         problems = [problem for member in self.members.values() for problem in self._problems(member)]
-        problems += _twice("owned by", {one.member_id: one.owned for one in self.members.values()})
-        problems += _twice("the target of", self.target)
+        problems += _duplicates("owned by", {one.member_id: one.owned for one in self.members.values()})
+        problems += _duplicates("the target of", self.target)
         instances = [one.instance_id for one in self.members.values() if one.instance_id is not None]
         problems += [f"instance id {name} is used twice" for name in {*instances} if instances.count(name) > 1]
         if self.target_epoch > self.epoch or self.target.keys() - self.members.keys():
@@ -222,7 +222,7 @@ class Group:
         return problems
 
     def _problems(self, member: Member) -> Iterable[str]:
-        """Where a member's state does not fit its partitions."""
+        """Yield the inconsistencies between a member's state and its partitions."""
         name, target = member.member_id, self.target.get(member.member_id)
         if member.epoch > self.target_epoch or not member.previous_epoch <= max(member.epoch, self.target_epoch):
             yield f"{name}: epoch {member.epoch} beyond the target's, {self.target_epoch}"
@@ -240,7 +240,7 @@ class Group:
             yield from self._unsettled(member, target)
 
     def _unsettled(self, member: Member, target: Partitions) -> Iterable[str]:
-        """Where a member could have moved on and did not."""
+        """Yield the ways in which a member could have advanced but did not."""
         missing = target - member.assigned
         if member.assigned - target:
             yield f"{member.member_id}: has {sorted(member.assigned - target)} beyond its target"
@@ -257,14 +257,14 @@ class Group:
     def step(self, event: Event, now_ms: int) -> list[Output]:
         """Apply one event; return the outputs. Raises `GroupError`, changing nothing.
 
-        The first step after loading first moves all members on: topics may have been deleted since the group was
+        The first step after loading also reconciles all members: topics may have been deleted since the group was
         recorded.
         """
         if not self._is_current:
-            self._unsaid, self._is_current = self._settle_all(now_ms), True
+            self._pending_outputs, self._is_current = self._settle_all(now_ms), True
         subject = getattr(event, "member_id", None)
         if subject is not None:
-            self._refuse_stranger(subject, type(event))
+            self._refuse_unknown_member(subject, type(event))
         before = {member.member_id: member.phase for member in self.members.values()}
         outputs = self.HANDLERS[type(event)](self, event, now_ms)
         for member_id in before.keys() | self.members.keys():
@@ -272,10 +272,10 @@ class Group:
             row = before.get(member_id, Phase.ABSENT), None if subject not in (None, member_id) else type(event)
             after = Phase.ABSENT if member is None else member.phase
             assert after in TRANSITIONS[row], f"{member_id}: {row} went to {after}, which is not in the table"
-        unsaid, self._unsaid = self._unsaid, []
-        return unsaid + outputs
+        pending, self._pending_outputs = self._pending_outputs, []
+        return pending + outputs
 
-    def _refuse_stranger(self, member_id: str, event: type[Event]) -> None:
+    def _refuse_unknown_member(self, member_id: str, event: type[Event]) -> None:
         member = self.members.get(member_id)
         if (Phase.ABSENT if member is None else member.phase, event) in TRANSITIONS:
             return
@@ -286,7 +286,7 @@ class Group:
             )
         raise GroupError(
             "fenced_member_epoch",
-            f"static member {member_id} of group {self.group_id!r} was said to have ended: join again",
+            f"static member {member_id} of group {self.group_id!r} was reported as stopped: join again",
         )
 
     def _join(self, event: Join, now_ms: int) -> list[Output]:
@@ -300,7 +300,7 @@ class Group:
         if member.is_away:
             member.epoch, member.previous_epoch, member.deadline_ms = 0, 0, None
             self.changed.add(member.member_id)
-        for name in WISHES:
+        for name in JOIN_FIELDS:
             if getattr(member, name) != getattr(event, name):
                 setattr(member, name, getattr(event, name))
                 self.changed.add(member.member_id)
@@ -314,7 +314,7 @@ class Group:
             raise GroupError(
                 "unreleased_instance_id",
                 f"group {self.group_id!r} has a member with group_instance_id={event.instance_id!r} already "
-                f"({holder.member_id}): end it first, or give this one another",
+                f"({holder.member_id}): stop it first, or use another instance id",
             )
         if former is not None and former.instance_id != event.instance_id:
             raise GroupError(
@@ -329,7 +329,7 @@ class Group:
     def _admit(self, event: Join, former: Member | None) -> list[Output]:
         """Add a member. With the instance id of an absent member it takes that one's place and partitions.
 
-        As in Kafka it starts at epoch 0, and so is told its assignment even if no partition moves.
+        As in Kafka it starts at epoch 0, and so receives its assignment even if no partition moves.
         """
         member = Member(event.member_id, event.topics, instance_id=event.instance_id)
         self.members[member.member_id] = member
@@ -350,20 +350,20 @@ class Group:
     def _leave(self, event: Leave, now_ms: int) -> list[Output]:
         member = self.members[event.member_id]
         if member.instance_id is not None and not event.is_final:
-            return self._send_away(member, now_ms)
+            return self._mark_away(member, now_ms)
         return self._remove([(member, "left")], now_ms)
 
     def _gone(self, event: Gone, now_ms: int) -> list[Output]:
         member = self.members[event.member_id]
         if member.instance_id is not None:
-            return self._send_away(member, now_ms)
+            return self._mark_away(member, now_ms)
         return self._remove([(member, "its process ended")], now_ms)
 
     def _fence(self, event: Fence, now_ms: int) -> list[Output]:
         return self._remove([(self.members[event.member_id], event.why)], now_ms)
 
-    def _send_away(self, member: Member, now_ms: int) -> list[Output]:
-        """A static member's process has ended: its partitions wait for it, except those that it was giving up."""
+    def _mark_away(self, member: Member, now_ms: int) -> list[Output]:
+        """Mark a static member as away. It keeps its partitions, except those that it was revoking."""
         if member.is_away:
             return []
         member.epoch, member.revoking, member.state = STATIC_LEAVE_EPOCH, NONE, State.STABLE
@@ -395,14 +395,14 @@ class Group:
             if owner is not None:
                 raise GroupError(
                     "fenced_member_epoch",
-                    f"member {member.member_id} of group {self.group_id!r} says that it has partition {partition}, "
+                    f"member {member.member_id} of group {self.group_id!r} claims partition {partition}, "
                     f"and {owner} owns it: drop it and join again",
                 )
 
     def _install(self, event: Install, now_ms: int) -> list[Output]:
-        problem = next(iter(_twice("the target of", event.target)), None)
+        problem = next(iter(_duplicates("the target of", event.target)), None)
         if problem is not None:
-            raise GroupError("invalid_assignment", f"group {self.group_id!r}: {problem}: give it to one of them")
+            raise GroupError("invalid_assignment", f"group {self.group_id!r}: {problem}: assign it to one of them")
         if event.epoch != self.epoch or event.epoch == self.target_epoch:
             return []
         self.target_epoch, self.target_deadline_ms = event.epoch, None
@@ -417,13 +417,13 @@ class Group:
     def _topics_changed(self, event: TopicsChanged, now_ms: int) -> list[Output]:
         if not self.members:
             return []
-        cut: list[str] = []
+        truncated: list[str] = []
         for member in self.members.values():
             member_id, topics = member.member_id, event.topics.get(member.member_id, member.topics)
             target = self.target.get(member_id, NONE)
             if not event.existing >= member.owned | target or topics != member.topics:
                 self.changed.add(member_id)
-            cut += [member_id] * (not event.existing >= member.owned)
+            truncated += [member_id] * (not event.existing >= member.owned)
             member.topics = topics
             member.assigned, member.revoking = member.assigned & event.existing, member.revoking & event.existing
             if not member.revoking and member.state is State.UNREVOKED_PARTITIONS:
@@ -431,17 +431,17 @@ class Group:
             if member_id in self.target:
                 self.target[member_id] = target & event.existing
         outputs = [*self._raise_epoch(now_ms), *self._settle_all(now_ms)]
-        told = {output.member_id for output in outputs if isinstance(output, Assigned)}
-        left = [self.members[member_id] for member_id in cut if member_id not in told]
+        notified = {output.member_id for output in outputs if isinstance(output, Assigned)}
+        left = [self.members[member_id] for member_id in truncated if member_id not in notified]
         return outputs + [_assigned(member) for member in left if not member.is_away]
 
     def _tick(self, event: Tick, now_ms: int) -> list[Output]:
-        over = [one for one in self.members.values() if one.deadline_ms is not None and one.deadline_ms <= now_ms]
+        expired = [one for one in self.members.values() if one.deadline_ms is not None and one.deadline_ms <= now_ms]
         if event.is_late:
-            for member in over:
+            for member in expired:
                 member.deadline_ms = now_ms + cast("int", member.allowed_ms)
-        elif over:
-            return self._remove([(member, _why_over(member)) for member in over], now_ms)
+        elif expired:
+            return self._remove([(member, _expiry_reason(member)) for member in expired], now_ms)
         if self.target_deadline_ms is None or self.target_deadline_ms > now_ms:
             return []
         self.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS
@@ -485,9 +485,9 @@ class Group:
         return _vote(member.assignors for member in self.members.values())
 
     def _settle_all(self, now_ms: int) -> list[Output]:
-        """Move every member as far towards its target as possible now.
+        """Move every member as far toward its target as possible now.
 
-        One pass is enough. No member's move frees partitions for another: a member owns what it gives up until `Owns`.
+        One pass is enough. No member's move frees partitions for another: a member owns what it revokes until `Owns`.
         """
         for member in self.members.values():
             if member.is_away and not self.target.get(member.member_id, member.assigned) >= member.assigned:
@@ -521,25 +521,25 @@ class Group:
         return True
 
     def _is_settled(self, member: Member) -> bool:
-        """Whether it has reached its target."""
+        """Return whether a member has reached its target."""
         if member.is_away:
             return True
-        is_there = member.epoch == self.target_epoch and member.state is State.STABLE
-        return is_there and member.assigned == self.target.get(member.member_id)
+        is_at_target = member.epoch == self.target_epoch and member.state is State.STABLE
+        return is_at_target and member.assigned == self.target.get(member.member_id)
 
 
 def _assigned(member: Member) -> Assigned:
     return Assigned(member.member_id, member.epoch, member.assigned, member.revoking)
 
 
-def _why_over(member: Member) -> str:
+def _expiry_reason(member: Member) -> str:
     if member.is_away:
-        return f"it did not come back within its session's {member.session_timeout_ms} ms"
-    return f"it did not give up its partitions within {member.rebalance_timeout_ms} ms"
+        return f"it did not return within its session timeout of {member.session_timeout_ms} ms"
+    return f"it did not release its partitions within {member.rebalance_timeout_ms} ms"
 
 
-def _twice(what: str, sets: Mapping[str, Partitions]) -> Iterable[str]:
-    """A sentence for each partition that is in two of the sets."""
+def _duplicates(what: str, sets: Mapping[str, Partitions]) -> Iterable[str]:
+    """Yield a message for each partition that is in two of the sets."""
     owners: dict[int, str] = {}
     for name, partitions in sets.items():
         for partition in partitions:
@@ -548,13 +548,13 @@ def _twice(what: str, sets: Mapping[str, Partitions]) -> Iterable[str]:
 
 
 def _common(lists: Iterable[tuple[str, ...]]) -> frozenset[str]:
-    """The strategies in all lists; an empty list accepts any."""
-    minding = [frozenset(names) for names in lists if names]
-    return minding[0].intersection(*minding[1:]) if minding else frozenset()
+    """Return the strategies that are in all lists. An empty list accepts any."""
+    restricted = [frozenset(names) for names in lists if names]
+    return restricted[0].intersection(*restricted[1:]) if restricted else frozenset()
 
 
 def _vote(lists: Iterable[tuple[str, ...]]) -> str | None:
-    """The common strategy that most prefer, by name if they tie; None if all accept any."""
+    """Return the most preferred common strategy, breaking ties by name, or None if all accept any."""
     lists = [names for names in lists if names]
     common = _common(lists)
     votes = [next(name for name in names if name in common) for names in lists]
@@ -564,6 +564,6 @@ def _vote(lists: Iterable[tuple[str, ...]]) -> str | None:
 def _nothing_in_common(group_id: str, lists: Iterable[tuple[str, ...]]) -> str:
     known = "; ".join(", ".join(names) for names in dict.fromkeys(lists) if names)
     return (
-        f"the members of group {group_id!r} know no assignment strategy in common ({known}): give "
-        "partition_assignment_strategy= of this member one that the others know"
+        f"the members of group {group_id!r} have no assignment strategy in common ({known}): set "
+        "this member's partition_assignment_strategy to one that the others support"
     )

@@ -5,11 +5,14 @@ the epoch before each run of records.
 
 Sometimes the step itself takes a partition from a member: when no record of the partition is in flight, and the member
 has no callbacks. So two members in one thread do not wait for each other. The order of reads and writes makes this
-safe. The step raises the epoch, then reads the member's file. The member notes a partition as in flight, then reads the
+safe. The step raises the epoch, then reads the member's file. The member marks a partition as in flight, then reads the
 epoch. Each calls `fence` in between.
 
 A step that takes a partition from a member also commits the member's confirmed position there, from its file. So no
-confirmed record is repeated, whether the member gives the partition up, leaves, or was killed.
+confirmed record is repeated, whether the member releases the partition, leaves, or was killed.
+
+The epoch is raised only under WRITE. An increment in shared memory is a read and a write, so without the lock a
+concurrent step's increment could be lost.
 """
 
 import threading
@@ -45,7 +48,7 @@ class Stepped:
     away: list[str] = field(default_factory=list)
 
     def settle(self, files: MemberFiles) -> None:
-        """After the commit: mark the files of these members as ended, so that no process reads them any more."""
+        """Mark the files of these members as inactive after the commit, so that no process reads them anymore."""
         for member_id in [*self.gone, *self.away]:
             file = files.find(member_id)
             if file is not None:
@@ -54,24 +57,24 @@ class Stepped:
             files.remove(file_name(member_id))
 
 
-def step(loaded: Loaded, events: Sequence[Event], files: MemberFiles, page: SharedPage, place: int) -> Stepped:
+def step(loaded: Loaded, events: Sequence[Event], files: MemberFiles, page: SharedPage, slot: int) -> Stepped:
     """Step a group, under WRITE. Raises `GroupError`."""
     group, now = loaded.group, clock.boot_ms()
     before, members = _owned(group), set(group.members)
     revoking = {one.member_id: one.revoking for one in group.members.values()}
-    _bury(group, files, now)
+    _remove_exited(group, files, now)
     for event in events:
         group.step(event, now)
     stepped = Stepped()
     if group.changed:
         stepped.is_changed = True
         # At least one more than before: a failed transaction leaves its number to the next one.
-        page.epochs[place] = max(page.epochs[place] + 1, loaded.snapshot.version())
+        page.epochs[slot] = max(page.epochs[slot] + 1, loaded.snapshot.version())
         fence()
         _move_idle(group, files, now)
     after = _owned(group)
     _clear_gained(files, before, after)
-    for name in after:  # a member begins anew what it had to give up, even if this step gives that back
+    for name in after:  # a member restarts a partition that it had to revoke, even if this step returns it
         after[name] -= revoking.get(name, NONE) - group.members[name].revoking
     lost = {name: owned - after.get(name, NONE) for name, owned in before.items()}
     kept = [record for name, logs in lost.items() if logs for record in confirmed(loaded, files, name, logs)]
@@ -83,7 +86,7 @@ def step(loaded: Loaded, events: Sequence[Event], files: MemberFiles, page: Shar
 
 
 def _owned(group: Group) -> dict[str, Partitions]:
-    """The partitions of each member, by its id, without absent members: they confirm nothing."""
+    """Return each member's partitions by member id. Absent members are omitted, because they confirm nothing."""
     return {one.member_id: one.owned for one in group.members.values() if not one.is_away}
 
 
@@ -99,8 +102,8 @@ def _clear_gained(files: MemberFiles, before: Mapping[str, Partitions], after: M
             file.clear(gained)
 
 
-def _bury(group: Group, files: MemberFiles, now: int) -> None:
-    """Tell the group of members that have ended unnoticed: their files are gone."""
+def _remove_exited(group: Group, files: MemberFiles, now: int) -> None:
+    """Report members whose files are gone to the group: they have exited unnoticed."""
     present = _owned(group)
     names = files.names() if present else set()
     for member_id in present:
@@ -120,7 +123,7 @@ def _move_idle(group: Group, files: MemberFiles, now: int) -> None:
 
 
 def confirmed(loaded: Loaded, files: MemberFiles, member_id: str, logs: Partitions) -> list[KeyedRecord]:
-    """The records that commit a member's confirmed but uncommitted positions in these partitions; under WRITE."""
+    """Return the records that commit a member's confirmed positions in these partitions. Requires WRITE."""
     file, encoder = files.find(member_id), OffsetCommits(loaded.group.group_id)
     records: list[KeyedRecord] = []
     for log_id, offset in file.confirmed().items() if file is not None else ():
@@ -136,5 +139,5 @@ def confirmed(loaded: Loaded, files: MemberFiles, member_id: str, logs: Partitio
 
 
 def resolved(engine: Engine, names: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
-    """These names, and the topics that the patterns match now."""
+    """Return these names, and the topics that the patterns currently match."""
     return tuple(sorted({*names, *matching(engine.topic_names(), patterns)})) if patterns else tuple(sorted(names))

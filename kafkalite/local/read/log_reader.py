@@ -1,15 +1,15 @@
 """Reads the batches of a log from an offset on, and returns their columns.
 
-A look-up takes one short snapshot of the index, and returns the positions of the next batches before `published`. Then
+A lookup takes one short snapshot of the index, and returns the positions of the next batches before `published`. Then
 each batch is copied out of the journal's map. The copy is verified, compared with the index, and decoded. On a mismatch
 the position is looked up once more, because the cleaner may have moved the batch; only an unchanged position means
 corruption.
 
 Batches of a transaction over the wire have the transactional bit, and a later control batch of the same producer
-decides about them. A commit shows them, an abort hides them. The reader stops at a batch that is undecided: Kafka's
-last stable offset. On the first such batch it reads ahead for control batches, each batch of the log once (`Markers`),
-so the index needs no record of them. Embedded transactions need none of this: their batches have the bit clear, which
-costs one test.
+decides their outcome. A commit makes them visible, and an abort hides them. The reader stops at a batch that is
+undecided: Kafka's last stable offset. On the first such batch it reads ahead for control batches, each batch of the log
+once (`Markers`), so the index needs no record of them. Embedded transactions need none of this: their batches have the
+bit clear, which costs one test.
 """
 
 from bisect import bisect_left
@@ -42,7 +42,7 @@ class FetchedBatch(NamedTuple):
 
 
 def bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict[int, tuple[int, int]]:
-    """For each partition the first offset, and the end that readers see."""
+    """Return each partition's log start offset and high watermark."""
 
     def find(snapshot: Snapshot) -> dict[int, tuple[int, int]]:
         snapshot.refresh(topic)
@@ -53,8 +53,8 @@ def bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict
 
 
 def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict[int, tuple[int, int]]:
-    """As `bounds`, but a partition ends where an open transaction of a Kafka client may begin."""
-    found = bounds(engine, topic, partitions)  # first: what begins later lies behind these ends
+    """Like `bounds`, but each partition ends at its last stable offset."""
+    found = bounds(engine, topic, partitions)  # first: later transactions start after these ends
     rows = engine.read(lambda snapshot: list(snapshot.states(TRANSACTION_LOG, b"")))
     if not rows:
         return found
@@ -63,8 +63,10 @@ def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) 
     for row in rows:
         state = decode(TRANSACTION_LOG, *row)
         if isinstance(state, TransactionLog) and state.partitions:  # only an open one has partitions
-            places = [(name, number) for name, numbers in state.partitions.items() for number in numbers]
-            for (name, number), begin in zip(places, state.begins, strict=True):
+            partitions_in_transaction = [
+                (name, number) for name, numbers in state.partitions.items() for number in numbers
+            ]
+            for (name, number), begin in zip(partitions_in_transaction, state.begins, strict=True):
                 if name == topic.name and number in found:
                     start, end = found[number]
                     found[number] = start, max(start, min(end, begin))
@@ -74,10 +76,10 @@ def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) 
 def lag(
     engine: Engine, topic: TopicState, partition: int, offset: int, end: int, *, counts_undecided: bool = True
 ) -> int:
-    """How many offsets before `end` a reader at `offset` has still to read.
+    """Return how many offsets before `end` a reader at `offset` still has to read.
 
-    It is 0 if no record is left there. The last offsets may be those of a transaction's marker, of aborted records, or
-    of records that compaction removed: a reader gets nothing there, and stays before them.
+    The result is 0 if no record is left. The last offsets may belong to a transaction marker, to aborted records, or to
+    records that compaction removed: a reader gets nothing there, and stays before them.
     """
     if offset >= end:
         return 0
@@ -97,7 +99,7 @@ class LogReader:
     """Reads one partition forward. `offset` is the next one to read."""
 
     def __init__(self, engine: Engine, topic: TopicState, partition: int, offset: int, end: int | None = None) -> None:
-        """`end` is where the caller will stop: batches behind it are not looked up together with those before."""
+        """`end` is where the caller will stop. Later batches are not included in the same lookup."""
         self._engine = engine
         self._end = OFFSET_MAX if end is None else end
         self._topic = topic
@@ -124,7 +126,7 @@ class LogReader:
 
     @property
     def markers(self) -> Markers | None:
-        """What it has read ahead. Another reader of the log, at `markers.start` or later, can continue with that."""
+        """The markers read ahead so far. Another reader of the log, at `markers.start` or later, can reuse them."""
         return self._markers
 
     @markers.setter
@@ -132,28 +134,28 @@ class LogReader:
         self._markers = markers
 
     def begin_with(self, row: BatchRow) -> None:
-        """Take the place of the next batch as known."""
+        """Set the row of the next batch, which saves a lookup."""
         self._rows = [row]
 
     def refuse_repartitioned(self) -> None:
-        """Raise `UnknownTopicError` when the partition is in another log by now, where its offsets are others."""
+        """Raise `UnknownTopicError` if the partition has moved to another log, with different offsets."""
         if self._topic.log_ids[self.partition] != self.log_id:
             raise UnknownTopicError(
-                f"topic {self._topic.name!r} was repartitioned while it was read, and has other offsets: read it again"
+                f"topic {self._topic.name!r} was repartitioned during the read, and its offsets changed: read it again"
             )
 
     def has_looked_up(self) -> bool:
-        """Whether the next batch's position is known already."""
+        """Return whether the next batch's position is already known."""
         return bool(self._rows)
 
     def has_next(self) -> bool:
-        """Whether there is a published batch at or after `offset`."""
+        """Return whether there is a published batch at or after `offset`."""
         return bool(self._rows) or self._look_up()
 
     def is_next_full(self) -> bool:
-        """Whether the next batch has a record at each of its offsets, for all readers. Call `has_next` before.
+        """Return whether the next batch has a visible record at each of its offsets. Call `has_next` first.
 
-        This looks only at the batch's header, and does not verify it.
+        This reads only the batch's header, and does not verify it.
         """
         head = self._engine.journal.read(self._rows[-1].position + frame.HEADER_SIZE, HEADER_SIZE)
         fields = FIELDS.unpack_from(head, PREFIX_SIZE)
@@ -161,11 +163,11 @@ class LogReader:
         return not attributes & (TRANSACTIONAL | CONTROL) and count == last_offset_delta + 1
 
     def next_batch(self) -> FetchedBatch | None:
-        """The next batch, records before `offset` included; None at the end. Moves `offset` behind it.
+        """Return the next batch, including any records before `offset`, or None at the end. Advance `offset`.
 
-        Skips control batches, and batches of aborted transactions; an undecided batch is the end. Raises
-        `CorruptRecordError`, and has then moved behind the damage; `OffsetOutOfRangeError` when `offset` was removed;
-        `UnknownTopicError`. After an error of the system the same batch comes again.
+        Control batches and aborted batches are skipped, and an undecided batch counts as the end. Raises
+        `CorruptRecordError` after moving past the damage, `OffsetOutOfRangeError` if `offset` was removed, or
+        `UnknownTopicError`. After a system error, the next call reads the same batch again.
         """
         start = self.offset
         while (found := self._next()) is not None:
@@ -192,17 +194,18 @@ class LogReader:
         return found
 
     def verdict(self, envelope: Envelope) -> bool | None:
-        """Whether a transactional batch of this log was committed; None if that is undecided.
+        """Return whether a transactional batch of this log was committed, or None if it is undecided.
 
-        It counts only if `is_undisturbed` afterwards.
+        The result is valid only if `is_undisturbed` is true afterward.
         """
         if self._markers is None or self._markers.end <= envelope.base_offset:  # what lies between may be removed
             self._markers = Markers(envelope)
         return self._markers.verdict(envelope) if self._scan(envelope) else None
 
     def is_undisturbed(self, envelope: Envelope) -> bool:
-        """Whether compaction has not reached a transactional batch yet, and so not its marker either. Otherwise a
-        verdict may have come from the marker of the producer's next transaction.
+        """Return whether compaction has not yet reached a transactional batch, and therefore its marker.
+
+        Otherwise a verdict may have come from the marker of the producer's next transaction.
         """
         row = batch_at(self._engine, self._topic, self.partition, envelope.base_offset)
         if row is None or not row.is_copy:
@@ -238,7 +241,7 @@ class LogReader:
                     raise CorruptRecordError(self._damaged(row))
             self.offset = found.envelope.last_offset + 1
         except CorruptRecordError:
-            self.offset = row.last_offset + 1  # the next call continues behind the damage
+            self.offset = row.last_offset + 1  # the next call continues after the damage
             raise
         except BaseException:
             self._rows.clear()  # the next call looks this batch up again
@@ -249,7 +252,7 @@ class LogReader:
         return (
             f"topic {self._topic.name!r}, partition {self.partition}, offsets {self.offset} to {row.last_offset}: "
             f"segment {row.position >> 32}, byte {row.position & 0xFFFFFFFF} does not hold the batch that was "
-            "acknowledged. `kafkalite check` locates the damage. Continue reading behind it, restore a backup, or save "
+            "acknowledged. `kafkalite check` locates the damage. Continue reading after it, restore a backup, or save "
             "the undamaged records with `kafkalite repair`"
         )
 
@@ -266,7 +269,7 @@ class LogReader:
         return bool(rows)
 
     def _is_abandoned(self) -> bool:
-        """At an undecided batch, at most once a second: whether its transaction was abandoned, and is aborted now."""
+        """Abort abandoned transactions, at most once per second. Return whether there were any."""
         now = clock.boot_ms()
         if now < self._next_check_ms:
             return False
@@ -280,7 +283,7 @@ class LogReader:
         return None if view is None else parse(view)
 
     def _published(self, offset: int) -> list[BatchRow]:
-        """The rows of the next published batches, from an offset on."""
+        """Return the rows of the next published batches, starting at an offset."""
         start, rows = self._engine.read(self._find_batches, offset)
         if offset < start:
             self._topic.refuse_stale(self.partition, offset)
@@ -291,7 +294,7 @@ class LogReader:
         return rows
 
     def _find_batches(self, snapshot: Snapshot, offset: int) -> tuple[int, list[BatchRow]]:
-        """The log start offset, and the rows for `_published`."""
+        """Return the log start offset, and the rows for `_published`."""
         snapshot.refresh(self._topic)
         self.refuse_repartitioned()
         published, size = snapshot.positions.published, 0
@@ -307,7 +310,7 @@ class LogReader:
         return snapshot.log_start_offset(self.log_id), rows
 
     def _read(self, row: BatchRow) -> FetchedBatch | None:
-        """The batch that a row names, or None when other bytes are there."""
+        """Return the batch that a row refers to, or None if the journal has other bytes there."""
         view = read_batch(self._engine, self.log_id, row)
         if view is None:
             return None
@@ -318,7 +321,7 @@ class LogReader:
 
 
 def read_batch(engine: Engine, log_id: int, row: BatchRow) -> memoryview | None:
-    """The bytes of the batch that a row names, verified; None when other bytes are there."""
+    """Return the verified bytes of the batch that a row refers to, or None if the journal has other bytes there."""
     try:
         data = engine.journal.read(row.position, frame.HEADER_SIZE + row.length)
     except CorruptRecordError:
@@ -327,14 +330,12 @@ def read_batch(engine: Engine, log_id: int, row: BatchRow) -> memoryview | None:
 
 
 def offset_at(engine: Engine, topic: TopicState, partition: int, timestamp_ms: int) -> int:
-    """The offset of a partition's first record with that timestamp or a later one; its end when there is none."""
+    """Return the offset of a partition's first record at or after a timestamp, or its end offset if there is none."""
     return first_since(engine, topic, partition, timestamp_ms)[0]
 
 
 def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms: int) -> tuple[int, int | None]:
-    """Offset and timestamp of a partition's first record with that timestamp or a later one; its end and None when
-    there is none.
-    """
+    """Return the offset and timestamp of the first record at or after a timestamp, or the end offset and None."""
     log_id = topic.log_id(partition)
 
     def find(snapshot: Snapshot) -> tuple[int, int, BatchRow | None]:
@@ -359,12 +360,12 @@ def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms:
 
 
 def batch_at(engine: Engine, topic: TopicState, partition: int, offset: int) -> BatchRow | None:
-    """The index row of a partition's first batch whose last offset is at or after `offset`."""
+    """Return the index row of a partition's first batch whose last offset is at or after `offset`."""
     return engine.read(lambda snapshot: next(snapshot.batches(topic.log_id(partition), offset), None))
 
 
 def between(columns: Columns, start: int, end: int | None) -> Columns:
-    """The records of a batch with start <= offset < end."""
+    """Return the records of a batch with start <= offset < end."""
     offsets = columns.offsets
     if offsets and offsets[0] >= start and (end is None or offsets[-1] < end):
         return columns

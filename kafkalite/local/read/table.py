@@ -1,9 +1,9 @@
 """A topic as a table: the last record of a key, the last records of all keys, and all records of one key.
 
-The key index (`storage.key_index`) says where a key's last record is, and nothing of the records before it. To find all
+The key index (`storage.key_index`) locates only a key's last record. To find all
 records of a key, its partition is read up to the last one.
 
-The index names a record as soon as it is appended, and readers see it only when it is flushed. So a look-up that finds
+The index names a record as soon as it is appended, and readers see it only when it is flushed. So a lookup that finds
 an unflushed record flushes it.
 """
 
@@ -31,7 +31,7 @@ Wanted = tuple[int, bytes]
 
 
 def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
-    """The last record of a key; None when there is none, or a tombstone."""
+    """Return the last record of a key, or None if there is none or it is a tombstone."""
     tried = NO_RECORD
     while (found := engine.read(_latest, source.topic, key, partition_of)) is not None and found[1] != tried:
         partition, tried, row, is_published = found
@@ -49,7 +49,7 @@ def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[byte
 def _latest(
     snapshot: Snapshot, topic: TopicState, key: bytes, partition_of: Callable[[bytes], int]
 ) -> tuple[int, int, BatchRow, bool] | None:
-    """Partition and offset of a key's last record, its batch, and whether that is published."""
+    """Return the partition, offset and batch of a key's last record, and whether it is published."""
     snapshot.refresh(topic)
     key_index.refuse_missing(topic)
     partition = partition_of(key)
@@ -59,7 +59,7 @@ def _latest(
     return None if row is None else (partition, offset, row, row.position < snapshot.positions.published)
 
 
-def _show_all(engine: Engine) -> None:
+def _publish_all(engine: Engine) -> None:
     """Flush what was appended, so that readers see it."""
     positions = engine.read(lambda snapshot: snapshot.positions)
     if positions.published < positions.tail:
@@ -92,7 +92,7 @@ def _up_to(wanted: Range, end: int | None) -> Range:
 
 
 def latest_of_all(engine: Engine, source: Source) -> LocalReader:
-    """Only the last record of each key, as of now, without tombstones; in each partition the oldest first."""
+    """Return a reader of the current last record of each key, without tombstones, in offset order."""
     latest = _Latest(engine, source.topic)
     ranges = [Range(partition, keys[-1][0], keys[0][0] + 1) for partition, keys in latest.wanted.items() if keys]
     return LocalReader(engine, [source._replace(ranges=ranges)], select=latest.choose)
@@ -110,7 +110,7 @@ class _Latest:
             partition: sorted(self._rows(log_id), reverse=True) for partition, log_id in enumerate(topic.log_ids)
         }
         """By partition; the next one is the last of the list."""
-        _show_all(engine)
+        _publish_all(engine)
 
     def _rows(self, log_id: int) -> Iterator[Wanted]:
         def page(snapshot: Snapshot, start: bytes) -> tuple[int, list[Wanted]]:
@@ -126,30 +126,30 @@ class _Latest:
             start = rows[-1][1] + b"\0"
 
     def choose(self, reader: PartitionReader, columns: Columns) -> Columns:
-        """Those of one batch; the reader goes on at the batch that has the next one."""
+        """Select the wanted records of one batch, and move the reader to the next wanted offset."""
         wanted, offsets = self.wanted[reader.log.partition], columns.offsets
-        places: list[int] = []
-        gone: list[bytes] = []
+        indexes: list[int] = []
+        missing: list[bytes] = []
         while wanted and wanted[-1][0] < reader.log.offset:
             offset, key = wanted.pop()
-            place = bisect_left(offsets, offset)
-            if place < len(offsets) and offsets[place] == offset:
-                places.append(place)
+            index = bisect_left(offsets, offset)
+            if index < len(offsets) and offsets[index] == offset:
+                indexes.append(index)
             else:
-                gone.append(key)
-        if gone:
-            self._look_again(reader, wanted, gone)
+                missing.append(key)
+        if missing:
+            self._look_up_again(reader, wanted, missing)
         if wanted:
             reader.log.seek(wanted[-1][0])
-        return pick(columns, places)
+        return pick(columns, indexes)
 
-    def _look_again(self, reader: PartitionReader, wanted: list[Wanted], gone: Sequence[bytes]) -> None:
-        """Compaction has removed records whose keys have later ones by now: these are read instead."""
+    def _look_up_again(self, reader: PartitionReader, wanted: list[Wanted], missing: Sequence[bytes]) -> None:
+        """Look up keys whose records compaction has removed, and read their newer records instead."""
         log_id = reader.log.log_id
-        rows = self._engine.read(lambda snapshot: [next(snapshot.key_offsets(log_id, key), None) for key in gone])
-        for row, key in zip(rows, gone, strict=True):
+        rows = self._engine.read(lambda snapshot: [next(snapshot.key_offsets(log_id, key), None) for key in missing])
+        for row, key in zip(rows, missing, strict=True):
             offset = row[0] if row is not None and row[1] == key else NO_RECORD
             if offset >= reader.log.offset:
                 insort(wanted, (offset, key), key=lambda one: -one[0])
                 reader.end = max(reader.end or 0, offset + 1)
-        _show_all(self._engine)
+        _publish_all(self._engine)

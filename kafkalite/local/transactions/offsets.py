@@ -1,8 +1,8 @@
 """Offsets that a transaction commits for another consumer: `Transaction.send_offsets`.
 
-Nothing makes that consumer keep its partitions. So it is named with its epoch, which must be current when the offsets
-are sent, and again at the commit. Kafka checks only when they are sent (KIP-447), and makes the next owner wait for the
-end of the transaction.
+That consumer may lose its partitions at any time. So it is identified with its epoch, which must be current when the
+offsets are sent, and again at the commit. Kafka checks only when they are sent (KIP-447), and makes the next owner wait
+for the end of the transaction.
 """
 
 from kafkalite.backend import GroupOffsets
@@ -24,7 +24,10 @@ def sent_offset_records(engine: Engine, snapshot: Snapshot, sent: GroupOffsets) 
     for topic in sent.topics.values():
         snapshot.refresh(topic)
     _refuse_stale(engine, snapshot, sent.group)
-    offsets = {place: Committed(offset, sent.metadata.get(place, "")) for place, offset in sent.offsets.items()}
+    offsets = {
+        topic_partition: Committed(offset, sent.metadata.get(topic_partition, ""))
+        for topic_partition, offset in sent.offsets.items()
+    }
     return offset_records(snapshot, sent.group.group_id, offsets)
 
 

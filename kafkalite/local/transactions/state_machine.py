@@ -1,7 +1,7 @@
 """The state of a transactional id: Kafka's transaction states (KIP-98, KIP-360), as a pure state machine.
 
 A transactional id belongs to the producer that claimed it last. A claim raises the epoch, and events with an older
-epoch are refused (`ProducerFencedError`). So a process that was thought dead, and continues, can commit nothing.
+epoch are refused (`ProducerFencedError`). So a process that was presumed dead and resumes cannot commit anything.
 
     state             a transaction                          left by
     EMPTY             was never begun since the claim        `Add`, `Whole`, `Claim`, `End` (an abort)
@@ -15,18 +15,18 @@ writes all markers and the state.
 
 Embedded transactions are buffered and arrive as one commit, so they are never ongoing: `Whole` leads from any state but
 ONGOING to COMPLETE_COMMIT. Transactions over the wire first `Add` partitions, and `End` later; the step's `ended` then
-says what to mark. A request that the client repeats, because it did not get the first answer, changes nothing.
+says what to mark. A request that the client repeats, because it did not get the first response, changes nothing.
 
 In the second version of the protocol (KIP-890) each transaction has its own epoch: the `End` of one gives the next
 epoch to the producer. Then a late batch of an ended transaction can never become part of the next one. Only in that
-version may a client abort a transaction that has nothing.
+version may a client abort an empty transaction.
 
-The cleaner forgets an id that nobody uses for a week. The next commit of an embedded producer brings its id back. That
+The cleaner forgets an id that is unused for a week. The next commit of an embedded producer brings its id back. That
 may be an older producer, which was fenced before: it is fenced again by the next commit of the newest. A Kafka client
 gets an error, and claims its id again.
 
-Each event carries its time, in ms since 1970. Invariants (`check`): an epoch never falls; only an ONGOING transaction
-has partitions and offsets.
+Each event carries its time, in ms since 1970. Invariants (`check`): an epoch never decreases; only an ONGOING
+transaction has partitions and offsets.
 """
 
 from collections.abc import Mapping
@@ -46,7 +46,7 @@ NO_TIMESTAMP: Final = -1
 NO_PRODUCER: Final = -1
 
 Partitions = Mapping[TopicPartition, int]
-"""Partitions of a transaction. None of its batches lies before the offset: the partition's end when it was added."""
+"""A transaction's partitions, each with its end offset when it was added. None of its batches is before that."""
 Offsets = Mapping[str, Mapping[TopicPartition, "Committed"]]
 """Offsets to commit with a transaction, by group. A group may have none yet."""
 
@@ -61,13 +61,13 @@ class State(IntEnum):
 
     @property
     def kafka_name(self) -> str:
-        """As Kafka's tools show it: CompleteCommit."""
+        """The name as Kafka's tools show it, such as CompleteCommit."""
         return self.name.title().replace("_", "")
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """A producer begins to use the id. `producer_id` is for an id that has none, or whose epochs are used up.
+    """A producer starts using the id. `producer_id` is for an id that has none, or whose epochs are exhausted.
 
     With `claimed`, (producer id, epoch), the claim is refused unless that producer still has the id: a producer that
     claims its id again (KIP-360).
@@ -81,7 +81,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Add:
-    """Partitions, and offsets that it will commit, become part of the transaction. Later offsets replace earlier."""
+    """Partitions and offsets are added to the transaction. Later offsets replace earlier ones."""
 
     producer_id: int
     epoch: int
@@ -152,8 +152,8 @@ class Ended:
 class TransactionalId:
     """A transactional id: its producer, and the state of its transaction.
 
-    `previous_producer_id` is the one whose epochs were used up. `is_renewed` says that the producer got its present
-    epoch for the one before: if it still uses that, it did not get the answer.
+    `previous_producer_id` is the one whose epochs were exhausted. `is_renewed` means that the current epoch replaced
+    the same producer's previous one: if it still uses that, it missed the response.
     """
 
     name: str
@@ -169,12 +169,12 @@ class TransactionalId:
     is_renewed: bool = False
 
     def is_repeated_by(self, producer_id: int, epoch: int) -> bool:
-        """Whether a request is from this producer, which has not heard of its present epoch."""
+        """Return whether a request is a retry from this producer, which has not learned its current epoch."""
         before = (self.producer_id, self.epoch - 1) if self.epoch else (self.previous_producer_id, LAST_EPOCH)
         return self.is_renewed and self.state is not State.ONGOING and (producer_id, epoch) == before
 
     def next_deadline(self) -> int | None:
-        """When `Expire` would abort the transaction; None if there is none."""
+        """Return when `Expire` would abort the transaction, or None if none is open."""
         return self.started_ms + self.timeout_ms if self.state is State.ONGOING else None
 
     def check(self) -> None:
@@ -193,12 +193,13 @@ class Step:
 
 
 def step(before: TransactionalId, event: Event) -> Step:
-    """Apply an event. Raises `ProducerFencedError`, `UnknownTransactionalIdError` or `TransactionStateError`, and then
-    changes nothing.
+    """Apply an event.
+
+    Raises `ProducerFencedError`, `UnknownTransactionalIdError` or `TransactionStateError`, without changing anything.
     """
     if isinstance(event, End) and before.is_repeated_by(event.producer_id, event.epoch):
         if before.state is not _verdict(event):
-            raise _misplaced(before, event)
+            raise _invalid_transition(before, event)
         return Step(before)
     if isinstance(event, Whole) and _was_forgotten(before, event):
         before = replace(before, producer_id=event.producer_id, epoch=event.epoch)
@@ -210,14 +211,14 @@ def step(before: TransactionalId, event: Event) -> Step:
             )
     allowed = TRANSITIONS.get((before.state, type(event)))
     if allowed is None:
-        raise _misplaced(before, event)
+        raise _invalid_transition(before, event)
     match event:
         case Claim():
             done = _claim(before, event)
         case Add():
             done = Step(_added(before, event))
         case Whole():
-            done = Step(_over(before, State.COMPLETE_COMMIT, event.now_ms))
+            done = Step(_completed(before, State.COMPLETE_COMMIT, event.now_ms))
         case End():
             done = _end(before, event)
         case Expire():
@@ -228,7 +229,7 @@ def step(before: TransactionalId, event: Event) -> Step:
 
 
 def _was_forgotten(before: TransactionalId, event: Whole) -> bool:
-    """Whether the store has forgotten the claim of an embedded producer. An older producer may have come back first."""
+    """Return whether the store forgot an embedded producer's claim. An older producer may have returned first."""
     is_newer = event.producer_id == before.producer_id and event.epoch > before.epoch
     return before.producer_id == NO_PRODUCER or is_newer
 
@@ -247,7 +248,7 @@ def refuse_fenced(known: TransactionalId, producer_id: int, epoch: int) -> None:
         )
 
 
-def _misplaced(before: TransactionalId, event: Event) -> TransactionStateError:
+def _invalid_transition(before: TransactionalId, event: Event) -> TransactionStateError:
     return TransactionStateError(
         f"transactional_id={before.name!r} is in state {before.state.name}, which does not allow "
         f"{type(event).__name__}: begin a transaction before you end it, and end it before you begin another"
@@ -260,7 +261,7 @@ def _claim(before: TransactionalId, event: Claim) -> Step:
             return Step(before)
         refuse_fenced(before, *event.claimed)
     after = replace(
-        _renewed(_over(before, State.EMPTY, event.now_ms), event.producer_id),
+        _renewed(_completed(before, State.EMPTY, event.now_ms), event.producer_id),
         timeout_ms=event.timeout_ms,
         is_renewed=event.claimed is not None,
     )
@@ -268,7 +269,7 @@ def _claim(before: TransactionalId, event: Claim) -> Step:
 
 
 def _renewed(before: TransactionalId, producer_id: int) -> TransactionalId:
-    """Give the producer its next epoch, or this id if it has none or its epochs are used up."""
+    """Bump the producer's epoch, or use this producer id if it has none or its epochs are exhausted."""
     if before.producer_id >= 0 and before.epoch < LAST_EPOCH:
         return replace(before, epoch=before.epoch + 1, is_renewed=True)
     return replace(before, producer_id=producer_id, epoch=0, previous_producer_id=before.producer_id, is_renewed=True)
@@ -298,7 +299,7 @@ def _added(before: TransactionalId, event: Add) -> TransactionalId:
     )
 
 
-def _over(before: TransactionalId, state: State, now_ms: int) -> TransactionalId:
+def _completed(before: TransactionalId, state: State, now_ms: int) -> TransactionalId:
     return replace(
         before, state=state, updated_ms=now_ms, started_ms=NO_TIMESTAMP, partitions={}, offsets={},
         is_renewed=False,
@@ -314,8 +315,8 @@ def _end(before: TransactionalId, event: End) -> Step:
     if before.state is verdict and not gets_epoch:
         return Step(before)  # repeated
     if before.state is not State.ONGOING and (event.is_commit or not gets_epoch):
-        raise _misplaced(before, event)
-    after = _over(before, verdict, event.now_ms)
+        raise _invalid_transition(before, event)
+    after = _completed(before, verdict, event.now_ms)
     if gets_epoch:
         after = _renewed(after, event.next_producer_id)
     if before.state is not State.ONGOING:
@@ -327,5 +328,5 @@ def _expire(before: TransactionalId, event: Expire) -> Step:
     deadline = before.next_deadline()
     if deadline is None or event.now_ms < deadline:
         return Step(before)
-    after = replace(_over(before, State.COMPLETE_ABORT, event.now_ms), epoch=_fencing_epoch(before))
+    after = replace(_completed(before, State.COMPLETE_ABORT, event.now_ms), epoch=_fencing_epoch(before))
     return Step(after, _fencing(before))

@@ -1,11 +1,12 @@
 """Transactional ids in the index: loaded into the state machine, and written back as records of `__transaction_state`.
 
 `step` returns all that an event appends: the record of the new state and, when a transaction ends, a marker for each of
-its partitions and the offsets that it commits. All this is one atomic commit, so a transaction is never half ended.
+its partitions and the offsets that it commits. All this is one atomic commit, so a transaction is never partially
+ended.
 
 A record has what an open transaction needs for its end: partitions, and offsets that are not committed yet. So the
-transaction survives its server. If nobody ends it, `abort_abandoned` does after its timeout. The server calls that, and
-so does an embedded reader that waits at the transaction.
+transaction survives its server. If its producer does not end it, `abort_abandoned` does after its timeout. The server
+calls that, and so does an embedded reader that waits at the transaction.
 """
 
 from collections.abc import Iterable, Iterator
@@ -16,7 +17,7 @@ from typing import Final
 from kafkalite.errors import CorruptRecordError, KafkaliteError, TransactionStateError
 from kafkalite.formats.records import control
 from kafkalite.formats.schemas.internal_records import TransactionLog, TransactionOffset, decode
-from kafkalite.local.groups.group_log import Committed, Topics, living_group, offset_records
+from kafkalite.local.groups.group_log import Committed, TopicLookup, living_group, offset_records
 from kafkalite.local.transactions import state_machine as core
 from kafkalite.local.transactions.state_machine import Ended, Event, Expire, Offsets, State, TransactionalId
 from kafkalite.model import TopicPartition
@@ -47,8 +48,8 @@ def step(engine: Engine, snapshot: Snapshot, name: str, event: Event) -> tuple[T
 
 
 def _outcome(engine: Engine, snapshot: Snapshot, ended: Ended, now_ms: int) -> list[Append]:
-    """The markers of a transaction, and its offsets if it is committed. Deleted partitions are left out."""
-    topics = Topics(snapshot)
+    """Return a transaction's markers, and its offsets if it is committed. Deleted partitions are omitted."""
+    topics = TopicLookup(snapshot)
     marker = control.encode(
         control.COMMIT if ended.is_commit else control.ABORT,
         producer_id=ended.producer_id, producer_epoch=ended.epoch, coordinator_epoch=COORDINATOR_EPOCH,
@@ -61,27 +62,31 @@ def _outcome(engine: Engine, snapshot: Snapshot, ended: Ended, now_ms: int) -> l
             appends.append(Append(topic.log_id(number), marker, topic))
     records = []
     for group_id, offsets in ended.offsets.items() if ended.is_commit else ():
-        known = {place: one for place, one in offsets.items() if topics.named(place.topic) is not None}
+        known = {
+            topic_partition: one
+            for topic_partition, one in offsets.items()
+            if topics.named(topic_partition.topic) is not None
+        }
         _refuse_embedded(engine, snapshot, topics, group_id, known)
         records += offset_records(snapshot, group_id, known)
     return [*appends, Append(OFFSETS_LOG, internal.batch_of(records))] if records else appends
 
 
 def _refuse_embedded(
-    engine: Engine, snapshot: Snapshot, topics: Topics, group_id: str, places: Iterable[TopicPartition]
+    engine: Engine, snapshot: Snapshot, topics: TopicLookup, group_id: str, topic_partitions: Iterable[TopicPartition]
 ) -> None:
-    """Raise `TransactionStateError` if an embedded member owns one of these partitions by now.
+    """Raise `TransactionStateError` if an embedded member now owns one of these partitions.
 
-    It began at the group's old offset. A Kafka client waits for the end of the transaction.
+    That member started at the group's old offset, whereas a Kafka client waits for the transaction to end.
     """
     group, _ = living_group(engine, snapshot, group_id)
     owned = {log_id for one in group.members.values() if not one.is_client for log_id in one.owned}
-    for name, number in places:
+    for name, number in topic_partitions:
         topic = topics.named(name)
         if topic is not None and topic.log_id(number) in owned:
             raise TransactionStateError(
                 f"the transaction commits an offset of {name!r}, partition {number}, which an embedded member of group "
-                f"{group_id!r} owns by now: abort it"
+                f"{group_id!r} now owns: abort it"
             )
 
 
@@ -105,31 +110,34 @@ def abort_abandoned(engine: Engine) -> bool:
 
 
 def transactional_ids(snapshot: Snapshot) -> Iterator[TransactionalId]:
-    """All transactional ids, by name."""
+    """Yield all transactional ids, sorted by name."""
     for key, value in snapshot.states(TRANSACTION_LOG, b""):
         yield decoded(key, value)
 
 
 def read(snapshot: Snapshot, name: str) -> TransactionalId:
-    """A transactional id as the index has it; a new one if there is none."""
+    """Return a transactional id from the index, or a new one if it is unknown."""
     key = TransactionLog.key_of(transactional_id=name)
     raw = snapshot.state(TRANSACTION_LOG, key)
     return TransactionalId(name) if raw is None else decoded(key, raw)
 
 
 def decoded(key: bytes, value: bytes) -> TransactionalId:
-    """A record as the state machine has it."""
+    """Decode a record for the state machine."""
     record = decode(TRANSACTION_LOG, key, value)
     if not isinstance(record, TransactionLog) or record.status not in set(State):
         raise CorruptRecordError(
             f"the state of a transactional id was not written by this version: {record}; end its transaction with the "
             "version that began it"
         )
-    places = [TopicPartition(name, number) for name, numbers in (record.partitions or {}).items() for number in numbers]
+    topic_partitions = [
+        TopicPartition(name, number) for name, numbers in (record.partitions or {}).items() for number in numbers
+    ]
     return TransactionalId(
         record.transactional_id, record.producer_id, record.producer_epoch, State(record.status),
         record.transaction_timeout_ms, record.last_update_timestamp_ms, record.start_timestamp_ms,
-        dict(zip(places, record.begins, strict=True)), _offsets(record), record.previous_producer_id, record.is_renewed,
+        dict(zip(topic_partitions, record.begins, strict=True)), _offsets(record), record.previous_producer_id,
+        record.is_renewed,
     )  # fmt: skip
 
 
@@ -143,7 +151,7 @@ def _offsets(record: TransactionLog) -> Offsets:
 
 
 def _record(state: TransactionalId) -> internal.KeyedRecord:
-    places = sorted(state.partitions)
+    topic_partitions = sorted(state.partitions)
     record = TransactionLog(
         transactional_id=state.name,
         producer_id=state.producer_id,
@@ -151,10 +159,11 @@ def _record(state: TransactionalId) -> internal.KeyedRecord:
         producer_epoch=state.epoch,
         transaction_timeout_ms=state.timeout_ms,
         status=state.state,
-        partitions={name: [one.partition for one in found] for name, found in groupby(places, itemgetter(0))} or None,
+        partitions={name: [one.partition for one in found] for name, found in groupby(topic_partitions, itemgetter(0))}
+        or None,
         last_update_timestamp_ms=state.updated_ms,
         start_timestamp_ms=state.started_ms,
-        begins=[state.partitions[place] for place in places],
+        begins=[state.partitions[topic_partition] for topic_partition in topic_partitions],
         groups=list(state.offsets),
         offsets=[
             TransactionOffset(

@@ -27,9 +27,9 @@ class Identity:
         self._forks = -1
         self._lock = threading.Lock()
         self.producer_id = self.epoch = -1
-        lifecycle.reset_in_child(self._begin)
+        lifecycle.reset_in_child(self._reset_in_child)
 
-    def _begin(self) -> None:
+    def _reset_in_child(self) -> None:
         self._lock = threading.Lock()
 
     def claim(self, timeout: float) -> None:
@@ -53,20 +53,20 @@ class Identity:
             self._forks = lifecycle.forks
 
     def is_fenced(self) -> bool:
-        """Whether another producer has claimed the id since."""
+        """Return whether another producer has claimed the id since."""
         if self._forks != lifecycle.forks:
             return False
         now = self._engine.read(lambda snapshot: read(snapshot, self.name))
         return now.producer_id != NO_PRODUCER and (now.producer_id, now.epoch) != (self.producer_id, self.epoch)
 
     def committed(self, snapshot: Snapshot) -> list[Append]:
-        """What a whole transaction appends; raises `ProducerFencedError` when another producer has claimed the id."""
+        """Return the appends that record a whole transaction. Raises `ProducerFencedError` if this claim is fenced."""
         event = Whole(self.producer_id, self.epoch, clock.now_ms())
         return step(self._engine, snapshot, self.name, event)[1]
 
 
 def identity_of(engine: Engine, name: str, known: dict[str, Identity]) -> Identity:
-    """The known identity of this name, or a new one if there is none or it was fenced."""
+    """Return the known identity with this name, or a new one if there is none or it was fenced."""
     found = known.get(name)
     if found is None or found.is_fenced():
         found = known[name] = Identity(engine, name)

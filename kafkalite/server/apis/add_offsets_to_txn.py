@@ -20,7 +20,7 @@ KNOWS_FENCING: Final = 2
 
 
 async def add_offsets_to_txn(request: AddOffsetsToTxnRequest, call: Call) -> AddOffsetsToTxnResponse:
-    """The group becomes part of the transaction."""
+    """Add the group to the transaction."""
     producer = ProducerOf(request.transactional_id, request.producer_id, request.producer_epoch)
 
     def add() -> None:

@@ -28,7 +28,7 @@ OPERATION_NOT_ATTEMPTED: Final = 55
 
 
 async def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) -> AddPartitionsToTxnResponse:
-    """Each partition has a code."""
+    """Add the partitions, and return a code for each."""
     if call.version > LAST_OF_CLIENTS:
         return AddPartitionsToTxnResponse(error_code=CLUSTER_AUTHORIZATION_FAILED)
     codes = await call.run(_add, request, call)
@@ -48,26 +48,28 @@ async def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) 
 
 
 def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition, int]:
-    places = [TopicPartition(topic.name, one) for topic in request.v3_and_below_topics for one in topic.partitions]
+    topic_partitions = [
+        TopicPartition(topic.name, one) for topic in request.v3_and_below_topics for one in topic.partitions
+    ]
     try:
         call.check("TRANSACTIONAL_ID", request.v3_and_below_transactional_id)
     except RefusalError as error:
-        return dict.fromkeys(places, code_of(error))
-    logs, codes = {}, dict.fromkeys(places, 0)
-    for place in places:
+        return dict.fromkeys(topic_partitions, code_of(error))
+    logs, codes = {}, dict.fromkeys(topic_partitions, 0)
+    for topic_partition in topic_partitions:
         try:
-            logs[place] = call.topic(place.topic).log_id(place.partition)
+            logs[topic_partition] = call.topic(topic_partition.topic).log_id(topic_partition.partition)
         except KafkaliteError as error:
-            codes[place] = code_of(error)
+            codes[topic_partition] = code_of(error)
     if len(logs) < len(codes):
-        return {place: code or OPERATION_NOT_ATTEMPTED for place, code in codes.items()}
+        return {topic_partition: code or OPERATION_NOT_ATTEMPTED for topic_partition, code in codes.items()}
     producer = ProducerOf(
         request.v3_and_below_transactional_id, request.v3_and_below_producer_id, request.v3_and_below_producer_epoch
     )
     try:
         call.broker.transactions.add_partitions(producer, logs)
     except KafkaliteError as error:
-        return dict.fromkeys(places, fencing_code_of(error, knows_fencing=call.version >= KNOWS_FENCING))
+        return dict.fromkeys(topic_partitions, fencing_code_of(error, knows_fencing=call.version >= KNOWS_FENCING))
     return codes
 
 

@@ -144,7 +144,7 @@ def _repartition(request: AdminRequest, call: Call) -> AdminResponse:
 
 
 def _describe_groups(request: AdminRequest, call: Call) -> AdminResponse:
-    """The named groups, or all that the client may describe. Topics that it may not describe are left out."""
+    """Describe the named groups, or all that the client may describe. Forbidden topics are omitted."""
     store, groups = call.broker.store, []
     for group_id in request.group_ids:
         call.check("GROUP", group_id)
@@ -152,15 +152,15 @@ def _describe_groups(request: AdminRequest, call: Call) -> AdminResponse:
         groups = store.groups(*dict.fromkeys(request.group_ids))
     else:
         for group_id in group_ids(call.broker.engine):
-            with contextlib.suppress(GroupNotFoundError):  # deleted meanwhile
+            with contextlib.suppress(GroupNotFoundError):  # just deleted
                 groups += store.groups(group_id) if call.allows("GROUP", group_id) else []
     is_visible = cache(partial(call.allows, "TOPIC"))
     return AdminResponse(groups=[_group(one, is_visible) for one in groups])
 
 
 def _group(info: GroupInfo, is_visible: Callable[[str], bool]) -> GroupDescription:
-    def names(places: Iterable[TopicPartition]) -> list[PartitionName]:
-        return [PartitionName(topic=topic, partition=number) for topic, number in places if is_visible(topic)]
+    def names(topic_partitions: Iterable[TopicPartition]) -> list[PartitionName]:
+        return [PartitionName(topic=topic, partition=number) for topic, number in topic_partitions if is_visible(topic)]
 
     def number(value: int | None) -> int:
         return -1 if value is None else value

@@ -1,7 +1,7 @@
-"""AlterClientQuotas, versions 0 and 1: set and remove quotas. They count at once.
+"""AlterClientQuotas, versions 0 and 1: set and remove quotas. They take effect immediately.
 
-`producer_byte_rate` and `consumer_byte_rate` are known. Kafka's other quotas limit the time of its threads, and changes
-of its controller; there is nothing like them here, so they are refused.
+`producer_byte_rate` and `consumer_byte_rate` are supported. Kafka's other quotas limit request handler time and
+controller mutations; those have no equivalent here, so they are refused.
 """
 
 from kafkalite.aio.threads import CHORES

@@ -40,7 +40,7 @@ async def alter_configs(request: AlterConfigsRequest, call: Call) -> AlterConfig
 def _alter(resource: AlterConfigsResource, call: Call, *, is_trial: bool) -> AlterConfigsResourceResponse:
     def settings(_: TopicState) -> dict[str, Any]:
         defaults = {name: value for name, value in config.defaults("topic").items() if name not in OURS}
-        return defaults | topic_config.given((one.name, one.value) for one in resource.configs)
+        return defaults | topic_config.parse((one.name, one.value) for one in resource.configs)
 
     code, message = change(resource.resource_type, resource.resource_name, settings, call, is_trial=is_trial)
     return AlterConfigsResourceResponse(
@@ -52,7 +52,7 @@ def _alter(resource: AlterConfigsResource, call: Call, *, is_trial: bool) -> Alt
 def change(
     kind: int, name: str, settings: Callable[[TopicState], dict[str, Any]], call: Call, *, is_trial: bool
 ) -> tuple[int, str | None]:
-    """Change a topic's settings, unless it is a trial; return an error's code and message, or 0 and None."""
+    """Change a topic's settings, unless `is_trial`. Return an error code and message, or 0 and None."""
     try:
         if kind != TOPIC:
             call.check("CLUSTER")

@@ -1,4 +1,4 @@
-"""AlterShareGroupOffsets, version 0: a share group without members begins again at other offsets."""
+"""AlterShareGroupOffsets, version 0: reset the offsets of a share group without members."""
 
 from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError

@@ -24,9 +24,9 @@ from kafkalite.storage.users import ITERATIONS, MECHANISMS, Credential, change_u
 Change = ScramCredentialDeletion | ScramCredentialUpsertion
 
 BY_NUMBER: Final = {number: mechanism for mechanism, number in NUMBERS.items()}
-LEAST_ITERATIONS: Final = 4096
-LEAST_SALT_SIZE: Final = 12
-"""Least bytes of a salt: `scramp` accepts no shorter one."""
+MIN_ITERATIONS: Final = 4096
+MIN_SALT_SIZE: Final = 12
+"""The minimum salt size in bytes. `scramp` rejects shorter ones."""
 UNSUPPORTED_SASL_MECHANISM: Final = 33
 DUPLICATE_RESOURCE: Final = 92
 UNACCEPTABLE_CREDENTIAL: Final = 93
@@ -57,7 +57,7 @@ def _alter(name: str, changes: Sequence[Change], call: Call) -> AlterUserScramCr
 
 
 def _refusal(name: str, changes: Sequence[Change]) -> tuple[int, str | None]:
-    """Kafka's code and message for changes that cannot be made; 0 if they can."""
+    """Return Kafka's error code and message for invalid changes, or 0 and None."""
     mechanisms = {change.mechanism for change in changes}
     if not mechanisms <= BY_NUMBER.keys():
         return UNSUPPORTED_SASL_MECHANISM, f"use one of {', '.join(NUMBERS)}"
@@ -68,17 +68,17 @@ def _refusal(name: str, changes: Sequence[Change]) -> tuple[int, str | None]:
     except ConfigError as error:
         return UNACCEPTABLE_CREDENTIAL, str(error)
     for change in changes:
-        if isinstance(change, ScramCredentialUpsertion) and not _is_sound(change):
+        if isinstance(change, ScramCredentialUpsertion) and not _is_valid(change):
             return UNACCEPTABLE_CREDENTIAL, (
-                f"give {LEAST_ITERATIONS} to {ITERATIONS} iterations, and a salt of at least {LEAST_SALT_SIZE} bytes"
+                f"use {MIN_ITERATIONS} to {ITERATIONS} iterations, and a salt of at least {MIN_SALT_SIZE} bytes"
             )
     return 0, None
 
 
-def _is_sound(given: ScramCredentialUpsertion) -> bool:
-    size = hashlib.new(MECHANISMS[BY_NUMBER[given.mechanism]]).digest_size
-    is_salted = len(given.salt) >= LEAST_SALT_SIZE and len(given.salted_password) == size
-    return is_salted and LEAST_ITERATIONS <= given.iterations <= ITERATIONS
+def _is_valid(upsertion: ScramCredentialUpsertion) -> bool:
+    size = hashlib.new(MECHANISMS[BY_NUMBER[upsertion.mechanism]]).digest_size
+    is_salted = len(upsertion.salt) >= MIN_SALT_SIZE and len(upsertion.salted_password) == size
+    return is_salted and MIN_ITERATIONS <= upsertion.iterations <= ITERATIONS
 
 
 def _credential(change: Change) -> Credential | None:

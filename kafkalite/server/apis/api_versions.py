@@ -1,7 +1,7 @@
 """ApiVersions, versions 0 to 4: the supported APIs, and their versions.
 
-The answer lists Produce from version 0 on, as Kafka's does: librdkafka 2.0 compresses nothing if a broker begins at 3.
-Batches of versions 0 to 2 are refused.
+The response lists Produce from version 0 on, as Kafka's does: librdkafka 2.0 compresses nothing if a broker begins at
+3. Batches of versions 0 to 2 are refused.
 
 The feature `transaction.version` 2 makes clients use the second version of the protocol for transactions (KIP-890).
 `group.version` 1 announces consumer groups (KIP-848), `share.version` 1 share groups (KIP-932).
@@ -25,7 +25,7 @@ FEATURES = {"group.version": 1, "share.version": 1, "transaction.version": 2}
 
 
 async def api_versions(_request: ApiVersionsRequest, call: Call) -> ApiVersionsResponse:
-    """The same response for every client, with an error if the request's version is unknown."""
+    """Return the same response to every client, with an error if the request's version is unknown."""
     return ApiVersionsResponse(
         error_code=0 if ENDPOINT.serves(call.version) else UNSUPPORTED_VERSION,
         api_keys=call.broker.api_versions,

@@ -1,6 +1,6 @@
 """ConsumerGroupDescribe, versions 0 and 1: consumer groups with their members, Kafka clients and local processes.
 
-Of a classic group it says that it is no consumer group. Tools then ask with DescribeGroups.
+A classic group is reported as not found, and tools then fall back to DescribeGroups.
 """
 
 from kafkalite.aio.threads import SCANS
@@ -17,7 +17,7 @@ from kafkalite.formats.schemas.apis.consumer_group_describe import Member as Des
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups.admin import try_remove_dead
 from kafkalite.local.groups.classic_log import classic_group
-from kafkalite.local.groups.group_log import Topics, living_group
+from kafkalite.local.groups.group_log import TopicLookup, living_group
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -56,7 +56,7 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         assignments = [each for one in members for each in (one.assignment, one.target_assignment)]
         names = {topic.topic_name for each in assignments for topic in each.topic_partitions}
         call.check_topics_of(group_id, names)
-        for one in members:  # of a local member they are also those that its patterns match
+        for one in members:  # for a local member, these include its patterns' matches
             visible = [name for name in one.subscribed_topic_names if call.allows("TOPIC", name)]
             if len(visible) < len(one.subscribed_topic_names):
                 one.subscribed_topic_names, one.subscribed_topic_regex = visible, None  # the pattern may spell them out
@@ -73,7 +73,7 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         return DescribedGroup(error_code=code_of(error), error_message=str(error), group_id=group_id)
 
 
-def _member(member: Member, group: Group, topics: Topics) -> DescribedMember:
+def _member(member: Member, group: Group, topics: TopicLookup) -> DescribedMember:
     return DescribedMember(
         member_id=member.member_id,
         instance_id=member.instance_id,
@@ -88,7 +88,7 @@ def _member(member: Member, group: Group, topics: Topics) -> DescribedMember:
     )
 
 
-def _assignment(logs: Partitions, topics: Topics) -> Assignment:
+def _assignment(logs: Partitions, topics: TopicLookup) -> Assignment:
     found = []
     for topic_id, partitions in topics.partitions(logs).items():
         topic = topics.identified(topic_id)

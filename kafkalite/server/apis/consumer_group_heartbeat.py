@@ -13,7 +13,7 @@ from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
     TopicPartitions,
 )
 from kafkalite.server.call import Call
-from kafkalite.server.consumer_groups import Access
+from kafkalite.server.consumer_groups import TopicAccess
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
 from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
@@ -23,7 +23,7 @@ from kafkalite.server.topics import check_subscription
 async def consumer_group_heartbeat(
     request: ConsumerGroupHeartbeatRequest, call: Call
 ) -> ConsumerGroupHeartbeatResponse:
-    """The answer never waits for other members."""
+    """Respond without waiting for other members."""
     try:
         call.check("GROUP", request.group_id)
         check_subscription(request.subscribed_topic_names or ())
@@ -31,20 +31,20 @@ async def consumer_group_heartbeat(
             await call.run(_check_topics, request.subscribed_topic_names, call)
         call.broker.check_coordinates()
         rules = call.broker.authorizer.rules()
-        access = None if rules.is_open else Access(rules.epoch, partial(call.allows, "TOPIC", epoch=rules.epoch))
-        answer = await call.broker.coordinator.run(
+        access = None if rules.is_open else TopicAccess(rules.epoch, partial(call.allows, "TOPIC", epoch=rules.epoch))
+        outcome = await call.broker.coordinator.run(
             lambda groups: groups.consumer.heartbeat(request, call.client_id, call.client_host, access, call.stream)
         )
     except KafkaliteError as error:
         return ConsumerGroupHeartbeatResponse(error_code=coordinator_code_of(error), error_message=str(error))
     assignment = None
-    if answer.assignment is not None:
-        partitions = [TopicPartitions(topic_id=name, partitions=found) for name, found in answer.assignment.items()]
+    if outcome.assignment is not None:
+        partitions = [TopicPartitions(topic_id=name, partitions=found) for name, found in outcome.assignment.items()]
         assignment = Assignment(topic_partitions=partitions)
     return ConsumerGroupHeartbeatResponse(
         error_code=0,
-        member_id=answer.member_id,
-        member_epoch=answer.epoch,
+        member_id=outcome.member_id,
+        member_epoch=outcome.epoch,
         heartbeat_interval_ms=call.broker.settings["group_consumer_heartbeat_interval_ms"],
         assignment=assignment,
     )

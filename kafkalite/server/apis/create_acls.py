@@ -1,6 +1,6 @@
-"""CreateAcls, versions 1 to 3: add ACLs. They count at once.
+"""CreateAcls, versions 1 to 3: add ACLs, which take effect immediately.
 
-The first ones forbid everything else. A client that would lose the right to change them with that is refused.
+The first ACLs forbid everything else, so they are refused if the client would lose the permission to change them.
 """
 
 from kafkalite.aio.threads import CHORES
@@ -13,7 +13,7 @@ from kafkalite.formats.schemas.apis.create_acls import (
     CreateAclsResponse,
 )
 from kafkalite.model import Acl
-from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, known_word
+from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, name_of_code
 from kafkalite.server.apis.describe_configs import INVALID_REQUEST
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -60,12 +60,12 @@ def _acl(wanted: AclCreation, call: Call) -> Acl | KafkaliteError:
         call.check("CLUSTER")
         acl = Acl(
             principal=wanted.principal,
-            operation=known_word(OPERATIONS, wanted.operation, "operation"),
-            resource_type=known_word(RESOURCE_TYPES, wanted.resource_type, "resource type"),
+            operation=name_of_code(OPERATIONS, wanted.operation, "operation"),
+            resource_type=name_of_code(RESOURCE_TYPES, wanted.resource_type, "resource type"),
             resource_name=wanted.resource_name,
-            pattern_type=known_word(PATTERN_TYPES, wanted.resource_pattern_type, "pattern type"),
+            pattern_type=name_of_code(PATTERN_TYPES, wanted.resource_pattern_type, "pattern type"),
             host=wanted.host,
-            permission=known_word(PERMISSIONS, wanted.permission_type, "permission type"),
+            permission=name_of_code(PERMISSIONS, wanted.permission_type, "permission type"),
         )
         check_acl(acl)
     except KafkaliteError as error:

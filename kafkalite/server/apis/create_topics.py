@@ -1,6 +1,6 @@
 """CreateTopics, versions 2 to 7: new topics, with one replica on this server.
 
-Without a number of partitions a topic gets `num_partitions`. Kafka's settings that mean nothing here are ignored.
+Without a number of partitions a topic gets `num_partitions`. Kafka's settings that do not apply here are ignored.
 """
 
 from collections.abc import Collection
@@ -50,7 +50,7 @@ def _create(wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, is_t
     call.check_creation(wanted.name)
     brokers = call.brokers.addresses.keys()
     partitions = _partitions(wanted, call.broker.settings["num_partitions"], brokers)
-    settings = topic_config.given((one.name, one.value) for one in wanted.configs)
+    settings = topic_config.parse((one.name, one.value) for one in wanted.configs)
     check_name(wanted.name)
     call.broker.topics.refuse_known(wanted.name)
     budget.take(partitions)
@@ -75,7 +75,7 @@ def _create(wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, is_t
 
 
 def _partitions(wanted: CreatableTopic, default: int, brokers: Collection[int]) -> int:
-    """The number of partitions. Every broker has every partition, whatever replicas the client asks for."""
+    """Return the partition count. Every broker has every partition, whatever replicas the client requests."""
     if wanted.replication_factor != -1 and not 1 <= wanted.replication_factor <= len(brokers):
         raise RefusalError(
             INVALID_REPLICATION_FACTOR,

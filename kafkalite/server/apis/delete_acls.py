@@ -1,4 +1,4 @@
-"""DeleteAcls, versions 1 to 3: delete the ACLs that pass filters."""
+"""DeleteAcls, versions 1 to 3: delete the ACLs that match filters."""
 
 from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError

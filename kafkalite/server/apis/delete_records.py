@@ -24,10 +24,10 @@ ALL = -1
 
 async def delete_records(request: DeleteRecordsRequest, call: Call) -> DeleteRecordsResponse:
     """Each partition has its own outcome."""
-    return await call.run(_answer, request, call)
+    return await call.run(_handle, request, call)
 
 
-def _answer(request: DeleteRecordsRequest, call: Call) -> DeleteRecordsResponse:
+def _handle(request: DeleteRecordsRequest, call: Call) -> DeleteRecordsResponse:
     wanted: dict[str, list[DeleteRecordsPartition]] = {}
     for topic in request.topics:
         wanted.setdefault(topic.name, []).extend(topic.partitions)

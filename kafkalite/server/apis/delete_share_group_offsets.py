@@ -1,4 +1,4 @@
-"""DeleteShareGroupOffsets, version 0: a share group without members forgets topics, and would deliver them anew."""
+"""DeleteShareGroupOffsets, version 0: delete the state of topics in a share group without members."""
 
 from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
@@ -27,7 +27,7 @@ async def delete_share_group_offsets(
 
 def _delete(request: DeleteShareGroupOffsetsRequest, call: Call) -> DeleteShareGroupOffsetsResponse:
     responses: list[ResponseTopic] = []
-    places: list[TopicPartition] = []
+    topic_partitions: list[TopicPartition] = []
     for wanted in request.topics:
         name = wanted.topic_name
         try:
@@ -37,10 +37,10 @@ def _delete(request: DeleteShareGroupOffsetsRequest, call: Call) -> DeleteShareG
             responses.append(ResponseTopic(topic_name=name, topic_id=NO_UUID, error_code=code, error_message=message))
         else:
             responses.append(ResponseTopic(topic_name=name, topic_id=topic.topic_id))
-            places += [TopicPartition(name, number) for number in range(topic.partition_count)]
+            topic_partitions += [TopicPartition(name, number) for number in range(topic.partition_count)]
     try:
         share_group(call, request.group_id)
-        delete_offsets(call.broker.engine, request.group_id, places)
+        delete_offsets(call.broker.engine, request.group_id, topic_partitions)
     except KafkaliteError as error:
         return DeleteShareGroupOffsetsResponse(error_code=coordinator_code_of(error), error_message=str(error))
     return DeleteShareGroupOffsetsResponse(responses=responses)

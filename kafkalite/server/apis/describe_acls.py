@@ -1,4 +1,4 @@
-"""DescribeAcls, versions 1 to 3: the ACLs that pass a filter. Its numbers and those of the other two ACL APIs."""
+"""DescribeAcls, versions 1 to 3: the ACLs that match a filter. Also defines the codes that all ACL APIs use."""
 
 from collections.abc import Callable, Mapping
 from itertools import groupby
@@ -29,13 +29,13 @@ RESOURCE_TYPES: Final[Mapping[ResourceType, int]] = {"TOPIC": 2, "GROUP": 3, "CL
 PATTERN_TYPES: Final[Mapping[PatternType, int]] = {"LITERAL": 3, "PREFIXED": 4}
 PERMISSIONS: Final[Mapping[Permission, int]] = {"DENY": 2, "ALLOW": 3}
 ANYTHING: Final = 1
-"""What a filter says where it does not choose."""
+"""The filter value that matches anything."""
 MATCH: Final = 2
-"""A filter's pattern type: the ACLs that are about the named resource, whatever their pattern."""
+"""The filter pattern type that selects all ACLs that apply to the named resource, whatever their pattern."""
 
 
 async def describe_acls(request: DescribeAclsRequest, call: Call) -> DescribeAclsResponse:
-    """The ACLs, by resource."""
+    """Return the ACLs, grouped by resource."""
 
     def found() -> list[Acl]:
         call.check("CLUSTER")
@@ -71,7 +71,7 @@ def _resource(acl: Acl) -> tuple[ResourceType, str, PatternType]:
 
 
 def passes(wanted: DescribeAclsRequest | DeleteAclsFilter) -> Callable[[Acl], bool]:
-    """A function that says whether an ACL passes a filter; raises `RefusalError` for a filter that is not valid."""
+    """Return a predicate for the ACLs that match a filter. Raises `RefusalError` if the filter is invalid."""
     name, is_match = wanted.resource_name_filter, wanted.pattern_type_filter == MATCH
     exact = {
         "resource_type": _chosen(RESOURCE_TYPES, wanted.resource_type_filter, "resource type"),
@@ -91,8 +91,8 @@ def passes(wanted: DescribeAclsRequest | DeleteAclsFilter) -> Callable[[Acl], bo
     return is_chosen
 
 
-def known_word(numbers: Mapping[W, int], number: int, what: str) -> W:
-    """The word for one of Kafka's numbers; raises `RefusalError` for a number without a word."""
+def name_of_code(numbers: Mapping[W, int], number: int, what: str) -> W:
+    """Return the name for one of Kafka's codes. Raises `RefusalError` if it is unknown."""
     for word, each in numbers.items():
         if each == number:
             return word
@@ -100,7 +100,7 @@ def known_word(numbers: Mapping[W, int], number: int, what: str) -> W:
 
 
 def _chosen(numbers: Mapping[W, int], number: int, what: str) -> W | None:
-    return None if number == ANYTHING else known_word(numbers, number, what)
+    return None if number == ANYTHING else name_of_code(numbers, number, what)
 
 
 ENDPOINT = Endpoint(

@@ -1,4 +1,4 @@
-"""DescribeClientQuotas, versions 0 and 1: the quotas that pass a filter."""
+"""DescribeClientQuotas, versions 0 and 1: the quotas that match a filter."""
 
 from typing import Final
 
@@ -24,7 +24,7 @@ DEFAULT: Final = 1
 
 
 async def describe_client_quotas(request: DescribeClientQuotasRequest, call: Call) -> DescribeClientQuotasResponse:
-    """Each entity that has every part of the filter."""
+    """Return each entity that matches every component of the filter."""
 
     def found() -> Quotas:
         call.check("CLUSTER")

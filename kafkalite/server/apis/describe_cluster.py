@@ -19,7 +19,7 @@ MISMATCHED_ENDPOINT_TYPE: Final = 114
 
 
 async def describe_cluster(request: DescribeClusterRequest, call: Call) -> DescribeClusterResponse:
-    """The brokers, at the addresses at which clients reach them."""
+    """Return the brokers, with their advertised addresses."""
     if request.endpoint_type != BROKERS:
         return DescribeClusterResponse(
             error_code=MISMATCHED_ENDPOINT_TYPE, error_message="this is a broker, not a controller: ask for brokers",

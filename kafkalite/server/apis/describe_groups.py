@@ -91,7 +91,7 @@ def _embedded(info: GroupInfo, call: Call) -> DescribedGroup:
 
 
 def _assignment(member: Embedded, call: Call) -> bytes:
-    """The member's partitions, of the topics that the client may describe."""
+    """Encode the member's partitions of the topics that the client may describe."""
     partitions: dict[str, list[int]] = defaultdict(list)
     for topic, number in member.partitions:
         partitions[topic].append(number)

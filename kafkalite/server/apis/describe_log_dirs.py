@@ -19,11 +19,11 @@ from kafkalite.system import disk
 
 
 async def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:
-    """The partitions that the client names, or all."""
-    return await call.run(_answer, request, call)
+    """Describe the requested partitions, or all."""
+    return await call.run(_handle, request, call)
 
 
-def _answer(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:
+def _handle(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:
     if not call.allows("CLUSTER"):
         return DescribeLogDirsResponse(error_code=REFUSALS["CLUSTER"], results=())
     found = call.broker.store.partition_stats()

@@ -20,16 +20,16 @@ from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
 from kafkalite.storage.index import ProducerState as StoredProducerState
 
-NOBODY: Final = -1
+NO_COORDINATOR_EPOCH: Final = -1
 NO_TRANSACTION: Final = -1
 
 
 async def describe_producers(request: DescribeProducersRequest, call: Call) -> DescribeProducersResponse:
     """Each partition has its own outcome."""
-    return await call.run(_answer, request, call)
+    return await call.run(_handle, request, call)
 
 
-def _answer(request: DescribeProducersRequest, call: Call) -> DescribeProducersResponse:
+def _handle(request: DescribeProducersRequest, call: Call) -> DescribeProducersResponse:
     topics = [
         TopicResponse(
             name=topic.name, partitions=[_partition(topic.name, one, call) for one in topic.partition_indexes]
@@ -46,8 +46,10 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
         producers, ongoing = engine.read(
             lambda snapshot: (snapshot.producers(log_id), list(call.broker.transactions.open(snapshot)))
         )
-        place = TopicPartition(name, number)
-        begins = {one.producer_id: one.partitions[place] for one in ongoing if place in one.partitions}
+        topic_partition = TopicPartition(name, number)
+        begins = {
+            one.producer_id: one.partitions[topic_partition] for one in ongoing if topic_partition in one.partitions
+        }
     except KafkaliteError as error:
         return PartitionResponse(
             partition_index=number, error_code=code_of(error), error_message=str(error), active_producers=()
@@ -60,7 +62,7 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
 def _producer(producer_id: int, state: StoredProducerState, begins: Mapping[int, int]) -> ProducerState:
     return ProducerState(
         producer_id=producer_id, producer_epoch=state.epoch, last_sequence=state.batches[-1][1],
-        coordinator_epoch=NOBODY, current_txn_start_offset=begins.get(producer_id, NO_TRANSACTION),
+        coordinator_epoch=NO_COORDINATOR_EPOCH, current_txn_start_offset=begins.get(producer_id, NO_TRANSACTION),
     )  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""DescribeQuorum, versions 0 to 2: all brokers are controllers. The catalogue is the log of their metadata."""
+"""DescribeQuorum, versions 0 to 2: all brokers are controllers. The catalog is the log of their metadata."""
 
 from typing import Final
 
@@ -28,7 +28,7 @@ UNKNOWN: Final = -1
 
 
 async def describe_quorum(request: DescribeQuorumRequest, call: Call) -> DescribeQuorumResponse:
-    """The brokers, at the addresses at which the client reaches them."""
+    """Describe the brokers as voters, with their advertised addresses."""
     brokers = call.brokers
     try:
         end = await call.run(_end, call)

@@ -1,4 +1,4 @@
-"""DescribeShareGroupOffsets, versions 0 and 1: how far share groups have come in each partition."""
+"""DescribeShareGroupOffsets, versions 0 and 1: the progress of share groups in each partition."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -23,7 +23,7 @@ from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 NOT_KNOWN: Final = -1
-"""The start offset of a partition from which the group has taken nothing."""
+"""The start offset of a partition from which the group has acquired nothing."""
 
 
 async def describe_share_group_offsets(
@@ -41,12 +41,12 @@ def _described(wanted: RequestGroup, call: Call) -> ResponseGroup:
     by_topic: dict[str, dict[int, GroupPartition]] = {}
     for one in info.partitions:
         by_topic.setdefault(one.topic, {})[one.partition] = one
-    places: Mapping[str, Sequence[int]]
+    partitions_by_topic: Mapping[str, Sequence[int]]
     if wanted.topics is None:
-        places = {name: list(known) for name, known in by_topic.items() if call.allows("TOPIC", name)}
+        partitions_by_topic = {name: list(known) for name, known in by_topic.items() if call.allows("TOPIC", name)}
     else:
-        places = {topic.topic_name: topic.partitions for topic in wanted.topics}
-    topics = [_topic(by_topic.get(name, {}), name, numbers, call) for name, numbers in places.items()]
+        partitions_by_topic = {topic.topic_name: topic.partitions for topic in wanted.topics}
+    topics = [_topic(by_topic.get(name, {}), name, numbers, call) for name, numbers in partitions_by_topic.items()]
     return ResponseGroup(group_id=wanted.group_id, topics=topics)
 
 

@@ -20,14 +20,14 @@ from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import NOT_ASKED
 
-MOST_PARTITIONS: Final = 2000
-"""Most partitions on a page, as Kafka's `max.request.partition.size.limit`."""
+MAX_PARTITIONS_PER_REQUEST: Final = 2000
+"""The maximum number of partitions per page: Kafka's `max.request.partition.size.limit`."""
 
 
 async def describe_topic_partitions(
     request: DescribeTopicPartitionsRequest, call: Call
 ) -> DescribeTopicPartitionsResponse:
-    """A page begins with the partition in the cursor, and ends when it is full."""
+    """Return the page that starts at the cursor."""
     return await call.run(_page, request, call)
 
 
@@ -38,13 +38,13 @@ def _page(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicP
     first_name, first = "", 0
     if request.cursor is not None:
         first_name, first = request.cursor.topic_name, max(0, request.cursor.partition_index)
-    left = max(1, min(request.response_partition_limit, MOST_PARTITIONS))
+    remaining = max(1, min(request.response_partition_limit, MAX_PARTITIONS_PER_REQUEST))
     topics: list[DescribeTopicPartitionsResponseTopic] = []
     for name in names:
         if name < first_name:
             continue
         start = first if name == first_name else 0
-        if not left:
+        if not remaining:
             return DescribeTopicPartitionsResponse(
                 topics=topics, next_cursor=Cursor(topic_name=name, partition_index=start)
             )
@@ -53,9 +53,9 @@ def _page(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicP
         except KafkaliteError as error:
             topics.append(_topic(name, NO_UUID, (), call, code_of(error)))
             continue
-        numbers = range(topic.partition_count)[start : start + left]
+        numbers = range(topic.partition_count)[start : start + remaining]
         topics.append(_topic(name, topic.topic_id, numbers, call))
-        left -= len(numbers)
+        remaining -= len(numbers)
         if numbers and numbers[-1] + 1 < topic.partition_count:
             return DescribeTopicPartitionsResponse(
                 topics=topics, next_cursor=Cursor(topic_name=name, partition_index=numbers[-1] + 1)

@@ -34,8 +34,8 @@ def _state(name: str, call: Call) -> TransactionState:
         )  # fmt: skip
     found = engine.read(lambda snapshot: read(snapshot, name))
     topics = [
-        TopicData(topic=topic, partitions=[one.partition for one in places])
-        for topic, places in groupby(sorted(found.partitions), lambda place: place.topic)
+        TopicData(topic=topic, partitions=[one.partition for one in topic_partitions])
+        for topic, topic_partitions in groupby(sorted(found.partitions), lambda topic_partition: topic_partition.topic)
         if call.allows("TOPIC", topic)
     ]
     return TransactionState(

@@ -24,7 +24,7 @@ RESOURCE_NOT_FOUND: Final = 91
 async def describe_user_scram_credentials(
     request: DescribeUserScramCredentialsRequest, call: Call
 ) -> DescribeUserScramCredentialsResponse:
-    """Each user that is named, or all."""
+    """Describe the named users, or all."""
     try:
         return DescribeUserScramCredentialsResponse(results=await call.run(_results, request, call))
     except RefusalError as error:

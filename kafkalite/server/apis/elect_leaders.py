@@ -21,10 +21,10 @@ ELECTION_NOT_NEEDED: Final = 84
 
 async def elect_leaders(request: ElectLeadersRequest, call: Call) -> ElectLeadersResponse:
     """Each partition that is named has its own outcome. For all partitions Kafka lists only those with a new leader."""
-    return await call.run(_answer, request, call)
+    return await call.run(_handle, request, call)
 
 
-def _answer(request: ElectLeadersRequest, call: Call) -> ElectLeadersResponse:
+def _handle(request: ElectLeadersRequest, call: Call) -> ElectLeadersResponse:
     try:
         call.check("CLUSTER")
     except RefusalError as error:

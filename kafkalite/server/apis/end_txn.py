@@ -1,7 +1,7 @@
 """EndTxn, versions 0 to 5: commit or abort a transaction, in one atomic commit.
 
-From version 5 on the producer gets a new epoch with the answer (KIP-890). If it asks again, because it did not get the
-answer, it gets the same one.
+From version 5 on the producer gets a new epoch with the response (KIP-890). If it retries because the response was
+lost, it gets the same one.
 """
 
 from typing import Final
@@ -21,7 +21,7 @@ FIRST_WITH_EPOCH: Final = 5
 
 
 async def end_txn(request: EndTxnRequest, call: Call) -> EndTxnResponse:
-    """The outcome, and the id and epoch for the next transaction."""
+    """End the transaction, and return the producer id and epoch for the next one."""
     producer = ProducerOf(request.transactional_id, request.producer_id, request.producer_epoch)
     gets_epoch = call.version >= FIRST_WITH_EPOCH
 

@@ -1,6 +1,6 @@
 """Fetch, versions 4 to 18: read record batches, and wait for them.
 
-The answer is sent once there are `min_bytes`, a partition has an error, or `max_wait_ms` have passed. Appends of any
+The response is sent once there are `min_bytes`, a partition has an error, or `max_wait_ms` have passed. Appends of any
 process end the wait. Sessions (KIP-227) are declined: every request names all its partitions. Versions from 13 on name
 topics by id.
 """
@@ -26,21 +26,22 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.leader_epoch import mismatch
 from kafkalite.server.limits import Limits
-from kafkalite.server.partition_log import MAX_FETCHED_BATCHES, Fetched, Wanted
+from kafkalite.server.partition_log import MAX_FETCHED_BATCHES, FetchedPartition, Wanted
 from kafkalite.server.request_stream import SMALL_BYTES
 from kafkalite.storage.quotas import CONSUMER
 from kafkalite.system.clock import Deadline
 
 FETCH_SESSION_ID_NOT_FOUND: Final = 70
 READ_COMMITTED: Final = 1
-MOST_BYTES: Final = 55 * 1024 * 1024
-"""Most bytes of one response, as Kafka's `fetch.max.bytes`."""
-MOST_WAIT_MS: Final = 60_000
+MAX_RESPONSE_BYTES: Final = 55 * 1024 * 1024
+"""The maximum size of one response: Kafka's `fetch.max.bytes`."""
+MAX_WAIT_MS: Final = 60_000
 MAX_MIN_BYTES: Final = SMALL_BYTES
 """A fetch does not wait for more than this, whatever its `min_bytes`: it holds what it has read while it waits."""
-FEW: Final = 10
-"""Most partitions that are read in the event loop after a wait. Records that were just appended are in memory, and a
-thread would begin later than the read takes.
+MAX_LOOP_PARTITIONS: Final = 10
+"""The maximum number of partitions that the event loop reads itself after a wait.
+
+Records that were just appended are in memory, so starting a thread would take longer than the read.
 """
 PAUSE: Final = 0.005
 """Seconds between two reads when there are records, but fewer than the client wants."""
@@ -51,29 +52,29 @@ PAUSE_PER_BATCH: Final = 50e-6
 class _Found(NamedTuple):
     """The results in the order of the request: batches, or an error code."""
 
-    outcomes: Sequence[Fetched | int]
+    outcomes: Sequence[FetchedPartition | int]
     size: int
     ends: Mapping[int, int]
-    """By log, the offset behind its last record; empty if there is nothing to wait for."""
+    """The high watermark of each log. Empty if there is nothing to wait for."""
     catalogue: int
-    """The catalogue's epoch at the read."""
+    """The catalog epoch at the time of the read."""
 
 
 async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
     """Read, and wait until there is enough."""
     if request.session_id:
         return FetchResponse(error_code=FETCH_SESSION_ID_NOT_FOUND, responses=())
-    deadline = Deadline(min(max(request.max_wait_ms, 0), MOST_WAIT_MS) / 1000)
+    deadline = Deadline(min(max(request.max_wait_ms, 0), MAX_WAIT_MS) / 1000)
     found = await _read_in_thread(request, call)
     while found.size < min(request.min_bytes, MAX_MIN_BYTES) and found.ends and not deadline.passed():
-        count = sum(len(one.batches) for one in found.outcomes if isinstance(one, Fetched))
+        count = sum(len(one.batches) for one in found.outcomes if isinstance(one, FetchedPartition))
         if count >= MAX_FETCHED_BATCHES:
             break
-        with call.stream.patience():
+        with call.stream.cancelable():
             if found.size:
                 await asyncio.sleep(min(PAUSE + PAUSE_PER_BATCH * (count + len(found.ends)), deadline.left()))
-            await _change(call.broker, found, deadline)
-        if len(found.ends) <= FEW and not found.size and call.broker.can_read():
+            await _wait_for_change(call.broker, found, deadline)
+        if len(found.ends) <= MAX_LOOP_PARTITIONS and not found.size and call.broker.can_read():
             found = _read(request, call, SMALL_BYTES)
         else:
             found = await _read_in_thread(request, call)
@@ -89,11 +90,11 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
 
 
 async def _read_in_thread(request: FetchRequest, call: Call) -> _Found:
-    with call.stream.reserving(min(request.max_bytes, MOST_BYTES, _asked_bytes(request))) as max_bytes:
+    with call.stream.reserving(min(request.max_bytes, MAX_RESPONSE_BYTES, _requested_bytes(request))) as max_bytes:
         return await call.run(_read, request, call, max_bytes)
 
 
-def _asked_bytes(request: FetchRequest) -> int:
+def _requested_bytes(request: FetchRequest) -> int:
     return sum(max(0, one.partition_max_bytes) for topic in request.topics for one in topic.partitions)
 
 
@@ -103,11 +104,11 @@ def _read(request: FetchRequest, call: Call, max_bytes: int) -> _Found:
     found = [one for topic in request.topics for one in _wanted(call, topic)]
     wanted = [one for one in found if isinstance(one, Wanted)]
     reads_committed = request.isolation_level == READ_COMMITTED
-    most = broker.throttle.most_bytes(call.client.user, call.client_id, min(request.max_bytes, max_bytes))
-    fetched = broker.logs.fetch(wanted, most, reads_committed=reads_committed)
+    limit = broker.throttle.max_fetch_bytes(call.client.user, call.client_id, min(request.max_bytes, max_bytes))
+    fetched = broker.logs.fetch(wanted, limit, reads_committed=reads_committed)
     results = iter([code_of(one) if isinstance(one, KafkaliteError) else one for one in fetched])
     outcomes = [next(results) if isinstance(one, Wanted) else one for one in found]
-    batches = [one for one in outcomes if isinstance(one, Fetched)]
+    batches = [one for one in outcomes if isinstance(one, FetchedPartition)]
     ends = {}
     if len(batches) == len(outcomes):
         ends = {
@@ -128,7 +129,7 @@ def _wanted(call: Call, topic: FetchTopic) -> list[Wanted | int]:
     ]
 
 
-async def _change(broker: Broker, found: _Found, deadline: Deadline) -> None:
+async def _wait_for_change(broker: Broker, found: _Found, deadline: Deadline) -> None:
     """Return when a log has grown, a topic was changed, or the deadline has passed."""
     engine = broker.engine
 
@@ -145,7 +146,7 @@ async def _change(broker: Broker, found: _Found, deadline: Deadline) -> None:
     await broker.watch.until(list(found.ends), is_different, deadline)
 
 
-def _response(partition: int, outcome: Fetched | int) -> PartitionData:
+def _response(partition: int, outcome: FetchedPartition | int) -> PartitionData:
     if isinstance(outcome, int):
         return PartitionData(partition_index=partition, error_code=outcome, high_watermark=-1, records=())
     aborted = [

@@ -24,7 +24,7 @@ INVALID_REQUEST: Final = 42
 
 
 async def find_coordinator(request: FindCoordinatorRequest, call: Call) -> FindCoordinatorResponse:
-    """Before version 4 a request has one key, and the response itself has its answer."""
+    """Find the coordinators. Before version 4, a request has one key, and its result is at the top level."""
     keys = request.coordinator_keys if call.version >= 4 else [request.key]
     brokers = call.brokers_to_announce()
     found = await call.run(lambda: [_found(request.key_type, key, brokers, call) for key in keys])

@@ -4,22 +4,22 @@ from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.heartbeat import HEARTBEAT, HeartbeatRequest, HeartbeatResponse
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import Beaten, Heartbeat
+from kafkalite.server.classic_events import Heartbeat, HeartbeatResult
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 
 
 async def heartbeat(request: HeartbeatRequest, call: Call) -> HeartbeatResponse:
-    """The state machine answers at once."""
+    """Pass the heartbeat to the state machine, which responds immediately."""
     try:
-        beaten: Beaten = await call.ask_group(
+        result: HeartbeatResult = await call.send_to_group(
             request.group_id,
             lambda answer: Heartbeat(answer, request.member_id, request.generation_id, request.group_instance_id),
         )
     except KafkaliteError as error:
         return HeartbeatResponse(error_code=code_of(error))
-    return HeartbeatResponse(error_code=beaten.code)
+    return HeartbeatResponse(error_code=result.code)
 
 
 ENDPOINT = Endpoint(

@@ -40,7 +40,7 @@ async def incremental_alter_configs(
 
 def _alter(resource: AlterConfigsResource, call: Call, *, is_trial: bool) -> AlterConfigsResourceResponse:
     def settings(topic: TopicState) -> dict[str, Any]:
-        return topic_config.given((one.name, _value(one, topic)) for one in resource.configs)
+        return topic_config.parse((one.name, _value(one, topic)) for one in resource.configs)
 
     code, message = change(resource.resource_type, resource.resource_name, settings, call, is_trial=is_trial)
     return AlterConfigsResourceResponse(
@@ -50,7 +50,7 @@ def _alter(resource: AlterConfigsResource, call: Call, *, is_trial: bool) -> Alt
 
 
 def _value(wanted: AlterableConfig, topic: TopicState) -> str | None:
-    """The setting's new value; None for its default."""
+    """Return the setting's new value, or None for its default."""
     operation, text = wanted.config_operation, wanted.value or ""
     if operation == SET:
         return wanted.value
@@ -58,8 +58,8 @@ def _value(wanted: AlterableConfig, topic: TopicState) -> str | None:
         return None
     if operation not in (APPEND, SUBTRACT) or wanted.name != LIST:
         raise ConfigError(f"operation {operation} is not valid for {wanted.name!r}: only {LIST} is a list, so set it")
-    has, given = set(topic.settings["cleanup_policy"].split(",")), set(text.split(","))
-    return ",".join(has | given if operation == APPEND else has - given)
+    current, items = set(topic.settings["cleanup_policy"].split(",")), set(text.split(","))
+    return ",".join(current | items if operation == APPEND else current - items)
 
 
 ENDPOINT = Endpoint(

@@ -2,7 +2,7 @@
 
 The id of an idempotent producer is random and never used twice, so nothing has to be stored. If a producer asks for the
 next epoch of its id, it gets a new id instead. A transactional producer claims its transactional id: that fences the
-producer before it, and aborts its open transaction.
+previous producer, and aborts its open transaction.
 """
 
 from typing import Final
@@ -22,20 +22,20 @@ from kafkalite.server.rights import REFUSALS
 from kafkalite.storage.commit import new_producer_id
 
 INVALID_TRANSACTION_TIMEOUT: Final = 50
-MOST_TIMEOUT_MS: Final = 900_000
+MAX_TIMEOUT_MS: Final = 900_000
 """Kafka's default of `transaction.max.timeout.ms`."""
 KNOWS_FENCING: Final = 4
 
 
 async def init_producer_id(request: InitProducerIdRequest, call: Call) -> InitProducerIdResponse:
-    """An id and its epoch."""
+    """Return a producer id and its epoch."""
     name, timeout_ms = request.transactional_id, request.transaction_timeout_ms
     code = await call.run(_refusal, name, call)
     if code:
         return InitProducerIdResponse(error_code=code, producer_epoch=-1)
     if name is None:
         return InitProducerIdResponse(error_code=0, producer_id=new_producer_id(), producer_epoch=0)
-    if not 0 < timeout_ms <= MOST_TIMEOUT_MS:
+    if not 0 < timeout_ms <= MAX_TIMEOUT_MS:
         return InitProducerIdResponse(error_code=INVALID_TRANSACTION_TIMEOUT, producer_epoch=-1)
     claimed = None if request.producer_id < 0 else (request.producer_id, request.producer_epoch)
     try:
@@ -47,9 +47,9 @@ async def init_producer_id(request: InitProducerIdRequest, call: Call) -> InitPr
 
 
 def _refusal(name: str | None, call: Call) -> int:
-    """The error code for a client that may not produce like this; 0 if it may.
+    """Return the error code for an unauthorized client, or 0.
 
-    Without a transactional id, the right to write to some topic is enough (KIP-679).
+    Without a transactional id, WRITE on any topic is enough (KIP-679).
     """
     if name is not None:
         return 0 if call.allows("TRANSACTIONAL_ID", name) else REFUSALS["TRANSACTIONAL_ID"]

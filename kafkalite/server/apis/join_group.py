@@ -1,4 +1,4 @@
-"""JoinGroup, versions 0 to 9: become a member of a classic group; the answer comes when all members have joined."""
+"""JoinGroup, versions 0 to 9: join a classic group. The response is sent when all members have joined."""
 
 from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
@@ -21,7 +21,7 @@ async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse
     version = call.version
     protocols = tuple(Protocol(one.name, bytes(one.metadata)) for one in request.protocols)
     try:
-        joined: Joined = await call.ask_group(
+        joined: Joined = await call.send_to_group(
             request.group_id,
             lambda answer: Join(
                 answer, request.member_id, new_member_id(call.client_id), request.protocol_type, protocols,

@@ -1,4 +1,4 @@
-"""LeaveGroup, versions 0 to 5: members leave a classic group; from version 3 on several at once."""
+"""LeaveGroup, versions 0 to 5: members leave a classic group; several per request from version 3 on."""
 
 from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
@@ -22,7 +22,7 @@ async def leave_group(request: LeaveGroupRequest, call: Call) -> LeaveGroupRespo
     members = request.members if has_several else (MemberIdentity(member_id=request.member_id),)
     leaving = tuple(Leaving(one.member_id, one.group_instance_id) for one in members)
     try:
-        left: Left = await call.ask_group(request.group_id, lambda answer: Leave(answer, leaving))
+        left: Left = await call.send_to_group(request.group_id, lambda answer: Leave(answer, leaving))
     except KafkaliteError as error:
         return LeaveGroupResponse(error_code=code_of(error))
     outcomes = [

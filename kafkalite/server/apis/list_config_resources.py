@@ -18,7 +18,7 @@ from kafkalite.storage.catalogue import UNFINISHED
 
 
 async def list_config_resources(request: ListConfigResourcesRequest, call: Call) -> ListConfigResourcesResponse:
-    """The resources of the requested types, or all."""
+    """List the resources of the requested types, or all."""
     try:
         await call.run(call.check, "CLUSTER")
     except RefusalError as error:

@@ -13,7 +13,7 @@ from kafkalite.server.limits import MAX_FILTERS, Limits
 
 
 async def list_groups(request: ListGroupsRequest, call: Call) -> ListGroupsResponse:
-    """The groups with the requested states and types, or all."""
+    """List the groups with the requested states and types, or all."""
     if not call.broker.is_coordinator:  # clients ask every broker
         return ListGroupsResponse(error_code=0, groups=())
     groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
@@ -29,7 +29,7 @@ async def list_groups(request: ListGroupsRequest, call: Call) -> ListGroupsRespo
 
 
 def _allowed(call: Call) -> Iterator[GroupInfo]:
-    """All groups with the right to the cluster, else those that the client may describe."""
+    """Return all groups if the client has DESCRIBE on the cluster, or else those that it may describe."""
     engine, sees_all = call.broker.engine, call.allows("CLUSTER")
     try_remove_dead(engine)
     return filter(None, (outline(engine, one) for one in group_ids(engine) if sees_all or call.allows("GROUP", one)))

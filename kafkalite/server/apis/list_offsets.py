@@ -31,7 +31,7 @@ INVALID_REQUEST: Final = 42
 REQUEST_TIMED_OUT: Final = 7
 BOUNDS: Final = (EARLIEST, LATEST, EARLIEST_LOCAL, LATEST_REMOTE)
 MAX_SEARCH_SECONDS: Final = 5.0
-"""CPU time for searches by timestamp, each of which decodes a batch. The client asks again for the other partitions."""
+"""CPU time for searches by timestamp, each of which decodes a batch. The client retries the other partitions."""
 
 
 async def list_offsets(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:

@@ -19,7 +19,7 @@ from kafkalite.system import clock
 
 
 async def list_transactions(request: ListTransactionsRequest, call: Call) -> ListTransactionsResponse:
-    """The ids that pass all filters of the request."""
+    """List the ids that match all filters of the request."""
     try:
         found = await call.run(_listed, request, call)
     except KafkaliteError as error:

@@ -26,8 +26,8 @@ from kafkalite.storage.quotas import CONSUMER
 from kafkalite.storage.snapshot import Snapshot
 
 
-class _Entry(NamedTuple):
-    """What the index has of a key. `row` is the batch of its last record; None for a tombstone, or no record."""
+class _KeyEntry(NamedTuple):
+    """A key's index entry. `row` is the batch of its last record, or None for a tombstone or no record."""
 
     partition_count: int
     log_id: int
@@ -63,7 +63,7 @@ def _lookup(request: LookupRequest, call: Call) -> LookupResponse:
     return LookupResponse(partition_count=entry.partition_count, end_offset=end_offset, records=records)
 
 
-def _entry(snapshot: Snapshot, topic: TopicState, request: LookupRequest) -> _Entry:
+def _entry(snapshot: Snapshot, topic: TopicState, request: LookupRequest) -> _KeyEntry:
     snapshot.refresh(topic)
     key_index.refuse_missing(topic)
     log_ids = topic.log_ids
@@ -71,7 +71,7 @@ def _entry(snapshot: Snapshot, topic: TopicState, request: LookupRequest) -> _En
     offset = snapshot.key_offset(log_id, request.record_key)
     row = None if offset == key_index.NO_RECORD else next(snapshot.batches(log_id, offset), None)
     is_published = row is None or row.position < snapshot.positions.published
-    return _Entry(len(log_ids), log_id, snapshot.key_end_offset(log_id, request.record_key), row, is_published)
+    return _KeyEntry(len(log_ids), log_id, snapshot.key_end_offset(log_id, request.record_key), row, is_published)
 
 
 def _record(engine: Engine, log_id: int, row: BatchRow, offset: int) -> bytes | None:

@@ -28,21 +28,21 @@ from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.forwarding import forward
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import NOT_ASKED
-from kafkalite.server.topics import MOST_PARTITIONS, PartitionBudget
+from kafkalite.server.topics import MAX_PARTITIONS_PER_REQUEST, PartitionBudget
 from kafkalite.storage.catalogue import TopicState, check_name
 
 LEADER_NOT_AVAILABLE: Final = 5
-"""Clients ask again, perhaps another broker."""
+"""Clients retry, possibly on another broker."""
 FIRST_WITHOUT_NAME: Final = 12
 """The first version in which the name of a missing topic may be null."""
 MAX_CREATED_TOPICS: Final = 100
-"""Topics that one request creates. The others get `LEADER_NOT_AVAILABLE`, and the client asks again."""
+"""Topics that one request creates. The others get `LEADER_NOT_AVAILABLE`, and the client retries."""
 CREATION_SECONDS: Final = 5.0
 """How long a response waits for new topics, while another process holds the write lock."""
 
 
 async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
-    """All topics if the request names none: null, or in version 0 an empty list."""
+    """Describe the named topics, or all if the list is null (or empty, in version 0)."""
     topics = await _topics_with_new_ones(request, call)
     if any(topic.error_code == LEADER_NOT_AVAILABLE for topic in topics):
         response: MetadataResponse | None = await forward(METADATA, request, call)
@@ -81,7 +81,7 @@ def _create(names: Sequence[str], call: Call) -> dict[str, KafkaliteError]:
     """Create topics; return the errors by name."""
     topics, count = call.broker.topics, call.broker.settings["num_partitions"]
     budget, errors = PartitionBudget(topics), {}
-    for name in names[: max(1, MOST_PARTITIONS // count)]:
+    for name in names[: max(1, MAX_PARTITIONS_PER_REQUEST // count)]:
         try:
             budget.take(count)
             with contextlib.suppress(TopicSettingsError):  # another client created it first
@@ -99,8 +99,8 @@ def _topics(
     brokers = call.brokers
 
     def rights(topic: TopicState) -> int:
-        is_asked = request.include_topic_authorized_operations
-        return call.authorized_operations("TOPIC", topic.name, topic.epoch) if is_asked else NOT_ASKED
+        is_requested = request.include_topic_authorized_operations
+        return call.authorized_operations("TOPIC", topic.name, topic.epoch) if is_requested else NOT_ASKED
 
     if request.topics is None or (not request.topics and not call.version):
         allowed = [one for one in call.broker.topics.all() if call.allows("TOPIC", one.name, epoch=one.epoch)]

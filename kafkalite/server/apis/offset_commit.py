@@ -52,14 +52,14 @@ async def offset_commit(request: OffsetCommitRequest, call: Call) -> OffsetCommi
 
 
 def _names(request: OffsetCommitRequest, call: Call) -> list[str | int]:
-    """The names of the topics, or codes of errors."""
+    """Return the name, or an error code, for each topic."""
     if not call.allows("GROUP", request.group_id):
         return [REFUSALS["GROUP"]] * len(request.topics)
     return [_name_of(topic, call) for topic in request.topics]
 
 
 def _name_of(topic: OffsetCommitRequestTopic, call: Call) -> str | int:
-    """The topic's name, or the code of an error."""
+    """Return the topic's name, or an error code."""
     try:
         return call.topic(topic.name, topic.topic_id).name
     except KafkaliteError as error:

@@ -30,16 +30,18 @@ def _delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:
         call.check("GROUP", request.group_id)
     except RefusalError as error:
         return OffsetDeleteResponse(error_code=coordinator_code_of(error), topics=())
-    places = {
-        TopicPartition(topic.name, one.partition_index): 0 for topic in request.topics for one in topic.partitions
-    }
-    for place in places:
+    codes = {TopicPartition(topic.name, one.partition_index): 0 for topic in request.topics for one in topic.partitions}
+    for topic_partition in codes:
         try:
-            call.topic(place.topic).log_id(place.partition)
+            call.topic(topic_partition.topic).log_id(topic_partition.partition)
         except KafkaliteError as error:
-            places[place] = code_of(error)
+            codes[topic_partition] = code_of(error)
     try:
-        delete_offsets(call.broker.engine, request.group_id, [place for place, code in places.items() if not code])
+        delete_offsets(
+            call.broker.engine,
+            request.group_id,
+            [topic_partition for topic_partition, code in codes.items() if not code],
+        )
     except KafkaliteError as error:
         return OffsetDeleteResponse(error_code=coordinator_code_of(error), topics=())
     topics = [
@@ -48,7 +50,7 @@ def _delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:
             partitions=[
                 OffsetDeleteResponsePartition(
                     partition_index=one.partition_index,
-                    error_code=places[TopicPartition(topic.name, one.partition_index)],
+                    error_code=codes[TopicPartition(topic.name, one.partition_index)],
                 )
                 for one in topic.partitions
             ],

@@ -1,7 +1,7 @@
 """OffsetFetch, versions 1 to 10: committed offsets; from version 8 on of several groups, in version 10 by topic ids.
 
 A partition without a committed offset has -1, and so has an unknown partition. Null topics mean all committed offsets.
-With `require_stable`, an offset that an open transaction may change is an error, and the client asks again (KIP-447).
+With `require_stable`, an offset that an open transaction may change is an error, and the client retries (KIP-447).
 """
 
 import contextlib
@@ -32,13 +32,13 @@ UNSTABLE = Committed(-1)
 UNSTABLE_OFFSET_COMMIT = 88
 COORDINATOR_LOAD_IN_PROGRESS = 14
 MAX_RESPONSE_BYTES = 64 << 20
-"""Memory of the offsets in one response. Further groups get a retriable error, and the client asks for them again."""
+"""Memory of the offsets in one response. Further groups get a retriable error, and the client retries them."""
 OFFSET_BYTES = 400
 """Memory of an offset besides its metadata."""
 
 
 async def offset_fetch(request: OffsetFetchRequest, call: Call) -> OffsetFetchResponse:
-    """Offsets of groups. Before version 8 there is one group, in the response itself."""
+    """Return the groups' offsets. Before version 8 there is one group, at the top level of the response."""
     if call.version >= 8:
         if len(request.groups) > 1:
             call = call._replace(pool=SCANS)
@@ -70,7 +70,7 @@ def _group(
         call.check("GROUP", group_id)
         call.broker.check_coordinates()
         call.broker.coordinator.groups.consumer.refuse_stale(group_id, member_id or "", epoch)
-        unstable = call.broker.transactions.unstable(group_id) if is_stable else ()  # first: it may end meanwhile
+        unstable = call.broker.transactions.unstable(group_id) if is_stable else ()  # first: it may end at any time
         offsets = read_offsets(call.broker.engine, group_id) | dict.fromkeys(unstable, UNSTABLE)
     except KafkaliteError as error:
         return OffsetFetchResponseGroup(group_id=group_id, topics=(), error_code=code_of(error))
@@ -98,10 +98,12 @@ def _wanted(
 
 def _all(offsets: Mapping[TopicPartition, Committed], call: Call) -> list[OffsetFetchResponseTopic]:
     topics = []
-    for name, places in groupby(sorted(offsets), lambda place: place.topic):
-        with contextlib.suppress(UnknownTopicError, RefusalError):  # it was deleted meanwhile, or is not shown
+    for name, topic_partitions in groupby(sorted(offsets), lambda topic_partition: topic_partition.topic):
+        with contextlib.suppress(UnknownTopicError, RefusalError):  # just deleted, or forbidden
             topic_id = call.topic(name).topic_id
-            partitions = [_partition(place.partition, offsets[place]) for place in places]
+            partitions = [
+                _partition(topic_partition.partition, offsets[topic_partition]) for topic_partition in topic_partitions
+            ]
             topics.append(OffsetFetchResponseTopic(name=name, topic_id=topic_id, partitions=partitions))
     return topics
 

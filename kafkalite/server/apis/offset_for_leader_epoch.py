@@ -19,10 +19,10 @@ from kafkalite.server.limits import Limits
 
 async def offset_for_leader_epoch(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeaderEpochResponse:
     """Each partition has its own outcome."""
-    return await call.run(_answer, request, call)
+    return await call.run(_handle, request, call)
 
 
-def _answer(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeaderEpochResponse:
+def _handle(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeaderEpochResponse:
     topics = [
         OffsetForLeaderTopicResult(topic=one.topic, partitions=[_end(one.topic, each, call) for each in one.partitions])
         for one in request.topics

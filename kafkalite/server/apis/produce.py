@@ -1,8 +1,8 @@
 """Produce, versions 0 to 13: append record batches.
 
-Each partition has its own outcome. `acks` 1 and -1 (all) mean the same: the answer is sent once the batch is as durable
-as the store promises. With 0 there is no answer, and an error ends the connection, as in Kafka. Versions 0 to 2 have
-record formats that are refused. Version 13 names topics by id.
+Each partition has its own outcome. `acks` 1 and -1 (all) mean the same: the response is sent once the batch is as
+durable as the store promises. With 0 there is no response, and an error closes the connection, as in Kafka. Versions 0
+to 2 have record formats that are refused. Version 13 names topics by id.
 
 A batch of a transaction belongs to a partition that the client has added. From version 12 on, the batch adds it.
 """
@@ -91,11 +91,11 @@ def _response(request: ProduceRequest, outcomes: Sequence[Appended | KafkaliteEr
 
 
 def _refusal(request: ProduceRequest, call: Call) -> RefusalError | None:
-    """Why the whole request is refused; None if it is not."""
+    """Return the error that refuses the whole request, or None."""
     if call.version < FIRST_WITH_BATCHES:
         return RefusalError(UNSUPPORTED_FOR_MESSAGE_FORMAT, f"Produce {call.version} carries old record formats")
     if request.acks not in (0, 1, -1):
-        return RefusalError(INVALID_REQUIRED_ACKS, f"acks={request.acks} is not valid: give 0, 1 or -1 (all)")
+        return RefusalError(INVALID_REQUIRED_ACKS, f"acks={request.acks} is not valid: use 0, 1 or -1 (all)")
     if request.transactional_id is not None:
         try:
             call.check("TRANSACTIONAL_ID", request.transactional_id)

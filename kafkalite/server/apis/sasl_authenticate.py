@@ -1,4 +1,4 @@
-"""SaslAuthenticate, versions 0 to 2: the messages by which a client logs in. A failure ends the connection."""
+"""SaslAuthenticate, versions 0 to 2: the messages by which a client logs in. A failure closes the connection."""
 
 from kafkalite.aio.threads import READS
 from kafkalite.errors import AuthenticationError
@@ -15,16 +15,16 @@ from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 
 
 async def sasl_authenticate(request: SaslAuthenticateRequest, call: Call) -> SaslAuthenticateResponse:
-    """Answer a message, or say that the client could not log in."""
+    """Respond to a SASL message, or report that the login failed."""
     login = call.authentication
     try:
-        answer = await login.answer(bytes(request.auth_bytes))
+        reply = await login.answer(bytes(request.auth_bytes))
     except AuthenticationError as error:
         log().warning("a client at %s could not log in", call.stream.transport.get_extra_info("peername"))
         call.stream.end()
         return SaslAuthenticateResponse(error_code=code_of(error), error_message=str(error), auth_bytes=b"")
     return SaslAuthenticateResponse(
-        error_code=0, error_message=None, auth_bytes=answer, session_lifetime_ms=login.lifetime_ms
+        error_code=0, error_message=None, auth_bytes=reply, session_lifetime_ms=login.lifetime_ms
     )
 
 

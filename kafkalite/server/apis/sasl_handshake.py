@@ -16,7 +16,7 @@ UNSUPPORTED_VERSION: Final = 35
 
 
 async def sasl_handshake(request: SaslHandshakeRequest, call: Call) -> SaslHandshakeResponse:
-    """Begin with the mechanism, or list the supported ones."""
+    """Select the mechanism, or list the supported ones."""
     login = call.authentication
     if call.version == 0:
         return SaslHandshakeResponse(error_code=UNSUPPORTED_VERSION, mechanisms=login.mechanisms)

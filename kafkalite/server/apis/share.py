@@ -129,7 +129,7 @@ def _timeout(request: ShareRequest) -> float:
 
 async def _exchange(request: ShareRequest, call: Call) -> ShareResponse:
     member, groups = _attached(request, call).member, call.broker.share_groups
-    max_bytes = call.broker.throttle.most_bytes(call.client.user, call.client_id, MAX_BYTES)
+    max_bytes = call.broker.throttle.max_fetch_bytes(call.client.user, call.client_id, MAX_BYTES)
     with call.stream.reserving(max_bytes) as size:
         response = await call.run(_run_exchange, member, request, call, size)
     if request.is_last:
@@ -201,7 +201,7 @@ async def _wait(request: ShareRequest, call: Call) -> ShareResponse:
             return ShareResponse(is_ready=is_ready, is_finished=not is_ready)
         if len(log_ids) > MAX_LOOP_PARTITIONS:  # let a thread check after any wake-up
             has_changed = map(bool, count()).__next__
-        with call.stream.patience():
+        with call.stream.cancelable():
             limit = Deadline(min(seconds, deadline.left()))
             await call.broker.watch.until(log_ids, partial(_should_check, call, has_changed), limit)
         if deadline.passed():

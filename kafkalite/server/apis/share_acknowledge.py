@@ -1,4 +1,4 @@
-"""ShareAcknowledge, versions 1 and 2: acknowledge records of a share group, without taking more."""
+"""ShareAcknowledge, versions 1 and 2: acknowledge records of a share group, without acquiring more."""
 
 from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError
@@ -18,15 +18,15 @@ from kafkalite.server.share_groups import CLOSE, INVALID_SHARE_SESSION_EPOCH, OP
 
 
 async def share_acknowledge(request: ShareAcknowledgeRequest, call: Call) -> ShareAcknowledgeResponse:
-    """The answer is sent when the acknowledgements are as durable as the store promises."""
+    """Respond once the acknowledgements are as durable as the store promises."""
     groups = call.broker.share_groups
     try:
         call.check("GROUP", request.group_id or "")
-        said = acknowledgements(request.topics)
+        by_partition = acknowledgements(request.topics)
         if request.share_session_epoch == OPEN:
             raise RefusalError(INVALID_SHARE_SESSION_EPOCH, "only ShareFetch opens a share session: fetch first")
         session = groups.resume(request.group_id or "", request.member_id or "", request.share_session_epoch)
-        codes = await call.run(session.member.acknowledge, call.topic, said) if said else {}
+        codes = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
         if request.share_session_epoch == CLOSE:
             await groups.end(session)
     except KafkaliteError as error:

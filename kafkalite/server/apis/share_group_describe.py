@@ -33,14 +33,15 @@ async def share_group_describe(request: ShareGroupDescribeRequest, call: Call) -
 
 
 def share_group(call: Call, group_id: str) -> GroupInfo:
-    """A share group that the client may use. Raises `GroupNotFoundError` for one of another type as well,
-    `InvalidGroupIdError`, `RefusalError`.
+    """Describe a share group that the client may use.
+
+    Raises `GroupNotFoundError`, also for a group of another type, `InvalidGroupIdError` or `RefusalError`.
     """
     call.check("GROUP", group_id)
     call.broker.check_coordinates()
     info = describe_group(call.broker.engine, group_id)
     if info.type != "Share":
-        raise GroupNotFoundError(f"the group {group_id!r} is no share group")
+        raise GroupNotFoundError(f"the group {group_id!r} is not a share group")
     return info
 
 

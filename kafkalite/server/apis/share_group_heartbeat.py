@@ -22,7 +22,7 @@ INTERVAL_MS = 5000
 
 
 async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call) -> ShareGroupHeartbeatResponse:
-    """The answer has the member's partitions when they are new to it."""
+    """Handle the heartbeat, and include the member's partitions if they are new to it."""
     groups, names = call.broker.share_groups, (request.group_id, request.member_id)
     try:
         call.check("GROUP", request.group_id)
@@ -40,7 +40,7 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
     except KafkaliteError as error:
         return ShareGroupHeartbeatResponse(error_code=coordinator_code_of(error), error_message=str(error))
     assignment = changed
-    if changed is None and request.member_epoch != session.member_epoch:  # it joins, or has missed an answer
+    if changed is None and request.member_epoch != session.member_epoch:  # it is joining, or missed a response
         assignment = session.assignment
     return ShareGroupHeartbeatResponse(
         error_code=0, member_id=request.member_id, member_epoch=session.member_epoch,

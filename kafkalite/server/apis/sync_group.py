@@ -1,4 +1,4 @@
-"""SyncGroup, versions 0 to 5: a member's assignment; the answer comes when the leader has sent all of them."""
+"""SyncGroup, versions 0 to 5: a member's assignment; the response is sent when the leader has sent all of them."""
 
 from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
@@ -14,7 +14,7 @@ async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse
     """Only the leader's request has assignments."""
     assignments = {one.member_id: bytes(one.assignment) for one in request.assignments}
     try:
-        synced: Synced = await call.ask_group(
+        synced: Synced = await call.send_to_group(
             request.group_id,
             lambda answer: Sync(
                 answer, request.member_id, request.generation_id, assignments, request.group_instance_id,

@@ -1,4 +1,4 @@
-"""TxnOffsetCommit, versions 0 to 5: offsets of a group that count once the transaction commits.
+"""TxnOffsetCommit, versions 0 to 5: offsets of a group that take effect when the transaction commits.
 
 The client has added the group to the transaction. In version 5 the request adds it. From version 3 on the request names
 the member that read the records, which must still be in the group (KIP-447).
@@ -48,7 +48,7 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
         refused = _refused(offsets, call)
         return refused | groups.of(group_id, request.member_id).commit_in_transaction(
             group_id,
-            {place: one for place, one in offsets.items() if place not in refused},
+            {topic_partition: one for topic_partition, one in offsets.items() if topic_partition not in refused},
             lambda found, accepted: transactions.offsets(found, producer, group_id, accepted, may_begin),
             *member,
         )
@@ -74,10 +74,16 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
     return TxnOffsetCommitResponse(topics=topics)
 
 
-def _refused(places: Iterable[TopicPartition], call: Call) -> dict[TopicPartition, int]:
-    """The partitions of topics that the client may not read."""
-    forbidden = {name for name in {place.topic for place in places} if not call.allows("TOPIC", name)}
-    return {place: REFUSALS["TOPIC"] for place in places if place.topic in forbidden}
+def _refused(topic_partitions: Iterable[TopicPartition], call: Call) -> dict[TopicPartition, int]:
+    """Return an error code for each partition of a topic that the client may not read."""
+    forbidden = {
+        name
+        for name in {topic_partition.topic for topic_partition in topic_partitions}
+        if not call.allows("TOPIC", name)
+    }
+    return {
+        topic_partition: REFUSALS["TOPIC"] for topic_partition in topic_partitions if topic_partition.topic in forbidden
+    }
 
 
 ENDPOINT = Endpoint(

@@ -20,6 +20,9 @@ null keys       Records without a key, from before the topic was compacted, stay
 undecodable     A batch stays as it is if its bytes are those that were appended, but not records.
 
 `Latest` and `compacted` do not use the disk.
+
+A copy keeps the maximum timestamp of the batches that it replaces, even if that record is gone, so that the running
+maximums in later rows stay correct. Because of copies, positions in a log do not always increase with its offsets.
 """
 
 import contextlib

@@ -71,7 +71,7 @@ from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import CleanerLock
-from kafkalite.system.shared_page import ARMED_MASK, epoch_place
+from kafkalite.system.shared_page import ARMED_MASK, epoch_slot
 
 BASE_UNIT: Final = 2 * REPARTITION_GAP
 """Base offsets are multiples of this. Millions of repartitions stay below 2^53, the limit of JavaScript's integers."""
@@ -519,7 +519,7 @@ def _groups(transaction: lmdb.Transaction, topic: TopicState, engine: Engine) ->
             group.cut[found.partition] = found.offset
             group.metadata.add(found.metadata)
     epochs = engine.wakeup.page.epochs
-    for place in map(epoch_place, groups):
+    for place in map(epoch_slot, groups):
         epochs[place] = max(epochs[place] + 1, transaction.id())
     for key, value in internal.states(transaction, OFFSETS_LOG, ConsumerGroupCurrentMemberAssignment.KIND.to_bytes(2)):
         member = decode(OFFSETS_LOG, key, value)

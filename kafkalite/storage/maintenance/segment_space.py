@@ -13,6 +13,13 @@ stays, so that later segments still connect. When all segments up to one are fre
 begins after it, and a directory store removes the files before it. Last, the rows of the freed segments are deleted.
 
 `worth_moving` and `worth_rewriting` decide, and do not use the disk.
+
+Space is freed by punching a hole even if the file is then removed, because another process's map would keep its blocks
+allocated.
+
+Step 3 appends the log's current state again, then raises its start past the old records. If another process writes in
+between, the later record wins. A rebuild ignores records before the start even if their segment still exists, because
+the segment with the newer record may be gone.
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -68,7 +68,7 @@ async def test_what_is_wrong_is_raised_at_the_call(path: Path) -> None:
 
 @in_loop
 async def test_a_follower_follows_partitions_that_are_added(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wakeup, "LONGEST_SLEEP", 2 * PATIENCE)  # woken by nothing else
+    monkeypatch.setattr(wakeup, "MAX_SLEEP", 2 * PATIENCE)  # woken by nothing else
     async with aio.connect(path) as store:
         topic = await store.topic("t")
         for read in (topic.read, functools.partial(store.read, ["t"])):
@@ -161,7 +161,7 @@ async def test_followers_get_each_record_as_it_is_committed_and_share_a_socket(p
 @in_loop
 async def test_a_poke_wakes_a_follower_without_a_clock(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(wakeup, "LONGEST_SLEEP", PATIENCE)
+        patch.setattr(wakeup, "MAX_SLEEP", PATIENCE)
         async with aio.connect(path) as store:
             topic = await store.topic("t")
             for number in range(20):
@@ -174,7 +174,7 @@ async def test_a_poke_wakes_a_follower_without_a_clock(path: Path) -> None:
 @in_loop
 async def test_a_wake_up_that_may_not_look_at_once_is_not_lost(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(wakeup, "LONGEST_SLEEP", PATIENCE)
+        patch.setattr(wakeup, "MAX_SLEEP", PATIENCE)
         async with aio.connect(path) as store:
             topic = await store.topic("t")
             follow = asyncio.create_task(anext(topic.read(until=None)))  # type: ignore[arg-type]
@@ -189,7 +189,7 @@ async def test_a_wake_up_that_may_not_look_at_once_is_not_lost(path: Path) -> No
 @in_loop
 async def test_a_lost_poke_costs_a_while_and_not_for_ever(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(wakeup, "LONGEST_SLEEP", 0.01)
+        patch.setattr(wakeup, "MAX_SLEEP", 0.01)
         async with aio.connect(path) as store:
             topic = await store.topic("t")
             patch.setattr(engine_of(store._sync).wakeup, "poke", lambda _: None)
@@ -262,7 +262,7 @@ async def test_who_follows_a_topic_that_is_deleted_is_told(path: Path) -> None:
 @in_loop
 async def test_a_closing_store_wakes_its_followers_at_once(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(wakeup, "LONGEST_SLEEP", PATIENCE)
+        patch.setattr(wakeup, "MAX_SLEEP", PATIENCE)
         store = await aio.connect(path)
         other = kafkalite.connect(path)  # the engine stays open
         follow = asyncio.create_task(values(await store.topic("t"), until=None))

@@ -88,7 +88,7 @@ async def test_what_is_in_hand_is_released_when_the_block_is_left(path: Path) ->
 @in_loop
 async def test_a_member_that_waits_is_woken_without_a_clock_and_costs_no_thread(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(wakeup, "LONGEST_SLEEP", PATIENCE)
+        patch.setattr(wakeup, "MAX_SLEEP", PATIENCE)
         async with aio.connect(path) as store:
             jobs = await store.topic("jobs", value=int)
             groups: list[aio.ShareGroup[bytes, int]] = []

@@ -19,7 +19,7 @@ from kafkalite import (
 )
 from kafkalite.api.in_flight import InFlight
 from kafkalite.errors import FencedMemberError, StoreBusyError
-from kafkalite.local.groups.assignment import Assignment
+from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import PROBE_SECONDS, Heartbeat
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.read.log_reader import LogReader
@@ -233,7 +233,7 @@ def test_a_member_that_waits_for_a_paused_partition_sleeps_over_records_behind_t
         group.pause([FIRST])
         records = group.records(until="end", timeout=0.5)
         topic.append(b"late", partition=1)
-        with patch.object(Membership, "waits", autospec=True, side_effect=Membership.waits) as waits:
+        with patch.object(Membership, "start_waiting", autospec=True, side_effect=Membership.start_waiting) as waits:
             assert offsets(records) == [0, 1, 2]
         assert waits.call_count < 10
 
@@ -442,7 +442,7 @@ def test_a_callback_that_polls_repeats_no_record_of_its_loop(store: Store, *, po
         assert member.position()[FIRST] == 6
 
 
-@pytest.mark.parametrize("step", [Assignment.next_columns, InFlight.__init__, LogReader.seek])
+@pytest.mark.parametrize("step", [OwnedPartitions.next_columns, InFlight.__init__, LogReader.seek])
 def test_ctrl_c_while_records_are_taken_skips_none(store: Store, step: types.FunctionType) -> None:
     topic = filled(store, partitions=2)
 
@@ -691,7 +691,7 @@ def test_a_store_is_not_closed_under_a_member_that_joins(
         assert members.engine.is_open
 
     monkeypatch.setattr(group, "stop", waits.set)
-    monkeypatch.setattr(Heartbeat, "expel_dead", close_and_read)
+    monkeypatch.setattr(Heartbeat, "remove_dead_members", close_and_read)
     group.join()
     closer.join()
     assert not group.member_id

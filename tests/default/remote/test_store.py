@@ -23,7 +23,7 @@ from kafkalite import (
     StorePermissionError,
     UnsupportedError,
 )
-from kafkalite.remote.cluster import Cluster
+from kafkalite.remote.cluster import KafkaCluster
 
 QUICK = {"socket.connection.setup.timeout.ms": 1000}
 
@@ -142,15 +142,15 @@ def test_deleting_a_group_succeeds_if_the_first_response_is_lost(
 ) -> None:
     served.topic("t").append(b"x")
     served.alter_offsets("g", {kafkalite.TopicPartition("t", 0): 1})
-    outcome, lost = Cluster.outcome, [KafkaTimeoutError("the response was lost")]
+    outcome, lost = KafkaCluster.outcome, [KafkaTimeoutError("the response was lost")]
 
-    def lose_the_first(self: Cluster, answer: Future[object], what: str) -> object:
+    def lose_the_first(self: KafkaCluster, answer: Future[object], what: str) -> object:
         result = outcome(self, answer, what)
         if lost and what.startswith("deleting"):
             raise lost.pop()
         return result
 
-    monkeypatch.setattr(Cluster, "outcome", lose_the_first)
+    monkeypatch.setattr(KafkaCluster, "outcome", lose_the_first)
     plain.delete_group("g")
     assert (lost, served.groups()) == ([], [])
     with pytest.raises(kafkalite.GroupNotFoundError):

@@ -14,7 +14,7 @@ from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.replication import scrubber
 from kafkalite.replication.scrubber import Scrubber, verify
-from kafkalite.server.brokers import Cluster
+from kafkalite.server.brokers import Replication
 from kafkalite.storage import segment
 from kafkalite.system import disk
 from tests.default.server.kit import fetch
@@ -72,7 +72,7 @@ def test_a_read_error_is_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
     def failing(fd: int, size: int, position: int) -> bytes:
         if position == segment.HEADER_SIZE:
-            raise disk.as_ours(OSError(errno.EIO, "Input/output error"), "cannot read")
+            raise disk.translate_error(OSError(errno.EIO, "Input/output error"), "cannot read")
         return read(fd, size, position)
 
     with filled(tmp_path) as store, monkeypatch.context() as patch:
@@ -96,7 +96,7 @@ def test_a_fetch_of_a_damaged_batch_starts_a_pass(tmp_path: Path, monkeypatch: p
     on_damage = Mock()
     with filled(tmp_path) as store:
         running = Scrubber(engine_of(store), on_damage)
-        cluster = Cluster(True, lambda: BROKERS, on_damage=running.suspect)
+        cluster = Replication(True, lambda: BROKERS, on_damage=running.suspect)
         try:
             until(running.has_verified.is_set)
             assert not running.damage

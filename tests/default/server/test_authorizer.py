@@ -8,11 +8,11 @@ import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
 from kafkalite.server import authorizer
-from kafkalite.server.authorizer import LONGEST_NAME, Authorizer, Client, Rules
+from kafkalite.server.authorizer import LONGEST_NAME, Authorizer, ClientIdentity, Rules
 from kafkalite.storage.acls import CLUSTER
 from kafkalite.storage.quotas import alter_quotas
 
-BOB = Client("User:bob", "10.0.0.7")
+BOB = ClientIdentity("User:bob", "10.0.0.7")
 
 
 def acl(operation: Any = "READ", name: str = "orders", **fields: Any) -> Acl:

@@ -17,7 +17,7 @@ from kafkalite.local.groups.assignors import range_assignor
 from kafkalite.local.groups.group_log import Committed, groups_with_clients
 from kafkalite.server import patterns
 from kafkalite.server.classic_events import Code
-from kafkalite.server.consumer_groups import Answer, ConsumerGroups
+from kafkalite.server.consumer_groups import ConsumerGroups, HeartbeatOutcome
 from kafkalite.server.error_code import RefusalError
 from tests.default.local.groups.kit import FIRST, SECOND, filled, offsets
 from tests.kit.manual_clock import until
@@ -61,7 +61,7 @@ class Client:
         self.epoch = 0
         self.beat(topic_partitions=[], **given | fields)
 
-    def beat(self, **fields: Any) -> Answer:
+    def beat(self, **fields: Any) -> HeartbeatOutcome:
         request = ConsumerGroupHeartbeatRequest(
             **{"group_id": "g", "member_id": self.member_id, "member_epoch": self.epoch} | fields
         )
@@ -75,7 +75,7 @@ class Client:
             self.partitions = {number for numbers in assignment.values() for number in numbers}
             self.topic_id = next(iter(assignment), self.topic_id)
 
-    def has(self, *partitions: int) -> Answer:
+    def has(self, *partitions: int) -> HeartbeatOutcome:
         """Say which partitions it has."""
         listed = [TopicPartitions(topic_id=self.topic_id, partitions=partitions)] if partitions else []
         return self.beat(topic_partitions=listed)
@@ -214,7 +214,7 @@ def test_a_static_client_finds_its_partitions_again(store: kafkalite.Store, grou
     other.beat()
     had = one.partitions
     assert refused(lambda: Client(groups, "new", instance_id="desk-1")) == Code.UNRELEASED_INSTANCE_ID
-    assert one.beat(member_epoch=-2) == Answer("one", -2)
+    assert one.beat(member_epoch=-2) == HeartbeatOutcome("one", -2)
     other.beat()
     assert other.partitions == {0, 1} - had
     assert Client(groups, "new", instance_id="desk-1").partitions == had
@@ -354,7 +354,7 @@ class Reader:
             if answer.assignment is not None:
                 self._target = {(topic_id, number) for topic_id, all_ in answer.assignment.items() for number in all_}
 
-    def _send(self, **fields: Any) -> Answer:
+    def _send(self, **fields: Any) -> HeartbeatOutcome:
         given = {"group_id": "g", "member_id": self._id, "member_epoch": self._epoch} | fields
         return self._groups.heartbeat(ConsumerGroupHeartbeatRequest(**given), "client", "/127.0.0.1")
 

@@ -26,7 +26,7 @@ from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, M
 from kafkalite.formats.schemas.apis.produce import PRODUCE
 from kafkalite.formats.schemas.apis.stats import STATS
 from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.server.brokers import Brokers, Cluster, Envelope
+from kafkalite.server.brokers import Brokers, ForwardedRequest, Replication
 from kafkalite.server.server import Server
 from kafkalite.storage import index
 from tests.conftest import OpenStore
@@ -39,7 +39,7 @@ BROKERS = Brokers({1: ("a", 1), 2: ("b", 1)}, 1, (1, 2), 1)
 NEW_TOPIC = MetadataRequest(topics=[MetadataRequestTopic(name="new")], allow_auto_topic_creation=True)
 
 
-def served(store: kafkalite.Store, cluster: Cluster) -> Server:
+def served(store: kafkalite.Store, cluster: Replication) -> Server:
     return Server(store, "127.0.0.1", 0, config.resolved("server", {}, None), None, insecure=False, cluster=cluster)
 
 
@@ -55,12 +55,12 @@ def replica(open_store: OpenStore) -> kafkalite.Store:
 def follower(store: kafkalite.Store, replica: kafkalite.Store) -> Iterator[WireClient]:
     """A client of a follower, whose leader has `store`."""
 
-    def forward(envelope: Envelope) -> bytes:
+    def forward(envelope: ForwardedRequest) -> bytes:
         return leader._answer(envelope).result()
 
     with (
-        served(store, Cluster(True, lambda: BROKERS)) as leader,
-        served(replica, Cluster(False, lambda: BROKERS, forward)) as server,
+        served(store, Replication(True, lambda: BROKERS)) as leader,
+        served(replica, Replication(False, lambda: BROKERS, forward)) as server,
         WireClient(server.host, server.port) as client,
     ):
         yield client
@@ -87,7 +87,7 @@ def test_the_leader_checks_the_rights_of_the_client(store: kafkalite.Store, foll
 
 
 def test_without_a_leader_the_client_is_told_to_retry(replica: kafkalite.Store) -> None:
-    with served(replica, Cluster(False, lambda: BROKERS)) as server, WireClient(server.host, server.port) as client:
+    with served(replica, Replication(False, lambda: BROKERS)) as server, WireClient(server.host, server.port) as client:
         assert client.call(METADATA, NEW_TOPIC).topics[0].error_code == LEADER_NOT_AVAILABLE
         with pytest.raises(ConnectionError):  # only then does Java's AdminClient ask another broker
             client.call(INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=[], validate_only=False))
@@ -96,7 +96,7 @@ def test_without_a_leader_the_client_is_told_to_retry(replica: kafkalite.Store) 
 def test_an_isolated_broker_names_no_leader_and_sends_its_clients_elsewhere(store: kafkalite.Store) -> None:
     store.topic("t")
     isolated = BROKERS._replace(leader=-1, in_sync=(), is_isolated=True)
-    with served(store, Cluster(False, lambda: isolated)) as server:
+    with served(store, Replication(False, lambda: isolated)) as server:
         with WireClient(server.host, server.port) as client:
             found = client.call(METADATA, MetadataRequest(topics=None))
             assert (len(found.brokers), found.topics[0].partitions[0].error_code) == (2, LEADER_NOT_AVAILABLE)

@@ -30,7 +30,7 @@ from kafkalite.server.partition_log import (
     GREATEST_TIMESTAMP,
     LATEST,
     Appended,
-    Fetched,
+    FetchedPartition,
     ListedOffset,
     PartitionLogs,
     Produced,
@@ -82,13 +82,13 @@ def append(logs: PartitionLogs, store: kafkalite.Store, *batches: memoryview, pa
     return logs.append([Produced(state(store), partition, one) for one in batches])
 
 
-def fetch(logs: PartitionLogs, store: kafkalite.Store, offset: int, max_bytes: int = MOST) -> Fetched:
+def fetch(logs: PartitionLogs, store: kafkalite.Store, offset: int, max_bytes: int = MOST) -> FetchedPartition:
     (found,) = logs.fetch([Wanted(state(store), 0, offset, max_bytes)], MOST)
-    assert isinstance(found, Fetched), found
+    assert isinstance(found, FetchedPartition), found
     return found
 
 
-def offsets(found: Fetched) -> list[tuple[int, int]]:
+def offsets(found: FetchedPartition) -> list[tuple[int, int]]:
     envelopes = [verify(one) for one in found.batches]
     assert {one.magic for one in envelopes} <= {MAGIC_V2}
     return [(one.base_offset, one.last_offset) for one in envelopes]
@@ -229,7 +229,7 @@ def test_the_header_of_a_batch_is_derived_from_its_records(store: kafkalite.Stor
         raw = whole(seal(payload, 3, now - 300, claimed, attributes | codec, magic=MAGIC_V2), 0, -1)
         assert logs.append([Produced(state(store, topic.name), 0, raw)]) == [Appended(0)]
         (found,) = logs.fetch([Wanted(state(store, topic.name), 0, 0, MOST)], MOST)
-        assert isinstance(found, Fetched)
+        assert isinstance(found, FetchedPartition)
         assert (verify(found.batches[0]).max_timestamp, verify(found.batches[0]).attributes) == (now, codec)
         assert logs.list_offset(state(store, topic.name), 0, now) == ListedOffset(1, now)
         store.compact()
@@ -280,7 +280,7 @@ def test_a_fetch_ends_where_its_bytes_do(store: kafkalite.Store, logs: Partition
 
     def counts(most: int, *wanted: tuple[int, int]) -> list[int]:
         found = logs.fetch([Wanted(topic, partition, 0, each) for partition, each in wanted], most)
-        return [len(one.batches) for one in found if isinstance(one, Fetched)]
+        return [len(one.batches) for one in found if isinstance(one, FetchedPartition)]
 
     assert counts(MOST, (0, 2 * size), (1, size)) == [2, 1]
     assert counts(3 * size, (0, 2 * size), (1, MOST)) == [2, 1]
@@ -296,10 +296,10 @@ def test_compressed_batches_count_with_the_bytes_that_a_client_gets(
         topic.append(bytes(10_000), partition=partition)
     wanted = [Wanted(state(store, "z"), partition, 0, 25_000) for partition in (0, 1)]
     found = logs.fetch(wanted, 35_000)
-    assert [len(one.batches) for one in found if isinstance(one, Fetched)] == [2, 1]
+    assert [len(one.batches) for one in found if isinstance(one, FetchedPartition)] == [2, 1]
     (first, second) = logs.fetch([one._replace(max_bytes=5_000) for one in wanted], MOST)
-    assert isinstance(first, Fetched)
-    assert isinstance(second, Fetched)
+    assert isinstance(first, FetchedPartition)
+    assert isinstance(second, FetchedPartition)
     assert (len(first.batches), len(second.batches)) == (1, 0)
 
 
@@ -307,7 +307,7 @@ def test_offsets_outside_of_a_partition_are_refused(store: kafkalite.Store, logs
     append(logs, store, sent(b"a"), sent(b"b"), sent(b"c"))
     store.topic("t").delete_records(before={0: 2})
     outcomes = logs.fetch([Wanted(state(store), 0, offset, MOST) for offset in (1, 2, 3, 4)], MOST)
-    assert [offsets(one) if isinstance(one, Fetched) else one.code for one in outcomes] == [1, [(2, 2)], [], 1]
+    assert [offsets(one) if isinstance(one, FetchedPartition) else one.code for one in outcomes] == [1, [(2, 2)], [], 1]
     (unknown,) = logs.fetch([Wanted(state(store), 9, 0, MOST)], MOST)
     assert isinstance(unknown, errors.UnknownPartitionError)
 
@@ -329,7 +329,7 @@ def test_a_committed_fetch_ends_before_an_open_transaction(store: kafkalite.Stor
 
     def fetched(offset: int = 0) -> tuple[list[tuple[int, int]], int, list[tuple[int, int]]]:
         (found,) = logs.fetch([Wanted(topic, 0, offset, MOST)], MOST, reads_committed=True)
-        assert isinstance(found, Fetched)
+        assert isinstance(found, FetchedPartition)
         return offsets(found), found.last_stable_offset, list(found.aborted)
 
     append(logs, store, sent(b"plain"))
@@ -370,10 +370,10 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
 
     monkeypatch.setattr(log_reader.LogReader, "verdict", meanwhile)
     (found,) = logs.fetch(wanted, MOST, reads_committed=True)
-    assert isinstance(found, Fetched)
+    assert isinstance(found, FetchedPartition)
     assert (offsets(found), found.aborted) == ([(0, 0)], [])
     (found,) = logs.fetch(wanted, MOST, reads_committed=True)
-    assert isinstance(found, Fetched)
+    assert isinstance(found, FetchedPartition)
     assert (offsets(found), found.aborted) == ([(number, number) for number in range(5)], [(7, 3)])
 
 

@@ -98,7 +98,7 @@ def test_clients_with_a_default_quota_do_not_share_it(simulated: Simulated) -> N
 
 
 def test_buckets_of_clients_that_have_gone_are_forgotten(simulated: Simulated, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(throttle, "MOST_BUCKETS", 3)
+    monkeypatch.setattr(throttle, "MAX_BUCKETS", 3)
     quotas = {((CLIENT, None),): 100.0}
     for number in range(10):
         simulated.wait_ms(number, 100 if number else 2000, quotas, "bob", f"app-{number}")
@@ -109,7 +109,7 @@ def test_buckets_of_clients_that_have_gone_are_forgotten(simulated: Simulated, m
 def test_a_client_with_ever_new_names_takes_no_more_memory(
     simulated: Simulated, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(throttle, "MOST_BUCKETS", 10)
+    monkeypatch.setattr(throttle, "MAX_BUCKETS", 10)
     quotas = {((CLIENT, None),): 100.0}
     assert simulated.wait_ms(0, 1100, quotas, "bob", "slow") == 1000
     for number in range(100):

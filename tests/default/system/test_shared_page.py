@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kafkalite.system import locks
-from kafkalite.system.shared_page import GROUPS, SIZE, Flushed, SharedPage, epoch_place
+from kafkalite.system.shared_page import GROUPS, SIZE, Flushed, SharedPage, epoch_slot
 
 
 @pytest.fixture
@@ -159,6 +159,6 @@ def test_epochs_are_seen_through_the_other_page_and_disturb_nothing(pages: tuple
 
 
 def test_epochs_of_groups_spread_over_the_page() -> None:
-    places = {epoch_place(f"group-{number}") for number in range(5000)}
+    places = {epoch_slot(f"group-{number}") for number in range(5000)}
     assert places <= set(range(GROUPS))
     assert len(places) > GROUPS * 0.95

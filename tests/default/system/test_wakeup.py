@@ -63,7 +63,7 @@ class Sleeper:
 
 @pytest.mark.real_time  # the manual clock ends a sleep without a poke
 def test_a_poke_wakes_who_sleeps_on_that_log(wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wakeup, "LONGEST_SLEEP", PATIENCE)
+    monkeypatch.setattr(wakeup, "MAX_SLEEP", PATIENCE)
     sleepers = [Sleeper(wakeups[0], [16, 17]) for _ in range(3)]
     for sleeper in sleepers:
         sleeper.grow()
@@ -76,7 +76,7 @@ def test_a_poke_wakes_who_sleeps_on_that_log(wakeups: tuple[Wakeup, Wakeup], mon
 def test_a_lost_poke_costs_a_second_and_not_for_ever(
     wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(wakeup, "LONGEST_SLEEP", 0.01)
+    monkeypatch.setattr(wakeup, "MAX_SLEEP", 0.01)
     sleeper = Sleeper(wakeups[0], [16])
     sleeper.grow()
     sleeper.join()

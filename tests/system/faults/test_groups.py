@@ -213,7 +213,7 @@ def test_crash_at_each_step_of_removing_a_dead_member(tmp_path: Path, child: Cal
         crash = Crash(at, path)
         with crash:
             try:
-                members_of_store(engine_of(store)).expel_dead()
+                members_of_store(engine_of(store)).remove_dead_members()
             except Killed:
                 assert crash.struck
         forget(store, crash)

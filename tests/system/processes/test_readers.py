@@ -26,7 +26,7 @@ ROUNDS = 60
 
 def follow_asleep(path: Path, board: Board, cell: int) -> None:
     """Follow; nothing but being woken ends a sleep."""
-    wakeup.LONGEST_SLEEP = 3600.0
+    wakeup.MAX_SLEEP = 3600.0
     history.follow(path, board, cell)
 
 
@@ -162,7 +162,7 @@ def test_readers_during_rolls_and_writers_at_work(
 def follow_in_threads(path: Path, board: Board) -> list[dict[int, str]]:
     """Several followers in one process."""
     found: list[dict[int, str]] = []
-    wakeup.LONGEST_SLEEP = 3600.0
+    wakeup.MAX_SLEEP = 3600.0
     threads = [
         threading.Thread(target=lambda cell=cell: found.append(history.follow(path, board, cell))) for cell in range(3)
     ]

@@ -199,7 +199,7 @@ WAITS: dict[str, Callable[[Store, contextlib.ExitStack], tuple[Any, Callable[[],
 def test_close_wakes_a_call_that_waits_for_records(
     target: Path | str, handle: Handle, monkeypatch: pytest.MonkeyPatch, wait: str, closes: str
 ) -> None:
-    monkeypatch.setattr(wakeup, "LONGEST_SLEEP", 3600.0)
+    monkeypatch.setattr(wakeup, "MAX_SLEEP", 3600.0)
     with kafkalite.connect(target) as store, contextlib.ExitStack() as stack:
         owner, take = WAITS[wait](store, stack)
         producer = stack.enter_context(store.producer(linger_ms=NEVER_MS))

@@ -25,7 +25,7 @@ from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
 from kafkalite.formats.schemas.fields import NO_UUID, Array, Struct, fields_of
 from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.topics import MOST_PARTITIONS
+from kafkalite.server.topics import MAX_PARTITIONS_PER_REQUEST
 from tests.default.server.kit import fetch, produce, sent
 from tests.default.server.test_authentication import log_in
 from tests.default.server.test_connection import is_closed
@@ -80,11 +80,11 @@ LONG: Final = "x" * 32_767
 COSTLIEST: Final = {
     "Produce": Row(
         "topic_data.partition_data",
-        lambda n: {"index": n % MOST_PARTITIONS, "records": BOMBS[n % 2] if n < 200 else sent(b"v")},
+        lambda n: {"index": n % MAX_PARTITIONS_PER_REQUEST, "records": BOMBS[n % 2] if n < 200 else sent(b"v")},
     ),
     "Fetch": Row(
         "topics.partitions",
-        lambda n: {"partition": n % MOST_PARTITIONS},
+        lambda n: {"partition": n % MAX_PARTITIONS_PER_REQUEST},
         {"min_bytes": 2**31 - 1, "max_wait_ms": 1000, "isolation_level": 1},
     ),
     "ListOffsets": partitions("topics.partitions", timestamp=1),
@@ -105,7 +105,7 @@ COSTLIEST: Final = {
     "DeleteRecords": partitions("topics.partitions", offset=-1),
     "InitProducerId": Row(fields={"transactional_id": "x"}),
     "OffsetForLeaderEpoch": partitions("topics.partitions", "partition"),
-    "AddPartitionsToTxn": Row("v3_and_below_topics.partitions", lambda n: n % MOST_PARTITIONS),
+    "AddPartitionsToTxn": Row("v3_and_below_topics.partitions", lambda n: n % MAX_PARTITIONS_PER_REQUEST),
     "AddOffsetsToTxn": Row(),
     "EndTxn": Row(),
     "TxnOffsetCommit": partitions("topics.partitions", committed_metadata="m" * 100),
@@ -124,7 +124,7 @@ COSTLIEST: Final = {
     "AlterConfigs": named("resources", "resource_name", configs=()),
     "DescribeLogDirs": Row("topics.partitions"),
     "SaslAuthenticate": Row(fields={"auth_bytes": bytes(2_000_000)}),
-    "CreatePartitions": named("topics", count=MOST_PARTITIONS, assignments=None),
+    "CreatePartitions": named("topics", count=MAX_PARTITIONS_PER_REQUEST, assignments=None),
     "DeleteGroups": groups("groups_names"),
     "ElectLeaders": Row("topic_partitions.partitions"),
     "IncrementalAlterConfigs": named("resources", "resource_name", configs=()),
@@ -159,7 +159,7 @@ COSTLIEST: Final = {
     "ShareAcknowledge": partitions("topics.partitions", acknowledgement_batches=()),
     "DescribeShareGroupOffsets": Row("groups", lambda n: {"group_id": f"group-{n}" if n % 2 else "s", "topics": None}),
     "AlterShareGroupOffsets": Row(
-        "topics.partitions", lambda n: {"partition_index": n % MOST_PARTITIONS}, {"group_id": "s"}
+        "topics.partitions", lambda n: {"partition_index": n % MAX_PARTITIONS_PER_REQUEST}, {"group_id": "s"}
     ),
     "DeleteShareGroupOffsets": Row("topics", lambda _: {}, {"group_id": "s"}),
     "Commit": Row("commits.batches", lambda _: {}),
@@ -230,7 +230,9 @@ def round_trip(client: WireClient) -> None:
 def wide_store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[kafkalite.Store]:
     """The widest topic that a client can create, with a group of each type."""
     with kafkalite.connect(tmp_path_factory.mktemp("wide") / "wide.klite", durability="none") as store:
-        store.topic("t", partitions=MOST_PARTITIONS).append_many([b"v"] * 2000, keys=[b"%d" % n for n in range(2000)])
+        store.topic("t", partitions=MAX_PARTITIONS_PER_REQUEST).append_many(
+            [b"v"] * 2000, keys=[b"%d" % n for n in range(2000)]
+        )
         store.topic("other")
         store.topic("v" * 249)
         with store.consumer_group("g", ["t"]) as member, store.share_group("s", ["t"]) as worker:

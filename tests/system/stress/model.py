@@ -28,7 +28,7 @@ from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.mirror import Mirror
 from kafkalite.model import REPEATS
-from kafkalite.server.partition_log import Appended, Fetched, PartitionLogs, Produced, Wanted
+from kafkalite.server.partition_log import Appended, FetchedPartition, PartitionLogs, Produced, Wanted
 from kafkalite.server.share_member import ServedMember
 from kafkalite.server.transactions import ProducerOf
 from kafkalite.storage.maintenance.vacuum import vacuum
@@ -275,7 +275,7 @@ class Round:
         while True:
             wanted = Wanted(topic, number, positions[number], self.pace.choice([1, 400, 10**6]))
             (got,) = self.logs.fetch([wanted], 10**7, reads_committed=True)
-            if not isinstance(got, Fetched):
+            if not isinstance(got, FetchedPartition):
                 raise got
             if not got.batches:
                 return found

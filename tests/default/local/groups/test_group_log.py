@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
-from kafkalite.local.groups.group_log import Loaded, Topics, committed, groups, load, members_of
+from kafkalite.local.groups.group_log import Loaded, TopicLookup, committed, groups, load, members_of
 from kafkalite.local.groups.state_machine import Group, Install, Join, Leave
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
@@ -122,7 +122,7 @@ def test_topics_translate_both_ways(store: Store) -> None:
     topic, other = filled(store, partitions=3)._state, filled(store, name="u")._state
 
     def check(snapshot: Snapshot) -> None:
-        topics = Topics(snapshot)
+        topics = TopicLookup(snapshot)
         logs = frozenset([topic.log_ids[0], topic.log_ids[2], *other.log_ids])
         named = topics.partitions(logs)
         assert named == {topic.topic_id: (0, 2), other.topic_id: (0,)}

@@ -97,10 +97,10 @@ def test_the_keeper_tells_of_topics_and_leaves_the_epoch_to_who_has_write(
         assert group.poll(timeout=0) == []
         member = membership(group)
         epochs = member.page.epochs
-        epoch = epochs[member.place]
+        epoch = epochs[member.slot]
         store.topic("two")
         until(member.has_changed, "the background thread to tell")
-        assert epochs[member.place] == epoch
+        assert epochs[member.slot] == epoch
         while member.has_changed():
             assert group.poll(timeout=0) == []
         assert group.assignment == [TopicPartition(name, 0) for name in ("one", "two")]
@@ -149,7 +149,7 @@ def member_of(group: Group) -> Membership:
 def raise_epoch(group: Group, to: int) -> None:
     """As a step of the group does."""
     member = member_of(group)
-    member.page.epochs[member.place] = to
+    member.page.epochs[member.slot] = to
 
 
 def last_transaction(store: Store) -> int:
@@ -194,7 +194,7 @@ def test_the_keeper_gives_the_group_its_target_when_who_left_did_not(
     pair: tuple[Store, Group, Group], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, stays, other = pair
-    monkeypatch.setattr(member_of(other), "_see_to_target", lambda group: None)
+    monkeypatch.setattr(member_of(other), "_ensure_target", lambda group: None)
     other.close()
     until(lambda: has_both(stays), "what the other had is this one's")
 
@@ -213,13 +213,13 @@ def test_a_look_keeps_the_deadline_and_is_owed_until_it_succeeds(
     pair: tuple[Store, Group, Group], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = member_of(pair[1])
-    member.deadline_ms, member.owes_look = 5, False
-    member.look()
+    member.deadline_ms, member.needs_refresh = 5, False
+    member.refresh()
     assert member.deadline_ms is None
-    monkeypatch.setattr(member, "_see_to_target", lambda group: 1 / 0)
+    monkeypatch.setattr(member, "_ensure_target", lambda group: 1 / 0)
     with pytest.raises(ZeroDivisionError):
-        member.look()
-    assert member.owes_look
+        member.refresh()
+    assert member.needs_refresh
 
 
 def test_a_change_during_a_look_is_looked_up_again(
@@ -227,24 +227,24 @@ def test_a_change_during_a_look_is_looked_up_again(
 ) -> None:
     """Else the deadline of a member that went away meanwhile is forgotten, and its partitions never move."""
     member = member_of(pair[1])
-    sound = member.look
+    sound = member.refresh
 
     def look_late() -> None:
         sound()
-        member.owes_look = True  # as the member's own thread says when it sees the change
+        member.needs_refresh = True  # as the member's own thread says when it sees the change
 
-    monkeypatch.setattr(member, "look", look_late)
+    monkeypatch.setattr(member, "refresh", look_late)
     members_of_store(member._engine)._look(member)
-    assert member.owes_look
+    assert member.needs_refresh
 
 
 def test_of_two_deadlines_the_older_one_is_not_kept(pair: tuple[Store, Group, Group]) -> None:
     member = member_of(pair[1])
-    member.owes_look = False
-    member.note_deadline(5, member.deadline_seen + 1)
-    assert not member.owes_look
-    member.note_deadline(None, member.deadline_seen - 1)
-    assert member.owes_look
+    member.needs_refresh = False
+    member.record_deadline(5, member.deadline_seen + 1)
+    assert not member.needs_refresh
+    member.record_deadline(None, member.deadline_seen - 1)
+    assert member.needs_refresh
 
 
 def test_going_from_partition_to_partition_commits_nothing(
@@ -283,8 +283,8 @@ def test_a_group_whose_assignor_fails_does_not_keep_others_from_committing(
         store.consumer_group("bad", topic) as bad,
         store.consumer_group("g", topic, auto_commit_interval_ms=1) as group,
     ):
-        monkeypatch.setattr(membership(bad), "look", Mock(side_effect=ConfigError("the assignor failed")))
-        membership(bad).owes_look = True
+        monkeypatch.setattr(membership(bad), "refresh", Mock(side_effect=ConfigError("the assignor failed")))
+        membership(bad).needs_refresh = True
         records = iter(group)
         assert [next(records).offset for _ in range(3)] == [0, 1, 2]
         until(lambda: next_offset(store) == 2, "the background thread commits")

@@ -15,7 +15,7 @@ import pytest
 from kafkalite import ClosedError, ConcurrentUseError, ConfigError, Topic, TopicPartition, UnknownTopicError
 from kafkalite.api.store import engine_of
 from kafkalite.errors import FencedMemberError
-from kafkalite.local.groups.assignment import Assignment
+from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import members_of_store
 from kafkalite.local.groups.step import Stepped
 from kafkalite.system import clock
@@ -638,7 +638,7 @@ def test_a_step_that_ends_late_takes_no_progress_in_a_partition_that_came_back(s
 
 def test_a_partition_that_another_member_reads_while_it_is_begun_is_not_read_again(store: Store) -> None:
     topic, seen = filled(store, 5, partitions=2), []
-    begin, others = Assignment.begin, [store.consumer_group("g", topic)]
+    begin, others = OwnedPartitions.begin, [store.consumer_group("g", topic)]
 
     def begin_slowly(*given: Any) -> None:
         begin(*given)
@@ -646,7 +646,7 @@ def test_a_partition_that_another_member_reads_while_it_is_begun_is_not_read_aga
             with others.pop() as other:
                 seen.extend(other.records())
 
-    with patch.object(Assignment, "begin", begin_slowly), store.consumer_group("g", topic) as group:
+    with patch.object(OwnedPartitions, "begin", begin_slowly), store.consumer_group("g", topic) as group:
         assert len(seen) == 5
         seen.extend(group.records())
     assert len(seen) == 10
@@ -672,7 +672,7 @@ def test_a_partition_that_the_step_of_another_member_gives_back_goes_on_where_it
 
 def test_the_first_offset_of_a_group_takes_back_nothing_that_another_member_read_meanwhile(store: Store) -> None:
     topic, seen = filled(store, 5, partitions=2), []
-    bounds_of, others = Assignment._bounds_of, [store.consumer_group("g", topic)]
+    bounds_of, others = OwnedPartitions._bounds_of, [store.consumer_group("g", topic)]
 
     def look_up_slowly(*given: Any) -> Any:
         if others:
@@ -680,6 +680,6 @@ def test_the_first_offset_of_a_group_takes_back_nothing_that_another_member_read
                 seen.extend(other.records())
         return bounds_of(*given)
 
-    with patch.object(Assignment, "_bounds_of", look_up_slowly), store.consumer_group("g", topic) as group:
+    with patch.object(OwnedPartitions, "_bounds_of", look_up_slowly), store.consumer_group("g", topic) as group:
         seen.extend(group.records())
     assert len(seen) == 10

@@ -140,7 +140,7 @@ def test_a_heartbeat_of_an_old_epoch_gives_nothing_up() -> None:
 
 def test_a_claim_on_what_another_owns_is_fenced_and_on_what_is_deleted_is_not() -> None:
     group = group_of(a=parts(1), b=parts(2))
-    with pytest.raises(GroupError, match="says that it has partition 2, and b owns it"):
+    with pytest.raises(GroupError, match="claims partition 2, and b owns it"):
         group.step(Owns("a", 2, parts(1, 2)), 0)
     assert group.step(Owns("a", 2, parts(1, 77)), 0) == []
 
@@ -203,7 +203,7 @@ def test_leaving_twice_for_now_prolongs_nothing() -> None:
     group.step(Join("a", ("t",), instance_id="A", session_timeout_ms=100), 0)
     group.step(Leave("a", is_final=False), 0)
     group.step(Leave("a", is_final=False), 90)
-    assert group.step(Tick(), 100)[0] == Removed("a", "it did not come back within its session's 100 ms", parts())
+    assert group.step(Tick(), 100)[0] == Removed("a", "it did not return within its session timeout of 100 ms", parts())
     assert group.state is GroupState.EMPTY
 
 

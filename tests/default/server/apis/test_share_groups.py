@@ -242,7 +242,9 @@ def test_kafka_clients_and_embedded_workers_share_one_queue(
 @pytest.fixture(params=[10, 0], ids=["few partitions", "many"])
 def _few(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both ways to wait: with more partitions than this, fewer things are looked at."""
-    monkeypatch.setattr(importlib.import_module("kafkalite.server.apis.share_fetch"), "FEW", request.param)
+    monkeypatch.setattr(
+        importlib.import_module("kafkalite.server.apis.share_fetch"), "MAX_LOOP_PARTITIONS", request.param
+    )
 
 
 @pytest.mark.usefixtures("_few")

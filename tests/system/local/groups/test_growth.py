@@ -38,7 +38,7 @@ def test_a_transaction_of_one_process_knows_what_another_added(store: Store) -> 
 
 
 def test_a_share_group_that_waits_takes_what_is_new(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wakeup, "LONGEST_SLEEP", 2 * PATIENCE_S)  # woken by nothing else
+    monkeypatch.setattr(wakeup, "MAX_SLEEP", 2 * PATIENCE_S)  # woken by nothing else
     store.topic("t")
     with store.share_group("g", "t") as group:
         found: Queue[tuple[int, Any]] = Queue()
