@@ -30,7 +30,15 @@ from kafkalite.errors import (
 from kafkalite.log import log
 from kafkalite.remote.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
 from kafkalite.remote.failure import client_code, failure
-from kafkalite.remote.reader import GROWTH_SECONDS, IDENTITY_SECONDS, PartitionKey, fetched, partition_key_of, run_of
+from kafkalite.remote.reader import (
+    GROWTH_SECONDS,
+    IDENTITY_SECONDS,
+    PartitionKey,
+    fetched,
+    partition_key_of,
+    refuse_replaced,
+    run_of,
+)
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -247,7 +255,7 @@ class KafkaMember:
         """Start at the beginning of topics that were created again: the library would keep its old offsets."""
         for name in names:
             try:
-                self._cluster.refuse_replaced(self._topics[name])
+                refuse_replaced(self._cluster, self._catalog, self._topics[name])
             except UnknownTopicError:
                 with suppress(UnknownTopicError):  # only deleted
                     self._restart(self._catalog.get(name))

@@ -29,6 +29,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.remote.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
 from kafkalite.remote.failure import client_code, failure
+from kafkalite.storage.catalogue import TopicState
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 
@@ -91,6 +92,14 @@ def partition_key_of(message: Any) -> PartitionKey:
     return message.topic(), message.partition()
 
 
+def refuse_replaced(cluster: KafkaCluster, topics: Topics, topic: TopicState) -> None:
+    """Raise `UnknownTopicError` if a topic was deleted, even if a new one has its name. This takes one request."""
+    if cluster.is_kafkalite:
+        topics.current(topic)
+    else:
+        cluster.refuse_replaced(topic)
+
+
 class KafkaReader:
     """A `Reader` on a Kafka cluster."""
 
@@ -150,7 +159,7 @@ class KafkaReader:
                 raise StopIteration
         if self._is_unidentified and clock.monotonic() - self._identified > IDENTITY_SECONDS:
             for source in self._sources.values():
-                self._cluster.refuse_replaced(source.topic)
+                refuse_replaced(self._cluster, self._topics, source.topic)
             self._identified = clock.monotonic()
         self._is_unidentified = False
 

@@ -15,6 +15,7 @@ from kafkalite.remote import extensions
 from kafkalite.remote.access import ServerAccess
 from kafkalite.remote.admin import KafkaAdmin
 from kafkalite.remote.connection import Connection
+from kafkalite.remote.offsets import EARLIEST, LATEST, NO_RECORD, list_offsets
 from kafkalite.remote.topics import KafkaTopics, TopicStates
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.storage.maintenance.stats import PartitionStats, Stats
@@ -81,13 +82,22 @@ class ServerTopics:
         self._kafka.delete_records(topic, before)
 
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
-        return self._kafka.bounds(topic, partitions)
+        return self._bounds(topic, partitions, is_committed=False)
 
     def stable_bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
-        return self._kafka.stable_bounds(topic, partitions)
+        return self._bounds(topic, partitions, is_committed=True)
+
+    def _bounds(
+        self, topic: TopicState, partitions: Sequence[int], *, is_committed: bool
+    ) -> dict[int, tuple[int, int]]:
+        ends = list_offsets(self._connection, topic.name, partitions, LATEST, is_committed=is_committed)
+        starts = list_offsets(self._connection, topic.name, partitions, EARLIEST)
+        return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
 
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
-        return self._kafka.offsets_for_time(topic, partitions, timestamp_ms)
+        ends = list_offsets(self._connection, topic.name, partitions, LATEST)
+        found = list_offsets(self._connection, topic.name, partitions, max(0, timestamp_ms))
+        return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
 
 
 class ServerAdmin:

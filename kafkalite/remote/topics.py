@@ -31,13 +31,10 @@ from kafkalite.errors import (
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.remote.cluster import CALL_SECONDS, KafkaCluster, topic_id_of
 from kafkalite.remote.failure import failure, unsupported
+from kafkalite.remote.offsets import NO_RECORD
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.system import clock
-from kafkalite.system.clock import Deadline
 
-NO_RECORD: Final = -1
-"""The offset that Kafka returns for a time after the last record."""
-RETRY_SECONDS: Final = 0.05
 METADATA_SECONDS: Final = 300
 """The age at which a producer looks for new partitions of a topic: Kafka's `metadata.max.age.ms`."""
 
@@ -189,25 +186,20 @@ class KafkaTopics:
         if not request:
             return {}
         what = f"offsets of topic {topic.name!r}"
+
+        def look_up(seconds: float) -> dict[int, int]:
+            found = self._cluster.ask_once(
+                what, "list_offsets", request, isolation_level=isolation, request_timeout=seconds
+            )
+            if any(one.offset < NO_RECORD for one in found.values()):  # -1001 without an error, when the leader changes
+                raise KafkaTimeoutError(f"{self._cluster.name}: {what}: a partition has no leader")
+            return {topic_partition.partition: one.offset for topic_partition, one in found.items()}
+
         try:
-            found = self._cluster.ask(what, "list_offsets", request, isolation_level=isolation)
+            return self._cluster.retried(look_up)
         except UnknownPartitionError:  # librdkafka's cached metadata may predate partitions that were added
             self._cluster.ask(what, "describe_topics", TopicCollection([topic.name]))
-            found = self._cluster.ask(what, "list_offsets", request, isolation_level=isolation)
-        return {topic_partition.partition: one.offset for topic_partition, one in found.items()}
-
-    def _known_offsets(
-        self, topic: TopicState, partitions: Sequence[int], wanted: OffsetSpec, level: IsolationLevel
-    ) -> dict[int, int]:
-        """Look up offsets. During a change of leader, librdkafka can report -1001 without an error."""
-        deadline = Deadline(CALL_SECONDS)
-        while True:
-            found = self._offsets(topic, partitions, wanted, level)
-            if all(offset >= NO_RECORD for offset in found.values()):
-                return found
-            if deadline.passed():
-                raise KafkaTimeoutError(f"{self._cluster.name} reports no offsets for topic {topic.name!r}: try again")
-            clock.sleep(RETRY_SECONDS)
+            return self._cluster.retried(look_up)
 
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
         return self._bounds(topic, partitions, IsolationLevel.READ_UNCOMMITTED)
@@ -218,14 +210,14 @@ class KafkaTopics:
     def _bounds(
         self, topic: TopicState, partitions: Sequence[int], level: IsolationLevel
     ) -> dict[int, tuple[int, int]]:
-        ends = self._known_offsets(topic, partitions, OffsetSpec.latest(), level)
-        starts = self._known_offsets(topic, partitions, OffsetSpec.earliest(), IsolationLevel.READ_COMMITTED)
+        ends = self._offsets(topic, partitions, OffsetSpec.latest(), level)
+        starts = self._offsets(topic, partitions, OffsetSpec.earliest(), IsolationLevel.READ_COMMITTED)
         return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
 
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
         """Return each partition's first offset at or after a timestamp, or its end offset if there is none."""
-        ends = self._known_offsets(topic, partitions, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)
-        found = self._known_offsets(
+        ends = self._offsets(topic, partitions, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)
+        found = self._offsets(
             topic, partitions, OffsetSpec.for_timestamp(max(0, timestamp_ms)), IsolationLevel.READ_COMMITTED
         )
         return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}

@@ -10,7 +10,6 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from kafkalite.api.store import engine_of
 from kafkalite import (
     ConfigError,
     ConsumerGroup,
@@ -19,6 +18,7 @@ from kafkalite import (
     TopicPartition,
 )
 from kafkalite.api.in_flight import InFlight
+from kafkalite.api.store import engine_of
 from kafkalite.errors import FencedMemberError, StoreBusyError
 from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import PROBE_SECONDS, Heartbeat

@@ -41,17 +41,17 @@ def test_an_address_that_lost_a_slash_makes_no_directory(tmp_path: Path, monkeyp
         kafkalite.connect(Path("kafka://host:9092"))
 
 
-def test_offsets_are_asked_for_again_while_the_library_knows_no_leader(cluster: kafkalite.Store) -> None:
-    topic, admin = cluster.topic("t"), cluster._backend.identity.admin
+def test_offsets_are_asked_for_again_while_the_library_knows_no_leader(plain: kafkalite.Store) -> None:
+    topic, admin = plain.topic("t"), plain._backend.identity.admin
     failed: Future[None] = Future()
     failed.set_exception(KafkaException(KafkaError(KafkaError._NOENT)))
     with patch.object(admin, "list_offsets", wraps=admin.list_offsets, side_effect=[{0: failed}, DEFAULT, DEFAULT]):
         assert topic.end_offsets() == {0: 0}
 
 
-def test_an_invalid_offset_from_the_library_is_never_a_bound(cluster: kafkalite.Store) -> None:
+def test_an_invalid_offset_from_the_library_is_never_a_bound(plain: kafkalite.Store) -> None:
     """A read would end at once, or a lookup by time would skip all records."""
-    topic, admin = cluster.topic("t"), cluster._backend.identity.admin
+    topic, admin = plain.topic("t"), plain._backend.identity.admin
     topic.append(b"x")
     invalid: Future[object] = Future()
     invalid.set_result(SimpleNamespace(offset=confluent_kafka.OFFSET_INVALID))

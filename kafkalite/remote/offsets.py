@@ -1,0 +1,55 @@
+"""Kafka's ListOffsets on the connection to a kafkalite server.
+
+Every read starts with these lookups. confluent-kafka's admin client can take many seconds to notice a new leader.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from kafkalite.errors import KafkaliteError, NotLeaderError
+from kafkalite.formats.schemas.apis.list_offsets import (
+    LIST_OFFSETS,
+    ListOffsetsPartition,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
+)
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, Retries
+from kafkalite.remote.failure import KINDS, MOVING
+
+LATEST: Final = -1
+EARLIEST: Final = -2
+NO_RECORD: Final = -1
+"""The offset that is returned for a time after the last record."""
+VERSION: Final = 5
+PARTITIONS_PER_REQUEST: Final = 10_000
+REQUEST_TIMED_OUT: Final = 7
+"""The server has used up its time for searches by timestamp. The next request continues with the other partitions."""
+
+
+def list_offsets(
+    connection: Connection, topic: str, partitions: Sequence[int], timestamp_ms: int, *, is_committed: bool = True
+) -> dict[int, int]:
+    """Return each partition's offset for a timestamp, `EARLIEST` or `LATEST`."""
+    found: dict[int, int] = {}
+    retries = Retries(connection, DEFAULT_TIMEOUT)
+    while missing := [number for number in partitions if number not in found][:PARTITIONS_PER_REQUEST]:
+        wanted = [ListOffsetsPartition(partition_index=number, timestamp=timestamp_ms) for number in missing]
+        request = ListOffsetsRequest(
+            replica_id=-1, isolation_level=int(is_committed), topics=[ListOffsetsTopic(name=topic, partitions=wanted)]
+        )
+        count = len(found)
+        with retries, connection.link(retries.deadline) as link:
+            for result in link.call(LIST_OFFSETS, request, retries.deadline, VERSION).topics[0].partitions:
+                if not result.error_code:
+                    found[result.partition_index] = result.offset
+                elif result.error_code != REQUEST_TIMED_OUT:
+                    kind = (
+                        NotLeaderError if result.error_code in MOVING else KINDS.get(result.error_code, KafkaliteError)
+                    )
+                    raise kind(
+                        f"{connection.bootstrap} returned error {result.error_code} for offsets of topic {topic!r}, "
+                        f"partition {result.partition_index}"
+                    )
+        if len(found) == count:
+            retries.wait()
+    return {number: found[number] for number in partitions}
