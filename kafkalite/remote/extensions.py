@@ -183,7 +183,7 @@ def alter_offsets(connection: Connection, group_id: str, offsets: Mapping[TopicP
     """Set the offsets of a consumer group or share group without members, in one commit."""
     entries = [PartitionOffset(topic=name, partition=number, offset=at) for (name, number), at in offsets.items()]
     if len(entries) > MAX_ITEMS:
-        raise UnsupportedError(f"{len(entries)} offsets are too many for one request: set at most {MAX_ITEMS} at once")
+        raise UnsupportedError(f"{len(entries)} offsets are too many for one request: set at most {MAX_ITEMS} per call")
     _call(connection, Action.ALTER_OFFSETS, name=group_id, offsets=entries, is_idempotent=False)
 
 

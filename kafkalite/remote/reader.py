@@ -70,7 +70,7 @@ def run_of(source: Source, partition: int, messages: Sequence[Any]) -> Fetched:
 def _headers(messages: Sequence[Any]) -> list[HeaderTuple]:
     found: list[HeaderTuple] = []
     try:
-        # The library returns a result together with its error. Only a call from C is sure to raise that at once.
+        # The library returns a result together with its error. Only a call from C is sure to raise it immediately.
         found.extend(tuple(headers or NO_HEADERS) for headers in map(methodcaller("headers"), messages))
     except (UnicodeDecodeError, SystemError) as error:
         message = messages[len(found)]

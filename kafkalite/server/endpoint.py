@@ -40,5 +40,5 @@ class Endpoint:
         assert self.api.first <= first <= last <= self.api.last, f"{self.api.request.__name__} lacks a version"
 
     def serves(self, version: int) -> bool:
-        """Whether the handler implements this version."""
+        """Return whether the handler implements this version."""
         return self.versions[0] <= version <= self.versions[1]

@@ -48,7 +48,7 @@ class _LocalGate:
 
 
 class _RemoteGate:
-    """Asks the leader for every decision, so a change applies from its commit on."""
+    """Consults the leader for every decision, so a change applies as soon as it is committed."""
 
     def __init__(self, access: RemoteAccess, super_users: str) -> None:
         self._access = access

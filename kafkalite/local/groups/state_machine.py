@@ -227,7 +227,7 @@ class Group:
         if member.epoch > self.target_epoch or not member.previous_epoch <= max(member.epoch, self.target_epoch):
             yield f"{name}: epoch {member.epoch} beyond the target's, {self.target_epoch}"
         if member.assigned & member.revoking:
-            yield f"{name}: both has and gives up {sorted(member.assigned & member.revoking)}"
+            yield f"{name}: both assigned and revoking {sorted(member.assigned & member.revoking)}"
         if bool(member.revoking) != (member.phase is Phase.UNREVOKED):
             yield f"{name}: {member.phase}, giving up {sorted(member.revoking)}"
         if (member.deadline_ms is None) != (member.allowed_ms is None):

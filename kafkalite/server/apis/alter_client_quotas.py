@@ -22,7 +22,7 @@ from kafkalite.storage.quotas import alter_quotas
 
 
 async def alter_client_quotas(request: AlterClientQuotasRequest, call: Call) -> AlterClientQuotasResponse:
-    """Each entity has its own outcome."""
+    """Alter the quotas, with a result for each entity."""
     is_trial = request.validate_only
     entries = await call.run(lambda: [_alter(one, call, is_trial=is_trial) for one in request.entries])
     return AlterClientQuotasResponse(entries=entries)

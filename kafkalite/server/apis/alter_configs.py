@@ -29,7 +29,7 @@ OURS: Final = ("key_index",)
 
 
 async def alter_configs(request: AlterConfigsRequest, call: Call) -> AlterConfigsResponse:
-    """Each topic has its own outcome."""
+    """Replace the settings, with a result for each topic."""
     return AlterConfigsResponse(
         responses=await call.run(
             lambda: [_alter(one, call, is_trial=request.validate_only) for one in request.resources]

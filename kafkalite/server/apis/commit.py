@@ -50,7 +50,7 @@ FindTopic = Callable[[str, bytes, AclOperation], TopicState]
 
 
 async def commit(request: CommitRequest, call: Call) -> CommitResponse:
-    """Each commit has its own outcome."""
+    """Apply the commits, with a result for each commit."""
     broker, at = call.broker, PREFIX_SIZE + 1  # the low byte of the attributes
     batches = [batch.records for one in request.commits for batch in one.batches]
     size = sum(map(len, batches))

@@ -29,7 +29,7 @@ CONSUMER_TYPE = 1
 
 
 async def consumer_group_describe(request: ConsumerGroupDescribeRequest, call: Call) -> ConsumerGroupDescribeResponse:
-    """Each group has its own outcome."""
+    """Describe the groups, with a result for each group."""
     await call.run(try_remove_dead, call.broker.engine)
     groups = await call.run(lambda: [_described(group_id, call) for group_id in request.group_ids])
     for group in groups:

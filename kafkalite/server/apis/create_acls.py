@@ -24,7 +24,7 @@ from kafkalite.storage.acls import add_acls, check_acl
 
 
 async def create_acls(request: CreateAclsRequest, call: Call) -> CreateAclsResponse:
-    """Each ACL has its own outcome."""
+    """Create the ACLs, with a result for each ACL."""
     return CreateAclsResponse(results=await call.run(_create, request, call))
 
 

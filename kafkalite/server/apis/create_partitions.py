@@ -17,7 +17,7 @@ from kafkalite.server.topics import PartitionBudget, check_count
 
 
 async def create_partitions(request: CreatePartitionsRequest, call: Call) -> CreatePartitionsResponse:
-    """Each topic has its own outcome."""
+    """Add the partitions, with a result for each topic."""
     is_trial, budget = request.validate_only, PartitionBudget(call.broker.topics)
     results = await call.run(lambda: [_outcome(topic, call, budget, is_trial=is_trial) for topic in request.topics])
     return CreatePartitionsResponse(results=results)

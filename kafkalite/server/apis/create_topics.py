@@ -31,7 +31,7 @@ INVALID_REPLICA_ASSIGNMENT = 39
 
 
 async def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopicsResponse:
-    """Each topic has its own outcome."""
+    """Create the topics, with a result for each topic."""
     is_trial, budget = request.validate_only, PartitionBudget(call.broker.topics)
     topics = await call.run(lambda: [_outcome(topic, call, budget, is_trial=is_trial) for topic in request.topics])
     return CreateTopicsResponse(topics=topics)

@@ -21,7 +21,7 @@ from kafkalite.storage.acls import delete_acls as delete
 
 
 async def delete_acls(request: DeleteAclsRequest, call: Call) -> DeleteAclsResponse:
-    """Each filter has its own outcome: the deleted ACLs."""
+    """Delete the matching ACLs, with a result for each filter."""
     results = await call.run(lambda: [_deleted(wanted, call) for wanted in request.filters])
     return DeleteAclsResponse(filter_results=results)
 

@@ -16,7 +16,7 @@ from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 
 async def delete_groups(request: DeleteGroupsRequest, call: Call) -> DeleteGroupsResponse:
-    """Each group has its own outcome."""
+    """Delete the groups, with a result for each group."""
     results = await call.run(lambda: [_delete(group_id, call) for group_id in request.groups_names])
     return DeleteGroupsResponse(results=results)
 

@@ -23,7 +23,7 @@ ALL = -1
 
 
 async def delete_records(request: DeleteRecordsRequest, call: Call) -> DeleteRecordsResponse:
-    """Each partition has its own outcome."""
+    """Delete the records, with a result for each partition."""
     return await call.run(_handle, request, call)
 
 

@@ -17,7 +17,7 @@ from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 
 async def delete_topics(request: DeleteTopicsRequest, call: Call) -> DeleteTopicsResponse:
-    """Each topic has its own outcome."""
+    """Delete the topics, with a result for each topic."""
     topics = request.topics or [DeleteTopicState(name=name, topic_id=NO_UUID) for name in request.topic_names]
     return DeleteTopicsResponse(responses=await call.run(lambda: [_delete(topic, call) for topic in topics]))
 

@@ -29,7 +29,7 @@ SENSITIVE: Final = {"super.users"}
 
 
 async def describe_configs(request: DescribeConfigsRequest, call: Call) -> DescribeConfigsResponse:
-    """Each resource has its own outcome."""
+    """Describe the settings, with a result for each resource."""
     return DescribeConfigsResponse(results=await call.run(lambda: _results(request, call)))
 
 

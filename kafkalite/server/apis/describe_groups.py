@@ -29,7 +29,7 @@ from kafkalite.storage.offsets import group_not_found
 
 
 async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:
-    """Each group has its own outcome. Before version 6 an unknown group is `Dead`, which is not an error."""
+    """Describe the groups. Before version 6 an unknown group is `Dead`, which is not an error."""
     groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
     await call.run(try_remove_dead, call.broker.engine)
     found = await call.run(lambda: [_described(group_id, groups, call) for group_id in request.groups])

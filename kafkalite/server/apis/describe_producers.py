@@ -25,7 +25,7 @@ NO_TRANSACTION: Final = -1
 
 
 async def describe_producers(request: DescribeProducersRequest, call: Call) -> DescribeProducersResponse:
-    """Each partition has its own outcome."""
+    """Describe the producers, with a result for each partition."""
     return await call.run(_handle, request, call)
 
 

@@ -29,7 +29,7 @@ NOT_KNOWN: Final = -1
 async def describe_share_group_offsets(
     request: DescribeShareGroupOffsetsRequest, call: Call
 ) -> DescribeShareGroupOffsetsResponse:
-    """Each group has its own outcome."""
+    """Describe the offsets, with a result for each group."""
     return DescribeShareGroupOffsetsResponse(groups=[await call.run(_described, one, call) for one in request.groups])
 
 

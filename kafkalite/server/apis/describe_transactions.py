@@ -20,7 +20,7 @@ TRANSACTIONAL_ID_NOT_FOUND = 105
 
 
 async def describe_transactions(request: DescribeTransactionsRequest, call: Call) -> DescribeTransactionsResponse:
-    """Each id has its own outcome."""
+    """Describe the transactions, with a result for each id."""
     states = await call.run(lambda: [_state(name, call) for name in request.transactional_ids])
     return DescribeTransactionsResponse(transaction_states=states)
 

@@ -20,7 +20,7 @@ ELECTION_NOT_NEEDED: Final = 84
 
 
 async def elect_leaders(request: ElectLeadersRequest, call: Call) -> ElectLeadersResponse:
-    """Each partition that is named has its own outcome. For all partitions Kafka lists only those with a new leader."""
+    """Return a result for each named partition. If none is named, Kafka lists only those with a new leader."""
     return await call.run(_handle, request, call)
 
 

@@ -1,4 +1,4 @@
-"""FindCoordinator, versions 0 to 6: the leader, for every group and transactional id. Share groups have none yet."""
+"""FindCoordinator, versions 0 to 6: the leader, for every group and transactional id. Other key types are refused."""
 
 from collections.abc import Sequence
 from typing import Final

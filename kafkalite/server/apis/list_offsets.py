@@ -35,7 +35,7 @@ MAX_SEARCH_SECONDS: Final = 5.0
 
 
 async def list_offsets(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
-    """Each partition has its own outcome. One that is named twice is refused, as in Kafka."""
+    """Look up the offsets, with a result for each partition. One that is named twice is refused, as in Kafka."""
     if any(one.timestamp not in BOUNDS for topic in request.topics for one in topic.partitions):
         call = call._replace(pool=SCANS)
     return await call.run(_list, request, call)

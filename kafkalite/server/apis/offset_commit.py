@@ -27,7 +27,7 @@ from kafkalite.server.rights import REFUSALS
 
 
 async def offset_commit(request: OffsetCommitRequest, call: Call) -> OffsetCommitResponse:
-    """Each partition has its own outcome."""
+    """Commit the offsets, with a result for each partition."""
     names = await call.run(_names, request, call)
     offsets = {
         TopicPartition(name, one.partition_index): Committed(

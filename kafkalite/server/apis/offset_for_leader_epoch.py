@@ -18,7 +18,7 @@ from kafkalite.server.limits import Limits
 
 
 async def offset_for_leader_epoch(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeaderEpochResponse:
-    """Each partition has its own outcome."""
+    """Look up the end offsets, with a result for each partition."""
     return await call.run(_handle, request, call)
 
 

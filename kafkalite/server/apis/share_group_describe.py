@@ -24,7 +24,7 @@ from kafkalite.server.share_member import chosen_id
 
 
 async def share_group_describe(request: ShareGroupDescribeRequest, call: Call) -> ShareGroupDescribeResponse:
-    """Each group has its own outcome."""
+    """Describe the groups, with a result for each group."""
     groups = [await call.run(_described, one, call) for one in request.group_ids]
     for group in groups:
         if request.include_authorized_operations and not group.error_code:

@@ -30,7 +30,7 @@ FIRST_THAT_ADDS: Final = 5
 
 
 async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnOffsetCommitResponse:
-    """Each partition has its own outcome."""
+    """Add the offsets to the transaction, with a result for each partition."""
     offsets = {
         TopicPartition(topic.name, one.partition_index): Committed(
             one.committed_offset, one.committed_metadata or "", one.committed_leader_epoch

@@ -406,7 +406,7 @@ def test_given_offsets_take_nothing_back_in_a_partition_that_came_back_unseen(st
         member.poll(1)
         with store.consumer_group("g", topic) as other:
             assert offsets(other.records()) == [0, 1, 2, 3, 4, 5]
-        with pytest.raises(FencedMemberError, match="another member's meanwhile, and offset 6"):
+        with pytest.raises(FencedMemberError, match="has had another owner, and offset 6"):
             member.commit({FIRST: 1, SECOND: 2})
         assert (next_offset(store, at=FIRST), next_offset(store, at=SECOND)) == (0, 6)
         member.commit({FIRST: 1})

@@ -137,7 +137,7 @@ def test_seek_and_delete_are_refused_while_there_are_members(run: Run, billed: P
     with kafkalite.connect(billed) as store, store.consumer_group("billing", ["orders"]):
         for verb in (["seek", "-s", billed, "billing", "-o", "earliest"], ["delete", "-s", billed, "billing", "--yes"]):
             done = run("group", *verb)
-            assert (done.exit_code, "end them first" in done.stderr) == (1, True)
+            assert (done.exit_code, "stop them" in done.stderr) == (1, True)
     assert offsets(run, billed) == [3, 0]
 
 

@@ -358,7 +358,7 @@ def test_other_machines_need_users_and_tls(tmp_path: Path, store: kafkalite.Stor
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
     store.add_user("alice", "secret")
-    with pytest.raises(kafkalite.ConfigError, match="for all to read"):
+    with pytest.raises(kafkalite.ConfigError, match="in plain text"):
         Registry(store, "0.0.0.0", 0, insecure=True)
     with Registry(store, "0.0.0.0", 0, tls_cert=tmp_path / "server.pem") as registry:
         settings = {"url": registry.url, "ssl.ca.location": str(tmp_path / "ca.pem")}

@@ -36,7 +36,7 @@ def test_a_member_waits_for_a_partition_that_it_was_given_and_has_not_begun(clus
         assert list(group.records(until="end")) == []
         member = group._member
         assert member._is_settled()
-        member._give_up(lambda _: None, [("t", 0)])  # as before the library reports the cluster's assignment
+        member._release(lambda _: None, [("t", 0)])  # as before the library reports the cluster's assignment
         assert not member._is_settled()
 
 

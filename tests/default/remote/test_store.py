@@ -95,7 +95,7 @@ def test_logins_over_tls(open_store: Callable[..., kafkalite.Store], tmp_path: P
             kafkalite.connect(address, config=login | {"sasl.password": "wrong"})
         with pytest.raises(AuthenticationError, match="certificate"):
             kafkalite.connect(address, config={"security.protocol": "SSL"})
-        with pytest.raises(KafkaTimeoutError, match=r"whether the cluster asks for TLS"):
+        with pytest.raises(KafkaTimeoutError, match=r"whether the cluster requires TLS"):
             kafkalite.connect(address, config=QUICK)
 
 

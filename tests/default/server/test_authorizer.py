@@ -8,7 +8,7 @@ import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
 from kafkalite.server import authorizer
-from kafkalite.server.authorizer import LONGEST_NAME, Authorizer, ClientIdentity, Rules
+from kafkalite.server.authorizer import MAX_CACHED_NAME_LENGTH, Authorizer, ClientIdentity, Rules
 from kafkalite.storage.acls import CLUSTER
 from kafkalite.storage.quotas import alter_quotas
 
@@ -101,7 +101,7 @@ def test_an_idempotent_producer_needs_some_topic(acls: list[Acl], expected: bool
 def test_answers_about_names_that_no_resource_has_are_not_remembered() -> None:
     """A client may ask about 10,000 groups whose names have megabytes."""
     rules = Rules(0, [acl(resource_type="GROUP", name="g", pattern_type="PREFIXED")])
-    for name, expected in (("g" * LONGEST_NAME, 1), ("g" * (LONGEST_NAME + 1), 1)):
+    for name, expected in (("g" * MAX_CACHED_NAME_LENGTH, 1), ("g" * (MAX_CACHED_NAME_LENGTH + 1), 1)):
         assert rules.allows(BOB, "READ", "GROUP", name)
         assert rules.remembered == expected
 

@@ -321,11 +321,11 @@ def test_a_function_of_ones_own_is_named_by_its_place() -> None:
 @pytest.mark.parametrize(
     ("made_of_it", "complaint"),
     [
-        ({"a": {5}}, "gave t-1 .log 6. to nobody: give it to one of a, b"),
+        ({"a": {5}}, "gave t-1 .log 6. to no member: assign it to one of a, b"),
         ({"a": {5, 6}, "b": {6}}, "gave log 6 to a and to b"),
-        ({"a": {5, 6}, "c": {7}}, "gave partitions to c, which is no member"),
-        ({"a": {5, 6, 7}}, "gave u-0 to a, which does not subscribe it: one of b does"),
-        ({"a": {5, 6}, "b": {7, 8}}, "gave log 8 to b, which is of no topic that anyone subscribes"),
+        ({"a": {5, 6}, "c": {7}}, "gave partitions to c, which is not a member"),
+        ({"a": {5, 6, 7}}, "gave u-0 to a, which is not a subscriber: use one of b"),
+        ({"a": {5, 6}, "b": {7, 8}}, "gave log 8 to b, but no member subscribes to its topic"),
         (None, "returned NoneType"),
     ],
 )

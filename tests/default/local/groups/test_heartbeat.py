@@ -234,7 +234,7 @@ def test_a_change_during_a_look_is_looked_up_again(
         member.needs_refresh = True  # as the member's own thread says when it sees the change
 
     monkeypatch.setattr(member, "refresh", look_late)
-    members_of_store(member._engine)._look(member)
+    members_of_store(member._engine)._refresh(member)
     assert member.needs_refresh
 
 
@@ -326,7 +326,7 @@ def test_a_member_that_asks_for_records_with_equal_offsets_is_at_work(tmp_path: 
         heartbeat.remove(member)  # only this test looks after it
         for partition in group.assignment:
             assert offsets(group.poll(1, timeout=0)) == [0], partition
-            heartbeat._judge(member, clock.boot_ms(), is_late=False)
+            heartbeat._check_poll_interval(member, clock.boot_ms(), is_late=False)
             member.polled_ms -= 2 * group.settings["max_poll_interval_ms"]
         assert list(group.members()) == [member.member_id]
 

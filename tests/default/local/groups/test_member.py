@@ -365,7 +365,9 @@ def test_waiting_does_not_count_as_being_stuck(store: Store, topic: Topic[Any, A
 
         def judge_in(hours: int) -> None:
             """As the background thread does, so many hours later."""
-            members_of_store(engine_of(store))._judge(member, clock.boot_ms() + hours * 3_600_000, is_late=False)
+            members_of_store(engine_of(store))._check_poll_interval(
+                member, clock.boot_ms() + hours * 3_600_000, is_late=False
+            )
 
         with when_it_waits(group, lambda: (judge_in(1), judge_in(2), group.stop())):
             assert group.poll(timeout=None) == []

@@ -321,7 +321,7 @@ def test_an_empty_group_is_loaded_with_its_epoch_and_owes_nothing() -> None:
         (lambda group: setattr(group.members["b"], "assigned", parts(1, 2)), "partition 1 is owned by a and b"),
         (lambda group: group.target.update(b=parts(1, 2)), "partition 1 is the target of a and b"),
         (lambda group: setattr(group.members["a"], "epoch", 9), "a: epoch 9 beyond the target's, 2"),
-        (lambda group: setattr(group.members["a"], "revoking", parts(1)), "a: both has and gives up .1."),
+        (lambda group: setattr(group.members["a"], "revoking", parts(1)), "a: both assigned and revoking .1."),
         (lambda group: setattr(group.members["a"], "revoking", parts(5)), "a: stable, giving up .5."),
         (lambda group: setattr(group.members["a"], "deadline_ms", 5), "a: stable, with the deadline 5"),
         (lambda group: setattr(group.members["a"], "epoch", -2), "a: away, and has no instance id"),

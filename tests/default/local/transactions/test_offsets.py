@@ -95,7 +95,7 @@ def test_member_that_went_on_to_another_epoch_commits_nothing_of_the_old_one(sto
             first.poll(timeout=0)
             second.poll(timeout=0)
             with store.transaction() as tx:
-                with pytest.raises(StaleMemberEpochError, match="is of epoch"):
+                with pytest.raises(StaleMemberEpochError, match="is for epoch"):
                     tx.send_offsets({ZERO: 1}, old)
                 tx.send_offsets({ZERO: 1}, metadata_of(membership(first)))
     assert read_offsets(engine_of(store), "g")[ZERO] == Committed(1)
