@@ -197,7 +197,10 @@ class KafkaCluster:
     def ask_once(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
         """Like `ask`, without retries."""
         admin = self.admin  # held until all responses arrive
-        futures = getattr(admin, method)(*arguments, **options)
+        try:
+            futures = getattr(admin, method)(*arguments, **options)
+        except SystemError as error:  # the library ignored the exception of a signal handler, such as Ctrl-C's
+            raise error.__cause__ or error from None
         return {key: self.outcome(future, what) for key, future in futures.items()}
 
     def retried(self, attempt: Callable[[float], T]) -> T:

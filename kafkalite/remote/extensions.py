@@ -9,7 +9,7 @@ from typing import Any, Final, Literal, cast
 
 from kafkalite import config
 from kafkalite.backend import Fetched, Source
-from kafkalite.errors import UnsupportedError
+from kafkalite.errors import RecordTooLargeError, UnsupportedError
 from kafkalite.formats.records import batch
 from kafkalite.formats.schemas.apis.admin import (
     ADMIN,
@@ -23,7 +23,7 @@ from kafkalite.formats.schemas.apis.admin import (
     PartitionOffset,
     Setting,
 )
-from kafkalite.formats.schemas.apis.lookup import LOOKUP, LookupRequest, LookupResponse
+from kafkalite.formats.schemas.apis.lookup import LOOKUP, MAX_KEY_BYTES, LookupRequest, LookupResponse
 from kafkalite.formats.schemas.apis.stats import STATS, StatsRequest
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, SILENCE_TIMEOUT, Connection
@@ -55,6 +55,8 @@ def key_end_offset(connection: Connection, topic: TopicState, partition: int, ke
 def _lookup(
     connection: Connection, topic: TopicState, key: bytes, partition_of: Callable[[bytes], int], *, include_record: bool
 ) -> tuple[int, LookupResponse]:
+    if len(key) > MAX_KEY_BYTES:
+        raise RecordTooLargeError(f"a key of {len(key)} bytes cannot be looked up remotely: at most {MAX_KEY_BYTES}")
     while True:
         count = topic.partition_count
         partition = partition_of(key)

@@ -1,8 +1,9 @@
 """`KafkaMember`: a member of a consumer group of a Kafka cluster. The key of a partition is its topic and number.
 
-Confirmed positions are *stored* in the client library, which commits them at intervals, and before it revokes a
-partition. The library runs its callbacks only while it is polled. So a run of records ends after `SERVE_SECONDS`, and
-the next run delivers the rest.
+The member commits confirmed positions itself: at intervals, and before a partition is revoked. The client library's
+auto-commit is off, because it would commit the offsets of a deleted topic for a new one with the same name. The library
+runs its callbacks only while it is polled. So a run of records ends after `SERVE_SECONDS`, and the next run delivers
+the rest.
 """
 
 from bisect import bisect_left
@@ -18,12 +19,15 @@ from kafkalite import model
 from kafkalite.backend import Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
+    ConfigError,
     CorruptRecordError,
     FencedMemberError,
     GroupNotFoundError,
     KafkaliteError,
     KafkaTimeoutError,
+    NotEnoughReplicasError,
     OffsetOutOfRangeError,
+    OutcomeUnknownError,
     UnknownTopicError,
     UnsupportedError,
 )
@@ -32,9 +36,9 @@ from kafkalite.remote.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
 from kafkalite.remote.failure import client_code, failure
 from kafkalite.remote.reader import (
     GROWTH_SECONDS,
-    IDENTITY_SECONDS,
     PartitionKey,
     fetched,
+    is_identity_due,
     partition_key_of,
     refuse_replaced,
     run_of,
@@ -52,6 +56,10 @@ JOIN_SECONDS: Final = 2.0
 JOIN_POLL_SECONDS: Final = 0.005
 WAIT_SECONDS: Final = 0.1
 """The longest single wait for records. After it, `stop` and a closed store are noticed."""
+AUTO_COMMIT_SECONDS: Final = 1.0
+"""How long an automatic commit waits for a kafkalite server."""
+_TRANSIENT: Final = FencedMemberError, KafkaTimeoutError, NotEnoughReplicasError, OutcomeUnknownError, UnknownTopicError
+"""Errors of an automatic commit that are only logged. The next commit covers its offsets."""
 
 
 class KafkaMember:
@@ -79,6 +87,9 @@ class KafkaMember:
         self._sought: dict[PartitionKey, int] = {}
         """The target of a seek, or the start of a partition without an offset, until something is committed."""
         self._committed: dict[PartitionKey, int] = {}
+        self._latest_starts: dict[PartitionKey, int] = {}
+        """Where `auto_offset_reset="latest"` started. Until that is committed, a restart would skip records."""
+        self._next_commit = Deadline(settings["auto_commit_interval_ms"] / 1000)
         self._ends: dict[PartitionKey, int] = {}
         """The offset at which each partition reached its end, after all fetched records."""
         self._runs: deque[Fetched] = deque()
@@ -92,25 +103,17 @@ class KafkaMember:
         """Why fetched records were dropped. No later ones may be delivered."""
         self._unstarted: list[TopicPartition] = []
         """Partitions whose starting offset could not be looked up. The next fetch retries."""
+        self._first_fetch = Deadline(0)
+        """Until then, a timeout does not end the wait for the first response about a new partition."""
         self.epoch = 0
         """How many assignments the cluster has sent."""
-        self._polled_at = self._subscribed_at = self._identified = clock.monotonic()
-        names = "client_id", "auto_commit_interval_ms", "isolation_level", "enable_auto_commit"
-        values = {name: settings[name] for name in names} | protocol_settings
-        if settings["group_instance_id"] is not None:
-            values["group_instance_id"] = settings["group_instance_id"]
-        poll_interval_ms = max(settings["max_poll_interval_ms"], protocol_settings.get("session_timeout_ms", 0))
-        self._consumer: Any = cluster.client(
-            ConsumerClient,
-            group_id=group_id,
-            enable_auto_offset_store=False,
-            enable_partition_eof=True,
-            auto_offset_reset=self._reset,
-            max_poll_interval_ms=min(poll_interval_ms, MAX_POLL_INTERVAL_MS),
-            **values,
-        )
-        self._first_assignment = Deadline(JOIN_SECONDS if values.get("group_protocol") else 0)
+        self._polled_at = self._subscribed_at = clock.monotonic()
+        self._identified: float | None = None
+        self._consumer: Any = _new_consumer(cluster, group_id, settings, protocol_settings)
+        self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
         self._subscribe()
+        self._original = {(name, n) for name, topic in self._topics.items() for n in range(topic.partition_count)}
+        """The partitions that existed when the member joined."""
 
     def _subscribe(self) -> None:
         """Subscribe to the topics; the cluster assigns partitions during a poll.
@@ -146,6 +149,7 @@ class KafkaMember:
 
     def _on_assign(self, consumer: Any, partitions: list[TopicPartition]) -> None:
         self.epoch += 1
+        self._first_fetch = Deadline(JOIN_SECONDS)
         assign = consumer.incremental_assign if self._is_cooperative else consumer.assign
         try:
             starts = self._starts(partitions)
@@ -160,7 +164,6 @@ class KafkaMember:
             for key, offset in starts.items():
                 self.owned[key] = (self._topics[key[0]], key[1])
                 self.positions[key] = self._committed[key] = offset
-                self._store(key, offset)
             self._config.listener.on_assigned(_names(starts))
         except Exception as error:  # noqa: BLE001  (as above)
             self._error = error
@@ -184,14 +187,17 @@ class KafkaMember:
                     f"there is no valid offset for {one.topic!r}, partition {one.partition}, and "
                     "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
                 )
-            starts[key] = self._sought[key] = first if self._reset == "earliest" else end
+            starts[key] = self._sought[key] = first
+            if self._reset == "latest" and key in self._original:  # all records of an added partition are new
+                starts[key] = self._sought[key] = self._latest_starts[key] = end
+                self._next_commit = Deadline(0)
         return starts
 
     def _on_revoke(self, _: Any, partitions: list[TopicPartition]) -> None:
         keys = [(one.topic, one.partition) for one in partitions]
-        if self._commits:
+        if not self._is_leaving:
             with suppress(KafkaliteError):  # already reassigned
-                self._commit({key: at for key, at in self.uncommitted(self.positions).items() if key in keys})
+                self._commit({key: at for key, at in self._confirmed().items() if key in keys})
         self._release(self._config.listener.on_revoked, keys)
 
     def _on_lost(self, _: Any, partitions: list[TopicPartition]) -> None:
@@ -207,6 +213,7 @@ class KafkaMember:
         for key in keys:
             for table in (self.owned, self.positions, self._sought, self._committed, self._ends, self._delivered):
                 table.pop(key, None)
+            self._latest_starts.pop(key, None)
         self.paused.difference_update(keys)
         self._runs = deque(run for run in self._runs if _key_of_run(run) not in keys)
         self._unstarted = [one for one in self._unstarted if (one.topic, one.partition) not in keys]
@@ -214,12 +221,14 @@ class KafkaMember:
     # Records
 
     def sync(self) -> None:
-        """Poll the library if that is due. A new member waits briefly for its first partitions."""
+        """Poll the library and commit, if either is due. A new member waits briefly for its first partitions."""
         while self._names and not self.epoch and not self._first_assignment.passed():
             with suppress(KafkaTimeoutError):  # the next fetch retries
                 self._fetch(JOIN_POLL_SECONDS)
         if clock.monotonic() - self._polled_at > SERVE_SECONDS:
             self._fetch(0)
+        if self._next_commit.passed():
+            self._auto_commit()
 
     def _fetch(self, seconds: float) -> None:
         """Queue the library's fetched messages, waiting at most `seconds` for the first."""
@@ -244,8 +253,10 @@ class KafkaMember:
                         raise
                 elif not is_record:
                     self._handle_events(key, list(found))
-        if messages and self._polled_at - self._identified > IDENTITY_SECONDS:
-            self._restart_replaced({message.topic() for message in messages} & self._topics.keys())
+        if messages and is_identity_due(self._cluster, self._identified):
+            end = client_code("PARTITION_EOF")  # other errors may mean that the cluster is unreachable
+            names = {one.topic() for one in messages if one.error() is None or one.error().code() == end}
+            self._restart_replaced(names & self._topics.keys())
         self._skip_control_records()
         if self._error is not None:  # last, so that no record is lost
             error, self._error = self._error, None
@@ -259,7 +270,7 @@ class KafkaMember:
             except UnknownTopicError:
                 with suppress(UnknownTopicError):  # only deleted
                     self._restart(self._catalog.get(name))
-        self._identified = clock.monotonic()
+            self._identified = clock.monotonic()
 
     def _restart(self, topic: TopicState) -> None:
         numbers = [number for name, number in self.owned if name == topic.name and number < topic.partition_count]
@@ -268,8 +279,8 @@ class KafkaMember:
             self.owned[key] = topic, number
             self._delivered.pop(key, None)
             self._go_to(key, first)
-            self._sought[key] = first
-            self._store(key, first)
+            self._latest_starts.pop(key, None)
+            self._sought[key] = self._committed[key] = first
         self._topics[topic.name] = topic
 
     def _handle_events(self, key: PartitionKey, events: Collection[Any]) -> None:
@@ -280,7 +291,7 @@ class KafkaMember:
             elif error.code() == client_code("MAX_POLL_EXCEEDED"):
                 log().warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
             else:
-                self._error = self._error or failure(error, f"{self._cluster.name}: group {self.group_id!r}")
+                self._error = self._error or _member_failure(error, f"{self._cluster.name}: group {self.group_id!r}")
 
     def _skip_control_records(self) -> None:
         """Advance the positions of fully read partitions past records that are never delivered."""
@@ -288,7 +299,6 @@ class KafkaMember:
         for key, end in self._ends.items():
             if key not in waiting and self.positions.get(key, end) < end:
                 self.positions[key] = end
-                self._store(key, end)
 
     def _apply_pauses(self) -> None:
         """Apply the paused partitions to the library."""
@@ -311,6 +321,9 @@ class KafkaMember:
         topics = [self._catalog.get(name) for name in self._subscription.names(self._catalog.names)]
         if any(topic.name not in self._names for topic in topics):
             self._subscribe()
+        if any((topic.name, topic.partition_count - 1) not in self._original for topic in topics):
+            with suppress(KafkaException):  # in a classic group, only new metadata starts the rebalance
+                self._consumer.list_topics(timeout=JOIN_SECONDS)
         return {
             (topic.name, number): end
             for topic in topics
@@ -318,15 +331,24 @@ class KafkaMember:
         }
 
     def wait(self, ends: dict[PartitionKey, int] | None, deadline: Deadline) -> bool:
-        if (ends is not None and self._is_at(ends)) or (deadline.passed() and self._has_tried):
+        if ends is not None and self._is_at(ends):
             self._has_tried = False
             self.commit_confirmed()
             return False
+        is_starting = not self._first_fetch.passed() and not self._has_heard_of_all()
+        if deadline.passed() and self._has_tried and not is_starting:
+            self._has_tried = False
+            self._auto_commit()
+            return False
         self._has_tried = deadline.passed()  # even a timeout of 0 takes what the library has fetched
-        self._fetch(min(WAIT_SECONDS, deadline.left()))
+        self._fetch(JOIN_POLL_SECONDS if is_starting else min(WAIT_SECONDS, deadline.left()))
         if self._config.wait is not None and self.ready(ends) is None and not deadline.passed():
             self._config.wait((), bool, Deadline(0))  # lets asyncio notice a canceled task
         return True
+
+    def _has_heard_of_all(self) -> bool:
+        """Return whether every partition that is not paused has sent records or its end."""
+        return self.owned.keys() <= self._ends.keys() | self._delivered.keys() | self.paused
 
     def wake(self) -> None:
         """No wait takes longer than `WAIT_SECONDS`."""
@@ -335,9 +357,10 @@ class KafkaMember:
         """Return whether all records before these ends were delivered, and no partition is still to come."""
         if self._unstarted or any(at < ends.get(key, 0) for key, at in self.positions.items()):
             return False
-        return (bool(self.owned) and not self._config.is_worker) or self._is_settled()
+        is_complete = ends.keys() <= self._original | self.owned.keys()
+        return (bool(self.owned) and is_complete and not self._config.is_worker) or self._is_settled(ends)
 
-    def _is_settled(self) -> bool:
+    def _is_settled(self, ends: Iterable[PartitionKey]) -> bool:
         """Return whether the other members have all partitions that this one has not started."""
         if not self._names:
             return True
@@ -347,7 +370,7 @@ class KafkaMember:
             return False
         others = [one.assignment.topic_partitions for one in group.members if one.member_id != self.member_id]
         taken = {*self.owned, *((one.topic, one.partition) for keys in others for one in keys)}
-        wanted = ((name, number) for name in self._names for number in range(self._topics[name].partition_count))
+        wanted = (key for key in ends if key[0] in self._names)
         has_joined = len(others) < len(group.members)
         return has_joined and group.state is ConsumerGroupState.STABLE and taken.issuperset(wanted)
 
@@ -369,8 +392,7 @@ class KafkaMember:
         return fetched.part(0, count)
 
     def tracker(self, partition: PartitionKey) -> Callable[[int], None]:
-        def track(offset: int) -> None:
-            self._store(partition, offset)
+        def track(_: int) -> None:
             if clock.monotonic() - self._polled_at > SERVE_SECONDS:
                 self._config.listener.interrupt()
 
@@ -383,12 +405,10 @@ class KafkaMember:
             self.positions[partition] = position
         else:
             self._go_to(partition, position)
-        self._store(partition, position)
 
     def seek(self, partition: PartitionKey, offset: int) -> None:
         self._go_to(partition, offset)
         self._sought[partition] = offset
-        self._store(partition, offset)
         if self._commits:
             with suppress(FencedMemberError):  # already reassigned
                 self._commit({partition: offset})
@@ -401,12 +421,6 @@ class KafkaMember:
             offset = self._sought[key] if key in self._sought else self.committed(key)
             if offset is not None:
                 self._go_to(key, offset)
-
-    def _store(self, key: PartitionKey, position: int) -> None:
-        """Confirm the records before a position."""
-        if self._commits:
-            with suppress(KafkaException):  # the partition was lost: the next fetch says so
-                self._consumer.store_offsets(offsets=[TopicPartition(*key, position)])
 
     def _go_to(self, key: PartitionKey, offset: int) -> None:
         """Continue a partition at another offset."""
@@ -452,14 +466,33 @@ class KafkaMember:
             return
         for key, offset in offsets.items():
             self._catalog.current(self.owned[key][0]).refuse_stale(key[1], offset)
+        self._write(self._writer, MemberOffsets(self, offsets, metadata), CALL_SECONDS)
+
+    def _write(self, writer: Writer, offsets: MemberOffsets, timeout: float) -> None:
         commit = Commit()
-        commit.member_offsets = MemberOffsets(self, offsets, metadata)
-        self._writer.commit_transaction(commit, CALL_SECONDS)
-        self.record_commit(offsets)
+        commit.member_offsets = offsets
+        writer.commit_transaction(commit, timeout)
+        self.record_commit(offsets.offsets)
+
+    def _confirmed(self) -> dict[PartitionKey, int]:
+        """Return the offsets that the member commits without being asked."""
+        return self._latest_starts | (self.uncommitted(self.positions) if self._commits else {})
+
+    def _auto_commit(self) -> None:
+        """Commit the confirmed positions, if the cluster can do that now."""
+        offsets = self._confirmed()
+        try:
+            if self._writer is None or not offsets:
+                self._commit(offsets)
+            else:
+                self._write(self._writer, MemberOffsets(self, offsets), AUTO_COMMIT_SECONDS)
+        except _TRANSIENT as error:
+            log().warning("group %r: an automatic commit failed: %s", self.group_id, error)
+        self._next_commit = Deadline(self._config.settings["auto_commit_interval_ms"] / 1000)
 
     def commit_confirmed(self) -> bool:
         try:
-            self._commit(self.uncommitted(self.positions) if self._commits else {})
+            self._commit(self._confirmed())
         except FencedMemberError as error:
             log().warning("%s; the records since the last commit are delivered again", error)
             return False
@@ -497,8 +530,8 @@ class KafkaMember:
         """Record that offsets were committed."""
         self._committed |= offsets
         for key, offset in offsets.items():
-            self._sought.pop(key, None)
-            self._store(key, offset)
+            if self._latest_starts.pop(key, None) != offset:  # the start must not replace a seek
+                self._sought.pop(key, None)
 
     def committed(self, partition: PartitionKey) -> int | None:
         """Return the group's committed offset for a partition."""
@@ -517,6 +550,24 @@ class KafkaMember:
     def _described(self) -> Any:
         name = self.group_id
         return self._cluster.ask(f"group {name!r}", "describe_consumer_groups", [name])[name]
+
+
+def _new_consumer(
+    cluster: KafkaCluster, group_id: str, settings: Mapping[str, Any], protocol_settings: dict[str, Any]
+) -> ConsumerClient:
+    values = {name: settings[name] for name in ("client_id", "isolation_level")} | protocol_settings
+    if settings["group_instance_id"] is not None:
+        values["group_instance_id"] = settings["group_instance_id"]
+    poll_interval_ms = max(settings["max_poll_interval_ms"], protocol_settings.get("session_timeout_ms", 0))
+    return cluster.client(
+        ConsumerClient,
+        group_id=group_id,
+        enable_auto_commit=False,
+        enable_partition_eof=True,
+        auto_offset_reset=settings["auto_offset_reset"],
+        max_poll_interval_ms=min(poll_interval_ms, MAX_POLL_INTERVAL_MS),
+        **values,
+    )
 
 
 def _protocol_settings(cluster: KafkaCluster, settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -550,6 +601,14 @@ def _protocol_settings(cluster: KafkaCluster, settings: Mapping[str, Any]) -> di
             "group.consumer.session.timeout.ms applies. Pass group_protocol='classic' to use it"
         )
     return {"group_protocol": "consumer", "group_remote_assignor": "range" if strategy == "range" else "uniform"}
+
+
+def _member_failure(error: KafkaError, what: str) -> KafkaliteError:
+    """Return the error for an event of the library. A fatal one has its cause only in its text."""
+    if error.code() != client_code("FATAL") and not error.fatal():
+        return failure(error, what)
+    kind = FencedMemberError if "instance" in error.str().lower() else ConfigError
+    return kind(f"{what}: {error.str()}")
 
 
 def _key_of_run(run: Fetched) -> PartitionKey:

@@ -25,6 +25,7 @@ from kafkalite.errors import (
     KafkaliteError,
     KafkaTimeoutError,
     OffsetOutOfRangeError,
+    UnknownTopicError,
 )
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.remote.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
@@ -100,6 +101,11 @@ def refuse_replaced(cluster: KafkaCluster, topics: Topics, topic: TopicState) ->
         cluster.refuse_replaced(topic)
 
 
+def is_identity_due(cluster: KafkaCluster, compared_at: float | None) -> bool:
+    """Return whether to compare topic ids before fetched records are delivered. A kafkalite server makes that cheap."""
+    return cluster.is_kafkalite or compared_at is None or clock.monotonic() - compared_at > IDENTITY_SECONDS
+
+
 class KafkaReader:
     """A `Reader` on a Kafka cluster."""
 
@@ -109,6 +115,7 @@ class KafkaReader:
         self._forks = lifecycle.forks
         self._follow = follow
         self._sources = {source.topic.name: source for source in sources}
+        self._first_log_ids = {source.topic.name: source.topic.log_ids[0] for source in sources}
         self._unfinished: dict[PartitionKey, tuple[int, int | None]] = {
             (source.topic.name, one.partition): (one.start, one.end)
             for source in sources
@@ -120,7 +127,8 @@ class KafkaReader:
         self._runs: deque[Fetched] = deque()
         self._reached: set[PartitionKey] = set()
         """The partitions whose end the consumer has reached at least once."""
-        self._received_at = self._checked_growth_at = self._identified = clock.monotonic()
+        self._received_at = self._checked_growth_at = clock.monotonic()
+        self._identified: float | None = None
         self._is_unidentified = False
         """Whether records were fetched since the last one was delivered."""
         self._last: dict[PartitionKey, Any] = {}
@@ -148,6 +156,8 @@ class KafkaReader:
             if self._forks != lifecycle.forks:
                 raise ForkedError("this iterator belongs to the parent process: read again in the child")
             if not self._unfinished:
+                if self._consumer is not None and self._identified is None:  # the end may be another topic's
+                    self._identify()
                 self._close()
                 raise StopIteration
             if self._failure is not None:
@@ -157,11 +167,14 @@ class KafkaReader:
             self._fetch(self._consumer or self._start(), min(WAIT_SECONDS, max(deadline.left(), MIN_WAIT_SECONDS)))
             if not self._runs and deadline.passed() and self._is_idle():
                 raise StopIteration
-        if self._is_unidentified and clock.monotonic() - self._identified > IDENTITY_SECONDS:
-            for source in self._sources.values():
-                refuse_replaced(self._cluster, self._topics, source.topic)
-            self._identified = clock.monotonic()
+        if self._is_unidentified and is_identity_due(self._cluster, self._identified):
+            self._identify()
         self._is_unidentified = False
+
+    def _identify(self) -> None:
+        for source in self._sources.values():
+            refuse_replaced(self._cluster, self._topics, source.topic)
+        self._identified = clock.monotonic()
 
     def _is_idle(self) -> bool:
         """Return whether a timeout may end the wait: not before the records that existed at the start were fetched."""
@@ -209,7 +222,16 @@ class KafkaReader:
             self._failure = corrupt
             raise
         for error in filter(None, errors):  # last, so that no record is lost
+            if isinstance(error, OffsetOutOfRangeError) and self._cluster.is_kafkalite:
+                self._refuse_repartitioned()
             raise error
+
+    def _refuse_repartitioned(self) -> None:
+        for name, source in self._sources.items():
+            if self._topics.current(source.topic).log_ids[0] != self._first_log_ids[name]:
+                raise UnknownTopicError(
+                    f"topic {name!r} was repartitioned during the read, and its offsets changed: read it again"
+                )
 
     def _starts(self) -> list[TopicPartition]:
         """Return a new consumer's starting offsets: each partition's last message, unless retention removed it."""

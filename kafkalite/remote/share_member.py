@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, Fetched, ShareConfig, ShareEnds
-from kafkalite.errors import FencedMemberError, NotLeaderError
+from kafkalite.errors import FencedMemberError, KafkaTimeoutError, NotLeaderError
 from kafkalite.formats.records import batch
 from kafkalite.formats.schemas.apis.share import (
     ACKNOWLEDGE_TYPES,
@@ -27,7 +27,7 @@ from kafkalite.formats.schemas.apis.share import (
 )
 from kafkalite.formats.schemas.extension import error_of
 from kafkalite.model import TopicPartition
-from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, Link, Retries
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, MIN_TIMEOUT, Connection, Link, Retries
 from kafkalite.storage.catalogue import TopicState
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
@@ -53,6 +53,8 @@ class ServerShareMember:
             dead_letter=None if config.dead_letter is None else _topic(config.dead_letter),
         )
         self._link: Link | None = None
+        self._outage: Retries | None = None
+        """The attempts since the server stopped responding."""
         lifecycle.reset_in_child(self._disconnect)
 
     def join(self) -> None:
@@ -86,16 +88,15 @@ class ServerShareMember:
     # Exchanging
 
     def exchange(self, exchange: Exchange) -> None:
+        """Make one attempt. If no leader responds, `wait` backs off, and gives up after a minute."""
         retries = Retries(self._connection, DEFAULT_TIMEOUT)
         try:
-            while True:
-                with retries:
-                    self._attempt(exchange, retries.deadline)
-                    return
-                self._lose_locks(exchange)
-                if not exchange.max_records:
-                    return
-                retries.wait()
+            with retries:
+                self._attempt(exchange, retries.deadline)
+                self._outage = None
+                return
+            self._outage = self._outage or retries
+            self._lose_locks(exchange)
         finally:
             if exchange.is_last:
                 self._disconnect()
@@ -152,21 +153,33 @@ class ServerShareMember:
     def wait(self, ends: ShareEnds, deadline: Deadline, is_stopping: Callable[[], bool], sleep: Wait | None) -> bool:
         while not is_stopping():
             lifecycle.before_waiting()
-            request = ShareRequest(
-                action=ShareAction.WAIT, group_id=self._group_id, member_id=self.member_id, ends=_numbers(ends),
-                timeout_ms=math.ceil(1000 * min(WAIT_SECONDS, deadline.left())),
-            )  # fmt: skip
-            try:
-                response = self._connection.call(SHARE, request)
-            except FencedMemberError:  # the next exchange joins again
-                break
-            if response.is_ready:
-                break
-            if response.is_finished or deadline.passed():
-                return False
+            is_ready, is_finished = self._wait_once(ends, deadline)
             if sleep is not None:
                 sleep((), bool, Deadline(0))  # lets asyncio notice a canceled task
+            if is_ready:
+                break
+            if is_finished or deadline.passed():
+                return False
         return True
+
+    def _wait_once(self, ends: ShareEnds, deadline: Deadline) -> tuple[bool, bool]:
+        """Return whether to try an exchange, and whether all records before the ends are finished."""
+        if self._outage is not None:
+            outage, self._outage = self._outage, None  # after its KafkaTimeoutError, the next call starts over
+            outage.wait()
+            self._outage = outage
+            return not deadline.passed(), False
+        request = ShareRequest(
+            action=ShareAction.WAIT, group_id=self._group_id, member_id=self.member_id, ends=_numbers(ends),
+            timeout_ms=math.ceil(1000 * min(WAIT_SECONDS, deadline.left())),
+        )  # fmt: skip
+        try:
+            response = self._connection.call(SHARE, request, WAIT_SECONDS + MIN_TIMEOUT)
+        except FencedMemberError:  # the next exchange joins again
+            return True, False
+        except KafkaTimeoutError:
+            return not deadline.passed(), False
+        return response.is_ready, response.is_finished
 
     def wake(self) -> None:
         """No wait takes longer than `WAIT_SECONDS`."""

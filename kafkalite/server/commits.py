@@ -25,7 +25,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.envelope import with_producer
 from kafkalite.formats.schemas.apis.commit import CommitData, CommitGroup, Status, TransactionalClaim
-from kafkalite.local.groups.classic_log import refuse_other_type
+from kafkalite.local.groups.classic_log import assigned, classic_group, refuse_other_type
 from kafkalite.local.groups.group_log import Committed, load, offset_records
 from kafkalite.local.groups.state_machine import GroupError
 from kafkalite.local.transactions.state_machine import Claim, Whole
@@ -179,6 +179,17 @@ def _offset_records(engine: Engine, snapshot: Snapshot, offsets: Offsets) -> lis
     requested, topics = offsets
     for topic in set(topics):
         snapshot.refresh(topic)
+    committed = {
+        TopicPartition(one.name, one.partition): Committed(one.offset, one.metadata) for one in requested.offsets
+    }
+    if requested.is_owner and (classic := classic_group(snapshot, requested.group_id)) is not None:
+        members = {one.member_id: assigned(classic, one.assignment) for one in classic.members}
+        if not committed.keys() <= set(members.get(requested.member_id, ())):
+            raise FencedMemberError(
+                f"a partition of group {requested.group_id!r} is no longer assigned to {requested.member_id}, and "
+                "nothing was committed: iterate again"
+            )
+        return offset_records(snapshot, requested.group_id, committed)
     refuse_other_type(engine, snapshot, requested.group_id)
     if requested.is_owner or (requested.member_id, requested.member_epoch) != ("", -1):
         group = load(snapshot, requested.group_id, engine.member_files).group
@@ -201,9 +212,6 @@ def _offset_records(engine: Engine, snapshot: Snapshot, offsets: Offsets) -> lis
                         f"{topic.name}-{one.partition} of group {requested.group_id!r} is not assigned to this "
                         "member: nothing was committed"
                     )
-    committed = {
-        TopicPartition(one.name, one.partition): Committed(one.offset, one.metadata) for one in requested.offsets
-    }
     return offset_records(snapshot, requested.group_id, committed)
 
 

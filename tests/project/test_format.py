@@ -522,7 +522,7 @@ def test_damage_that_a_later_frame_witnesses_is_told_from_a_torn_end(path: Path,
     restart()
     with pytest.raises(reader.Damaged, match="was on disk"):
         reader.read(path)
-    with pytest.raises(kafkalite.CorruptRecordError, match="witnesses"):
+    with pytest.raises(kafkalite.CorruptRecordError, match="proves that data beyond it was acknowledged"):
         kafkalite.connect(path)
     flip(file, file.read_bytes().index(b"single"[1:]) - 1)
     assert sound(path) == reader.read(path)

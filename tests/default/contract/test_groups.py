@@ -18,6 +18,7 @@ from kafkalite import (
     TopicPartition,
     UnknownTopicError,
 )
+from tests.default.contract.kit import over
 from tests.kit.manual_clock import until
 
 PLACE = TopicPartition("t", 0)
@@ -205,3 +206,63 @@ def test_a_group_cannot_be_moved_outside_of_a_partition(
     for offset in (-1, topic.end_offsets()[0] + 1):
         with pytest.raises(OffsetOutOfRangeError):
             store.alter_offsets("g", {PLACE: offset})
+
+
+def test_a_recreated_topic_does_not_inherit_an_automatic_commit(
+    store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]
+) -> None:
+    with store.consumer_group("g", "t", value=str) as group:
+        assert values(group.records()) == "abcde"
+        store.delete_topic("t")
+        store.topic("t", value=str).append_many("1234567")
+    with store.consumer_group("g", "t", value=str) as group:
+        assert values(group.records()) == "1234567"
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_latest_is_where_the_group_first_started(
+    store: kafkalite.Store, topic: kafkalite.Topic[bytes, str], commits: bool
+) -> None:
+    settings = {"auto_offset_reset": "latest", "enable_auto_commit": commits}
+    with store.consumer_group("g", topic, **settings) as group:
+        assert values(group.records()) == ""
+    topic.append("f")
+    with store.consumer_group("g", topic, **settings) as group:
+        assert values(group.records()) == "f"
+
+
+@pytest.mark.parametrize("reset", ["earliest", "latest"])
+def test_the_end_includes_an_added_partition_from_its_beginning(
+    store: kafkalite.Store, topic: kafkalite.Topic[bytes, str], reset: str
+) -> None:
+    with store.consumer_group("g", topic, auto_offset_reset=reset) as group:
+        list(group.records())
+        topic.alter(partitions=2)
+        topic.append("f", partition=1)
+        assert values(group.records()) == "f"
+
+
+@over(clusters="joining may take longer than a member waits for it")
+def test_a_new_group_polls_without_a_timeout(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
+    with store.consumer_group("g", topic) as group:
+        assert values(iter(group.poll(timeout=0))) == "abcde"
+
+
+def test_a_read_does_not_continue_in_a_recreated_topic(
+    store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]
+) -> None:
+    records = topic.read()
+    store.delete_topic("t")
+    store.topic("t", value=str).append_many("1234567")
+    with pytest.raises(UnknownTopicError):
+        next(records)
+
+
+@over(clusters="Kafka cannot repartition")
+def test_a_read_does_not_continue_after_a_repartition(store: kafkalite.Store) -> None:
+    topic = store.topic("t", key=str, value=int)
+    topic.append_many(range(8), keys="abcdefgh")
+    records = topic.read()
+    topic.repartition(3)
+    with pytest.raises(UnknownTopicError, match="repartitioned"):
+        next(records)

@@ -35,9 +35,9 @@ def test_a_member_waits_for_a_partition_that_it_was_given_and_has_not_begun(clus
     with cluster.consumer_group("g", cluster.topic("t")) as group:
         assert list(group.records(until="end")) == []
         member = group._member
-        assert member._is_settled()
+        assert member._is_settled([("t", 0)])
         member._release(lambda _: None, [("t", 0)])  # as before the library reports the cluster's assignment
-        assert not member._is_settled()
+        assert not member._is_settled([("t", 0)])
 
 
 def test_a_member_leaves_although_the_group_refuses_its_last_commit(
@@ -106,3 +106,64 @@ def test_a_server_stores_the_metadata_of_an_offset_exactly(cluster: kafkalite.St
         assert group.poll(timeout=60)
         group.commit({first: 1}, metadata={first: "checkpoint"})
     assert [store.groups("g")[0].partitions[0].metadata for store in (served, cluster)] == ["checkpoint"] * 2
+
+
+@pytest.mark.parametrize("settings", [{"partition_assignment_strategy": "roundrobin"}, {"group_protocol": "classic"}])
+def test_a_classic_member_commits_in_a_transaction_and_explicitly(
+    cluster: kafkalite.Store, served: kafkalite.Store, settings: dict[str, str]
+) -> None:
+    topic, out = cluster.topic("t"), cluster.topic("out")
+    topic.append_many([b"a", b"b"])
+    place = kafkalite.TopicPartition("t", 0)
+    with cluster.consumer_group("g", topic, enable_auto_commit=False, **settings) as group:
+        with cluster.transaction(group) as transaction:
+            transaction.send(out, group.poll(1, timeout=60)[0].value)
+        assert group.committed() == {place: 1}
+        group.commit({place: 2})
+        assert group.committed() == {place: 2}
+    assert [record.value for record in served.topic("out").read()] == [b"a"]
+
+
+def test_confirmed_records_are_committed_while_a_loop_runs(cluster: kafkalite.Store, served: kafkalite.Store) -> None:
+    served.topic("t").append_many([b"a", b"b"])
+    with cluster.consumer_group("g", "t", auto_commit_interval_ms=1) as group:
+        assert group.poll(1, timeout=60)
+        served.topic("t").append(b"c")
+        while group.committed() != {("t", 0): 1}:
+            assert group.poll(1, timeout=60)
+
+
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_a_poll_times_out_while_the_server_is_down(served: kafkalite.Store, kind: str) -> None:
+    """The alternative is a `KafkaTimeoutError` after a minute."""
+    served.topic("t").append(b"a")
+    server = kafkalite.serve(served, port=0)
+    with kafkalite.connect(f"kafka://{server.bootstrap}") as cluster:
+        with server:
+            group = getattr(cluster, kind)("g", "t").__enter__()
+            assert group.poll(timeout=60)
+            assert not group.poll(timeout=0.1)
+        assert not group.poll(timeout=0.1)
+
+
+def test_a_share_groups_id_is_refused(cluster: kafkalite.Store) -> None:
+    topic = cluster.topic("t")
+    with cluster.share_group("g", topic), pytest.raises(kafkalite.ConfigError):  # noqa: SIM117
+        with cluster.consumer_group("g", topic) as group:
+            group.poll(timeout=60)
+
+
+def test_an_interrupt_inside_the_admin_client_stays_an_interrupt(
+    plain: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    error = SystemError("returned a result with an exception set")
+    error.__cause__ = KeyboardInterrupt()
+    cluster = plain._handle.backend._cluster
+    monkeypatch.setattr(type(cluster.admin), "describe_topics", Mock(side_effect=error))
+    with pytest.raises(KeyboardInterrupt):
+        plain.topic("t")
+
+
+def test_a_key_that_no_request_can_hold_is_refused(cluster: kafkalite.Store) -> None:
+    with pytest.raises(kafkalite.RecordTooLargeError):
+        cluster.topic("t", key_index=True).get(bytes(17 * 2**20))

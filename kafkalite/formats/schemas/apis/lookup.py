@@ -1,8 +1,13 @@
 """Lookup, an extension: the last record of a key, from a topic's key index."""
 
+from typing import Final
+
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.extension import FIRST_KEY, Failure
 from kafkalite.formats.schemas.fields import Boolean, Bytes, Int32, Int64, Records, String, Struct, Uuid
+
+MAX_KEY_BYTES: Final = 15 * 2**20
+"""The largest key that fits into a request."""
 
 
 class LookupRequest(Struct):
