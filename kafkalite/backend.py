@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Acl, GroupInfo, GroupMetadata, TopicPartition
-from kafkalite.storage.catalogue import TopicState, matching
+from kafkalite.storage.catalog import TopicState, matching
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.key_index import Expectation

@@ -3,7 +3,7 @@
 There are few threads. They start when they are needed, and all tasks share them, so a task that waits costs none. A
 thread finishes its work even if the task that requested it is canceled.
 
-    COMMITS   what takes a lock of the store for a moment: appends, flushes, the catalogue
+    COMMITS   what takes a lock of the store for a moment: appends, flushes, the catalog
     CHORES    what may take minutes, and must not delay commits
     GROUPS    a single one, for the groups of a server: one thing after another
     CALLBACKS steps of groups with callbacks: they wait for the loop, whose callback may wait for a commit

@@ -17,7 +17,7 @@ from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Headers, Position, Record, RecordMetadata, Until
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.system.clock import check_timeout
 
 if TYPE_CHECKING:

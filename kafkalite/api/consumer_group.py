@@ -46,7 +46,7 @@ from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.log import log
 from kafkalite.model import Record, TopicPartition
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.dead_letter import dead_letter as dead_letter_append
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.offsets import check_offsets, check_partition

@@ -15,7 +15,7 @@ from kafkalite.errors import KafkaTimeoutError
 from kafkalite.formats.records.native import NO_HEADERS
 from kafkalite.log import log
 from kafkalite.model import Record, RecordMetadata
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import RawColumns
 from kafkalite.system import lifecycle

@@ -8,7 +8,7 @@ from typing import Any, Final
 from kafkalite.backend import Backend, Fetched, Range, Source, Topics
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError
 from kafkalite.model import Position, Until
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock
 
 MAX_OFFSET: Final = 2**63 - 1

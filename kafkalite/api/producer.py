@@ -37,7 +37,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.model import Headers, Raw, RecordMetadata
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.encoder import TopicEncoder, check_timestamp, header_size, header_tuple
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout

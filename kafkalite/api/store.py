@@ -31,7 +31,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.model import Acl, Durability, Position, Raw, Record, TopicPartition, Until
-from kafkalite.storage.catalogue import TopicState, check_name, check_partitions
+from kafkalite.storage.catalog import TopicState, check_name, check_partitions
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.offsets import check_offset, check_partition
 from kafkalite.storage.schedule import cleaner_of

@@ -10,7 +10,7 @@ from kafkalite.backend import Backend, Subscription
 from kafkalite.config import ConfigMapping
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.storage.catalogue import check_name
+from kafkalite.storage.catalog import check_name
 
 CHOICES: Final = "on_error='skip', or dead_letter=TOPIC"
 """The alternatives that an error about a record suggests."""

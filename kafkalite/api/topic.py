@@ -1,6 +1,6 @@
 """Topic: appending to and reading from one topic of a store.
 
-A handle has the topic's name, its state in the catalogue, and serdes. Serdes belong to the handle: they are neither
+A handle has the topic's name, its state in the catalog, and serdes. Serdes belong to the handle: they are neither
 stored nor compared. A handle is cheap to create, works in a forked child, and can be pickled for a spawned one. Threads
 may share it.
 """
@@ -19,7 +19,7 @@ from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError, UnsupportedError, missing_extra
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Headers, Position, Record, RecordMetadata, Until
-from kafkalite.storage.catalogue import TopicState, check_partitions
+from kafkalite.storage.catalog import TopicState, check_partitions
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.system import lifecycle

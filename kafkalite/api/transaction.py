@@ -45,7 +45,7 @@ from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.model import GroupMetadata, Headers, Raw, RecordMetadata, TopicPartition
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import (
     RawColumns,
@@ -55,7 +55,7 @@ from kafkalite.storage.encoder import (
     header_tuple,
     missing_key,
 )
-from kafkalite.storage.frame import MOST_OVERHEAD
+from kafkalite.storage.frame import MAX_OVERHEAD
 from kafkalite.storage.key_index import Expectation
 from kafkalite.storage.offsets import check_offsets
 from kafkalite.system import clock, lifecycle
@@ -150,7 +150,7 @@ class _Batches:
         log_id = encoder.state.chosen_log(log_ids, partition)
         batch = PendingBatch(self, self._deliver, encoder.state, partition, log_id, 0.0)
         self.all.append((batch, encoder, expected))
-        self.bytes += MOST_OVERHEAD
+        self.bytes += MAX_OVERHEAD
         return batch
 
     def appends(self, codec: int) -> list[Append]:
@@ -358,7 +358,7 @@ class Transaction:
             size = len(raw or b"") + len(raw_key or b"") + header_size(pairs or ())
             encoder.check_size(size)
             size += RECORD_OVERHEAD + HEADER_OVERHEAD * len(pairs or ())
-            self._check_room(size + MOST_OVERHEAD)
+            self._check_room(size + MAX_OVERHEAD)
             if partition is None:
                 partition = self._batches.choose(encoder, raw_key) if expected_end_offset is None else 0
             encoder.check_partition(partition)
@@ -458,7 +458,7 @@ class Transaction:
             log_ids = encoder.state.log_ids
             parts = encoder.by_partition(columns, partition) if columns.values else []
             batches = sum(len(part.split(self._batches._full_at)) for _, part in parts)
-            self._check_room(size + batches * MOST_OVERHEAD)
+            self._check_room(size + batches * MAX_OVERHEAD)
             if expected_key_offset is not None and parts:
                 log_id = encoder.state.chosen_log(log_ids, parts[0][0])
                 self._expectations.append(encoder.expectation(log_id, keys, expected_key_offset))

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from kafkalite import CorruptRecordError, NotAStoreError, StoreNotFoundError
 from kafkalite.formats.records import batch
 from kafkalite.model import INTERNAL_TOPICS
-from kafkalite.storage import catalogue, segment, superblock
+from kafkalite.storage import catalog, segment, superblock
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import Place, resolve
@@ -156,10 +156,10 @@ class Logs:
 
     def learn(self, found: Frame) -> None:
         """Remember the topics in a frame, if it belongs to the catalog."""
-        if found.log_id != catalogue.CATALOGUE_LOG or not found.length:
+        if found.log_id != catalog.CATALOG_LOG or not found.length:
             return
         with contextlib.suppress(CorruptRecordError):  # reported when the frame is printed
-            for topic in catalogue.topics_in(batch.decode(found.batch)[1]):
+            for topic in catalog.topics_in(batch.decode(found.batch)[1]):
                 self._names |= {log: (topic.name, number) for number, log in enumerate(topic.log_ids)}
 
     def name(self, log_id: int) -> str:

@@ -18,7 +18,7 @@ from kafkalite.formats.records import batch
 from kafkalite.formats.records.compression import CODEC_NAMES
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.storage import frame, segment
-from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.users import is_secret
 
@@ -157,7 +157,7 @@ def _rows(found: Frame) -> Iterator[tuple[int, int, bytes | None, bytes | None]]
     for offset, stamp, key, value in zip(
         columns.offsets, columns.timestamps_ms, columns.keys, columns.values, strict=True
     ):
-        is_hidden = value is not None and found.log_id == CATALOGUE_LOG and is_secret(key)
+        is_hidden = value is not None and found.log_id == CATALOG_LOG and is_secret(key)
         yield offset, stamp, key, b"(hidden)" if is_hidden else value
 
 

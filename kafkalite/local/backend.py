@@ -31,7 +31,7 @@ from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
 from kafkalite.model import Acl, GroupInfo, TopicPartition
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock, disk, permissions

@@ -27,7 +27,7 @@ from kafkalite.errors import (
 )
 from kafkalite.log import log
 from kafkalite.remote.failure import client_code, failure
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 

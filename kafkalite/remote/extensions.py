@@ -27,7 +27,7 @@ from kafkalite.formats.schemas.apis.lookup import LOOKUP, MAX_KEY_BYTES, LookupR
 from kafkalite.formats.schemas.apis.stats import STATS, StatsRequest
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, SILENCE_TIMEOUT, Connection
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 
 MAX_CHANGE_SECONDS: Final = 24 * 3600.0

@@ -43,7 +43,7 @@ from kafkalite.remote.reader import (
     refuse_replaced,
     run_of,
 )
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 

@@ -17,7 +17,7 @@ from kafkalite.remote.admin import KafkaAdmin
 from kafkalite.remote.connection import Connection
 from kafkalite.remote.offsets import EARLIEST, LATEST, NO_RECORD, list_offsets
 from kafkalite.remote.topics import KafkaTopics, TopicStates
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline

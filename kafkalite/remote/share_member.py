@@ -28,7 +28,7 @@ from kafkalite.formats.schemas.apis.share import (
 from kafkalite.formats.schemas.extension import error_of
 from kafkalite.model import TopicPartition
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, MIN_TIMEOUT, Connection, Link, Retries
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Wait

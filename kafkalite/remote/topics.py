@@ -32,7 +32,7 @@ from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.remote.cluster import CALL_SECONDS, KafkaCluster, topic_id_of
 from kafkalite.remote.failure import failure, unsupported
 from kafkalite.remote.offsets import NO_RECORD
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock
 
 METADATA_SECONDS: Final = 300

@@ -32,7 +32,7 @@ from kafkalite.model import GroupMetadata
 from kafkalite.remote.cluster import ConsumerClient, KafkaCluster, ProducerClient
 from kafkalite.remote.failure import client_code, failure, unsupported
 from kafkalite.remote.member import KafkaMember
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 

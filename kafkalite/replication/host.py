@@ -48,7 +48,7 @@ from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
 from kafkalite.replication.leader import LATE
 from kafkalite.replication.member import Member, addresses, parse_peers
 from kafkalite.replication.node import MANAGE_SECONDS, POLL_SECONDS, Node
-from kafkalite.replication.record import RECORD, ClusterRecord, host_of
+from kafkalite.replication.record import RECORD, LeadershipRecord, host_of
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import ask, ask_host, peer_problems
 from kafkalite.server.brokers import Brokers, ForwardedRequest, Replication
@@ -236,7 +236,7 @@ class Host:
             self._ending.wait(POLL_SECONDS)
         self._problem = before
 
-    def _record(self, etcd: Etcd) -> ClusterRecord | None:
+    def _record(self, etcd: Etcd) -> LeadershipRecord | None:
         """Return the leadership record once etcd responds; None for a new replicated store, or if this host stops."""
         value = None
 
@@ -249,7 +249,7 @@ class Host:
             return ""
 
         self._wait(obstacle, self._etcd_problems)
-        return ClusterRecord(**value) if value else None
+        return LeadershipRecord(**value) if value else None
 
     def _etcd_problems(self) -> list[str]:
         """Return the possible reasons why etcd does not respond."""
@@ -259,7 +259,7 @@ class Host:
         found = [*peer_problems(self.members, self.name), own.problem() or own.last_message()]
         return [*filter(None, found), f"etcd uses ports {own.ports}, and its log is {own.log_path}"]
 
-    def _record_or_founding(self, etcd: Etcd) -> ClusterRecord | None:
+    def _record_or_founding(self, etcd: Etcd) -> LeadershipRecord | None:
         """Like `_record`, but before initializing a replicated store, wait until every peer confirms that it has none.
 
         Otherwise an empty directory or an old backup could replace the real store after etcd loses its data.
@@ -289,7 +289,7 @@ class Host:
     def _is_first(self) -> bool:
         return self.name == next(iter(self.members))
 
-    def _open(self, record: ClusterRecord | None) -> Store | None:
+    def _open(self, record: LeadershipRecord | None) -> Store | None:
         """Open this host's replica; None if it needs the leader's copy. The first host in `--peers` initializes."""
         is_first = record is None and self._is_first
         try:
@@ -308,14 +308,14 @@ class Host:
             raise
         return store
 
-    def _report_damage(self, error: KafkaliteError, record: ClusterRecord | None) -> None:
+    def _report_damage(self, error: KafkaliteError, record: LeadershipRecord | None) -> None:
         """Raise the error, unless other replicas can replace the store."""
         if record is None:
             raise error
         self._problem = f"its store is damaged: {error}"
         log().error("%s is damaged, and is replaced by a copy of the leader's: %s", self.path, str(error))
 
-    def _check(self, store: Store, record: ClusterRecord | None, *, is_first: bool) -> None:
+    def _check(self, store: Store, record: LeadershipRecord | None, *, is_first: bool) -> None:
         """Reject a store that is not a replica of this store; turn the first host's store into a replica."""
         engine = engine_of(store)
         if record is not None and record.store != engine.journal.store_id.hex():

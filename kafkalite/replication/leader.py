@@ -47,7 +47,7 @@ from kafkalite.replication.connection import (
 )
 from kafkalite.replication.etcd import Etcd, Found, Unanswered
 from kafkalite.replication.member import Member
-from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, ClusterRecord
+from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord
 from kafkalite.replication.scrubber import Scrubber, verify
 from kafkalite.storage import segment
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -84,7 +84,7 @@ class Leader:
     ) -> None:  # fmt: skip
         self.engine = engine
         self.me = me
-        self.record = ClusterRecord(**found.value)
+        self.record = LeadershipRecord(**found.value)
         self._written = found
         self.end = end
         self.found = end
@@ -230,7 +230,7 @@ class Leader:
             self.is_blocked = any(map(self._is_late, self.record.in_sync))
             raise
         self.is_blocked = False
-        record = ClusterRecord(**found.value) if found.value else None
+        record = LeadershipRecord(**found.value) if found.value else None
         if record is None or record.term != self.record.term:
             self.stop(f"etcd names another leader: {record}")
             return

@@ -66,7 +66,7 @@ from kafkalite.replication.connection import (
 from kafkalite.replication.etcd import Etcd, Found, Unanswered
 from kafkalite.replication.leader import ISOLATION_SECONDS, LATE, Leader, new_term
 from kafkalite.replication.member import Member, addresses
-from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, ClusterRecord, host_of
+from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.scrubber import Scrubber
 from kafkalite.server.brokers import ForwardedRequest
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -106,7 +106,7 @@ class Node:
         self.members = members
         self.others = {other: member for other, member in members.items() if other != name}
         self.leader: Leader | None = None
-        self.record: ClusterRecord | None = None
+        self.record: LeadershipRecord | None = None
         """The last record seen in etcd."""
         self.needs_copy = False
         """Whether it stopped because this store has to be replaced by a copy of the leader's."""
@@ -389,7 +389,7 @@ class Node:
         if found.value is None:
             self._found_cluster(found)
             return
-        record, self._is_lost = ClusterRecord(**found.value), False
+        record, self._is_lost = LeadershipRecord(**found.value), False
         if record != self.record:
             self.record = record
             run = self.engine.run_directory
@@ -418,9 +418,9 @@ class Node:
             )  # fmt: skip
         elif self.name == next(iter(self.members)):
             store, era = self.engine.journal.store_id.hex(), self._follower.era
-            self._take_over(ClusterRecord(era, "", [self.copy], "", store), found, Found(None, 0))
+            self._take_over(LeadershipRecord(era, "", [self.copy], "", store), found, Found(None, 0))
 
-    def _take_over(self, record: ClusterRecord, found: Found, floor: Found) -> None:
+    def _take_over(self, record: LeadershipRecord, found: Found, floor: Found) -> None:
         with self._turn:  # this replica acknowledges nothing from here on
             if self.ended.is_set() or self.leader is not None or record.epoch < self.epoch:
                 return
@@ -448,7 +448,7 @@ class Node:
             self.engine.committer.leadership = self.leader  # it refuses appends until it is open
         log().warning("%s takes over in epoch %d", self.copy, wanted.epoch)
 
-    def _replace(self, found: Found, wanted: ClusterRecord) -> Found | None:
+    def _replace(self, found: Found, wanted: LeadershipRecord) -> Found | None:
         """Write the record; return None if another host won, or etcd did not respond in time.
 
         After a timeout the record may still be written. This replica is then the leader in name only, and takes over

@@ -12,7 +12,7 @@ MIN_IN_SYNC: Final = 2
 """Nothing is published while fewer replicas are in sync."""
 
 
-class ClusterRecord(NamedTuple):
+class LeadershipRecord(NamedTuple):
     """One version of the leadership record. Each member of `in_sync` is a replica id: `host:copy`."""
 
     epoch: int

@@ -20,7 +20,7 @@ from kafkalite.replication.etcd import Etcd, Found, Unanswered
 from kafkalite.replication.leader import LATE, new_term
 from kafkalite.replication.member import Member
 from kafkalite.replication.node import POLL_SECONDS
-from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, ClusterRecord
+from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord
 from kafkalite.replication.status import ask_host
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -73,7 +73,7 @@ def _check_present(members: Mapping[str, Member], present: Collection[str], *, f
         )
 
 
-def _frozen(found: Found, answers: Mapping[str, Mapping[str, Any]], *, force: bool) -> ClusterRecord:
+def _frozen(found: Found, answers: Mapping[str, Mapping[str, Any]], *, force: bool) -> LeadershipRecord:
     """Return a record of a new epoch, in which nobody leads."""
     stores = {name: answer["store"] for name, answer in answers.items()}
     if len(set(stores.values())) > 1:
@@ -83,17 +83,17 @@ def _frozen(found: Found, answers: Mapping[str, Mapping[str, Any]], *, force: bo
         )
     store, epoch = next(iter(stores.values())), max(answer["epoch"] for answer in answers.values())
     if found.value:
-        record = ClusterRecord(**found.value)
+        record = LeadershipRecord(**found.value)
         if record.store == store and record.epoch >= epoch and record.in_sync and not force:
             raise ConfigError(
                 f"there is nothing to recover: etcd knows this store, and {' or '.join(record.in_sync)} may lead. If "
                 "their disks are lost, --force lets another host lead; records that only they had are lost as well"
             )
         epoch = max(epoch, record.epoch)
-    return ClusterRecord(epoch + EPOCHS_AHEAD, next(iter(answers.values()))["copy"], [], new_term(), store)
+    return LeadershipRecord(epoch + EPOCHS_AHEAD, next(iter(answers.values()))["copy"], [], new_term(), store)
 
 
-def _write(etcd: Etcd, found: Found, record: ClusterRecord) -> Found:
+def _write(etcd: Etcd, found: Found, record: LeadershipRecord) -> Found:
     is_written, now = etcd.replace(RECORD, found, record.to_write())
     if not is_written:
         raise ConfigError(
@@ -102,7 +102,7 @@ def _write(etcd: Etcd, found: Found, record: ClusterRecord) -> Found:
     return now
 
 
-def _tail(member: Member, record: ClusterRecord) -> _Tail | None:
+def _tail(member: Member, record: LeadershipRecord) -> _Tail | None:
     """Send HELLO to a host as the leader of this epoch; None if it does not answer."""
     deadline = Deadline(GREETING_TIMEOUT)
     greeting = Message(HELLO, record.epoch, body=facts(leader="recovery", store=record.store))

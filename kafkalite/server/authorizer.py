@@ -113,14 +113,14 @@ class Authorizer:
     def rules(self, epoch: int | None = None) -> Rules:
         """Return the current rules. Pass the catalog's epoch if it was just read, which saves a lookup."""
         if epoch is None:
-            epoch = self._engine.positions().catalogue
+            epoch = self._engine.positions().catalog
         known = self.known  # another thread may replace it, even with an older one
         if epoch != known.epoch:
             known = self.known = self._engine.read(lambda snapshot: self._reload(snapshot, known))
         return known
 
     def _reload(self, snapshot: Snapshot, known: Rules) -> Rules:
-        epoch, now = snapshot.positions.catalogue, restriction(snapshot)
+        epoch, now = snapshot.positions.catalog, restriction(snapshot)
         if first_credentials(snapshot, 1):
             self.had_users = True
         if now != known.restriction:

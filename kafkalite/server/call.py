@@ -18,7 +18,7 @@ from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.rights import OPERATIONS, REFUSALS, Rights
 from kafkalite.server.topics import MAX_QUOTED
 from kafkalite.storage.acls import CLUSTER, POSSIBLE
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 
 T = TypeVar("T")
 

@@ -33,7 +33,7 @@ from kafkalite.local.transactions.transaction_log import step
 from kafkalite.local.transactions.transactional_id import TIMEOUT_MS
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, Operation, new_producer_id
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord

@@ -37,7 +37,7 @@ from kafkalite.server.error_code import RefusalError
 from kafkalite.server.limits import descriptors
 from kafkalite.server.offsets import Offsets, Write, commit
 from kafkalite.server.patterns import matching
-from kafkalite.storage.catalogue import UNFINISHED
+from kafkalite.storage.catalog import UNFINISHED
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
@@ -268,7 +268,7 @@ class ConsumerGroups:
         regex = subscription.get("subscribed_topic_regex")
         epoch = client.matched_epoch
         if regex:
-            epoch = self._engine.positions().catalogue if access is None else access.epoch
+            epoch = self._engine.positions().catalog if access is None else access.epoch
             if (epoch, regex) != (client.matched_epoch, client.subscription.get("subscribed_topic_regex")):
                 known = [name for name in self._engine.topic_names() if not name.startswith(UNFINISHED)]
                 subscription["matching"] = matching(regex, known if access is None else filter(access.allows, known))

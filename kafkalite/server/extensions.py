@@ -17,7 +17,7 @@ from kafkalite.model import AclOperation
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.rights import REFUSALS
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 
 R = TypeVar("R")
 

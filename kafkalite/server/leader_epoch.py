@@ -11,7 +11,7 @@ from typing import Final
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.local.read.log_reader import bounds, read_batch
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 
 FENCED_LEADER_EPOCH: Final = 74

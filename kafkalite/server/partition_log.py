@@ -38,7 +38,7 @@ from kafkalite.local.read.log_reader import LogReader
 from kafkalite.model import TopicPartition
 from kafkalite.server.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.transactions import ProducerOf, Transactions
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.encoder import missing_key
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine

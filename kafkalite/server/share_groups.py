@@ -27,7 +27,7 @@ from kafkalite.server.limits import descriptors
 from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.share_member import PartitionId, ServedMember
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 

@@ -23,7 +23,7 @@ from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
 from kafkalite.model import TopicPartition
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.partition_log import FetchedPartition, PartitionLogs, Wanted
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock

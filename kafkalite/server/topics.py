@@ -12,7 +12,7 @@ from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import TopicSettingsError, UnknownTopicError, UnknownTopicIdError
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.error_code import RefusalError
-from kafkalite.storage.catalogue import UNFINISHED, TopicState, check_partitions
+from kafkalite.storage.catalog import UNFINISHED, TopicState, check_partitions
 
 MAX_PARTITIONS_PER_REQUEST: Final = 10_000
 """The maximum number of partitions that a client may request for a topic, or add in one request, as in Kafka."""
@@ -77,7 +77,7 @@ class ServedTopics:
 
     def _look_up(self, topic_id: bytes) -> str:
         """Find a topic's name by its id. Reads all topics again if any has changed since the last time."""
-        epoch = self._engine.positions().catalogue
+        epoch = self._engine.positions().catalog
         if epoch != self._epoch:
             self._names = {topic.topic_id: topic.name for topic in self.all()}
             self._epoch = epoch

@@ -15,8 +15,8 @@ import msgpack
 
 from kafkalite.errors import ConfigError
 from kafkalite.model import Acl, AclOperation, PatternType, Permission, ResourceType
-from kafkalite.storage import catalogue, index
-from kafkalite.storage.catalogue import CATALOGUE_LOG, Fact
+from kafkalite.storage import catalog, index
+from kafkalite.storage.catalog import CATALOG_LOG, Fact
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
@@ -34,7 +34,7 @@ POSSIBLE: Final[Mapping[ResourceType, Sequence[AclOperation]]] = {
     "TRANSACTIONAL_ID": ("WRITE", "DESCRIBE", "TWO_PHASE_COMMIT"),
 }  # fmt: skip
 """The operations that apply to each resource type, besides ALL."""
-_ACLS: Final = index.CATALOGUE + msgpack.packb(("acl", ""))[:-1]
+_ACLS: Final = index.CATALOG + msgpack.packb(("acl", ""))[:-1]
 """Prefix of their rows."""
 RESTRICTED: Final = ("restricted",)
 """Key of the fact that the store is restricted. Each change of the entries gives it a new random value, so that servers
@@ -94,7 +94,7 @@ def read_acls(snapshot: Snapshot) -> list[Acl]:
 
 def restriction(snapshot: Snapshot) -> bytes | None:
     """Return a value that changes whenever the entries do; None if the store is unrestricted."""
-    return index.get(snapshot.lmdb_transaction, index.CATALOGUE + msgpack.packb(RESTRICTED))
+    return index.get(snapshot.lmdb_transaction, index.CATALOG + msgpack.packb(RESTRICTED))
 
 
 def is_restricted(engine: Engine) -> bool:
@@ -148,4 +148,4 @@ def _changed(facts: list[Fact]) -> list[Append]:
 
 
 def _appended(facts: list[Fact]) -> list[Append]:
-    return [Append(CATALOGUE_LOG, catalogue.batch_of(facts))]
+    return [Append(CATALOG_LOG, catalog.batch_of(facts))]

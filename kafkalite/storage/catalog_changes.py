@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any
 
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
-from kafkalite.storage import catalogue, index
-from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
+from kafkalite.storage import catalog, index
+from kafkalite.storage.catalog import CATALOG_LOG, TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.snapshot import Snapshot
 
@@ -19,7 +19,7 @@ def create_topic(
         return []
     count = partitions or 1
     first, next_log = _new_logs(snapshot, path, name, count)
-    return _appends(catalogue.topic_fact(name, [[first, count]], settings, is_unchosen=partitions is None), next_log)
+    return _appends(catalog.topic_fact(name, [[first, count]], settings, is_unchosen=partitions is None), next_log)
 
 
 def alter_topic(
@@ -39,7 +39,7 @@ def alter_topic(
 
 def choose_partitions(snapshot: Snapshot, path: Path, topic: TopicState, partitions: int) -> list[Append]:
     """Set the number of partitions of an empty topic, unless it was chosen before."""
-    catalogue.revalidate(snapshot.lmdb_transaction, topic, -1)
+    catalog.revalidate(snapshot.lmdb_transaction, topic, -1)
     if not topic.is_unchosen or (partitions > 1 and snapshot.log_end_offset(topic.log_ids[0])):
         return []
     return _changed(snapshot, path, topic, partitions - 1, {})
@@ -50,7 +50,7 @@ def delete_topic(snapshot: Snapshot, path: Path, name: str) -> list[Append]:
     topic = snapshot.topic(name)
     if topic is None:
         raise UnknownTopicError(f"there is no topic {name!r} in {path}: store.topics() lists all topics")
-    copies = index.rows(snapshot.lmdb_transaction, index.topic_key(f"{catalogue.UNFINISHED}{topic.topic_id.hex()}."))
+    copies = index.rows(snapshot.lmdb_transaction, index.topic_key(f"{catalog.UNFINISHED}{topic.topic_id.hex()}."))
     names = [name, *(key[1:].decode() for key, _ in copies)]
     return _appends(*((("topic", one), None) for one in names))
 
@@ -73,21 +73,21 @@ def _changed(
     extents, grown, next_log = topic.extents, topic.grown, []
     if added:
         first, fact = _new_logs(snapshot, path, topic.name, added)
-        extents, next_log = catalogue.extended(extents, first, added), [fact]
+        extents, next_log = catalog.extended(extents, first, added), [fact]
         if _has_records(snapshot, topic):  # a repartition orders the records of a key by these
-            grown = [*grown, [snapshot.log_end_offset(one) for one in topic.log_ids]][-catalogue.MAX_GROWN :]
+            grown = [*grown, [snapshot.log_end_offset(one) for one in topic.log_ids]][-catalog.MAX_GROWN :]
     merged = topic.settings | dict(settings)
-    fact = catalogue.topic_fact(topic.name, extents, merged, topic, is_unchosen=is_unchosen, grown=grown)
+    fact = catalog.topic_fact(topic.name, extents, merged, topic, is_unchosen=is_unchosen, grown=grown)
     return _appends(fact, *next_log)
 
 
-def _new_logs(snapshot: Snapshot, path: Path, name: str, count: int) -> tuple[int, catalogue.Fact]:
+def _new_logs(snapshot: Snapshot, path: Path, name: str, count: int) -> tuple[int, catalog.Fact]:
     """Return the first of `count` unused log ids, and the record that marks them as used."""
-    first = index.fact(snapshot.lmdb_transaction, "next_log") or catalogue.FIRST_USER_LOG
-    if first + count > catalogue.LOG_ID_LIMIT:
+    first = index.fact(snapshot.lmdb_transaction, "next_log") or catalog.FIRST_USER_LOG
+    if first + count > catalog.LOG_ID_LIMIT:
         raise UnsupportedError(
             f"{path} has no {count} log ids left for topic {name!r}: it has allocated {first} of "
-            f"{catalogue.LOG_ID_LIMIT}, and never reuses one; copy its topics to a new store"
+            f"{catalog.LOG_ID_LIMIT}, and never reuses one; copy its topics to a new store"
         )
     return first, (("next_log",), first + count)
 
@@ -96,5 +96,5 @@ def _has_records(snapshot: Snapshot, topic: TopicState) -> bool:
     return any(snapshot.log_end_offset(one) > snapshot.log_start_offset(one) for one in topic.log_ids)
 
 
-def _appends(*facts: catalogue.Fact) -> list[Append]:
-    return [Append(CATALOGUE_LOG, catalogue.batch_of(facts))]
+def _appends(*facts: catalog.Fact) -> list[Append]:
+    return [Append(CATALOG_LOG, catalog.batch_of(facts))]

@@ -45,8 +45,8 @@ from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.records.split import split
-from kafkalite.storage import catalogue, frame, index, internal, key_index, segment
-from kafkalite.storage.catalogue import CATALOGUE_LOG, FIRST_USER_LOG, TopicState
+from kafkalite.storage import catalog, frame, index, internal, key_index, segment
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, TopicState
 from kafkalite.storage.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.leadership import Leadership
@@ -145,7 +145,7 @@ class _Group:
     """
 
     __slots__ = (
-        "batches", "buffers", "bytes", "catalogue", "chain", "commits", "durable", "era", "failed", "flush_us",
+        "batches", "buffers", "bytes", "catalog", "chain", "commits", "durable", "era", "failed", "flush_us",
         "flushes", "position", "published", "records", "rows", "segment_size", "spare_size", "start",
         "tail",
     )  # fmt: skip
@@ -159,7 +159,7 @@ class _Group:
         """Begin at the positions in the index."""
         (
             self.position, self.chain, self.durable, self.published, self.failed, self.era,
-            self.catalogue, self.segment_size, self.spare_size, self.commits, self.batches, self.records, self.bytes,
+            self.catalog, self.segment_size, self.spare_size, self.commits, self.batches, self.records, self.bytes,
             self.flushes, self.flush_us,
         ) = before  # fmt: skip
         self.resume()
@@ -292,7 +292,7 @@ class Committer:
                 if group.buffers:
                     self._put(transaction, group)
             self._settle(operations, count)
-            knows_all = group.buffers and group.catalogue == self._settings_epoch
+            knows_all = group.buffers and group.catalog == self._settings_epoch
             self._next = number + 1 if knows_all else NEVER
             group.resume()
         except BaseException as error:
@@ -355,11 +355,11 @@ class Committer:
             self._ends.clear()
         if positions.flush_failed:
             raise flush_failed(positions)
-        if positions.catalogue != self._settings_epoch:
+        if positions.catalog != self._settings_epoch:
             self._ends.clear()
             self.settings = config.defaults("store") | (index.fact(transaction, "store") or {})
             self.publishes_at_once = self.settings["durability"] != "commit"
-            self._settings_epoch = positions.catalogue
+            self._settings_epoch = positions.catalog
         self._group.begin(positions)
 
     def _build(self, transaction: lmdb.Transaction, group: _Group, operations: Sequence[Operation]) -> int:
@@ -382,7 +382,7 @@ class Committer:
                     operation.appends = [part for append in operation.appends for part in moved(append)]
                 size = frame.HEADER_SIZE  # of an END frame
                 for append in operation.appends:
-                    size += frame.MOST_OVERHEAD + len(append[1][3])
+                    size += frame.MAX_OVERHEAD + len(append[1][3])
                 if size > group.segment_size - (group.position & BYTE_MASK):
                     if count:
                         return count
@@ -436,12 +436,12 @@ class Committer:
         buffers: list[bytes | memoryview] = []
         rows: _Rows = []
         position, chain, durable, era = group.position, group.chain, group.durable, group.era
-        flags, left, records, catalogue_end = 0, len(operation.appends), 0, group.catalogue
+        flags, left, records, catalog_end = 0, len(operation.appends), 0, group.catalog
         placed: tuple[SealedBatch, int, int, int, int] | None = None
         for log_id, batch, topic, expected_end in operation.appends:
             left -= 1
-            if topic is not None and topic.epoch != group.catalogue:
-                catalogue.revalidate(transaction, topic, group.catalogue)
+            if topic is not None and topic.epoch != group.catalog:
+                catalog.revalidate(transaction, topic, group.catalog)
             _, _, _, payload, _, count, last_delta, max_timestamp, producer_id, _, base_sequence = batch
             offset, latest = ends.get(log_id) or _end_of(transaction, log_id, topic)
             if producer_id >= 0 and base_sequence >= 0:  # a control batch has no sequence
@@ -463,8 +463,8 @@ class Committer:
             rows.append((_pack_batch_key(index.BATCH, log_id, last_offset), _pack_batch_row(position, length, latest)))
             if log_id < FIRST_USER_LOG or (topic is not None and topic.settings["key_index"]):
                 rows += _rows_of_records(log_id, head[frame.HEADER_SIZE :] + payload)
-                if log_id == CATALOGUE_LOG:
-                    catalogue_end = last_offset + 1
+                if log_id == CATALOG_LOG:
+                    catalog_end = last_offset + 1
             offsets.append(offset)
             ends[log_id] = (last_offset + 1, latest)
             records += count
@@ -478,7 +478,7 @@ class Committer:
         group.buffers += buffers
         group.rows += rows
         operation.end = group.position = position
-        group.chain, group.catalogue = chain, catalogue_end
+        group.chain, group.catalog = chain, catalog_end
         group.commits += 1
         group.batches += len(buffers) // 3
         group.records += records
@@ -542,7 +542,7 @@ class Committer:
             index.POSITIONS,
             _pack_positions(
                 end, group.chain, group.durable, group.published, group.failed, group.era,
-                group.catalogue, group.segment_size, group.spare_size, group.commits, group.batches, group.records,
+                group.catalog, group.segment_size, group.spare_size, group.commits, group.batches, group.records,
                 group.bytes, group.flushes, group.flush_us,
             ),
         )  # fmt: skip

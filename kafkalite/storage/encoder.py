@@ -26,7 +26,7 @@ from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Headers
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.key_index import NO_RECORD, Expectation
 from kafkalite.system import clock
 

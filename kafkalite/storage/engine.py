@@ -33,8 +33,8 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.log import Guard, log
-from kafkalite.storage import catalog_changes, catalogue, checkpoint, index, opening, segment, superblock
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage import catalog, catalog_changes, checkpoint, index, opening, segment, superblock
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, Committer, Decide, NeedsSegment, Operation
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.frame import HEADER_SIZE as FRAME_HEADER_SIZE
@@ -454,9 +454,9 @@ class Engine:
         with self.reading, self.snapshot() as transaction:
             positions = self.index.seen(transaction)
             known = self._topics.get(name)
-            if known is not None and known.epoch == positions.catalogue:
+            if known is not None and known.epoch == positions.catalog:
                 return known
-            found = catalogue.read_topic(transaction, name, positions.catalogue)
+            found = catalog.read_topic(transaction, name, positions.catalog)
         if found is None:
             self._topics.pop(name, None)
             raise UnknownTopicError(
@@ -472,14 +472,14 @@ class Engine:
 
     def topic_names(self) -> list[str]:
         with self.reading, self.snapshot() as transaction:
-            return catalogue.topic_names(transaction)
+            return catalog.topic_names(transaction)
 
     def create_topic(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
         """Create a topic, or return the one that another process has just created.
 
         With `partitions=None` it has one, until `choose_partitions` is called.
         """
-        catalogue.check_name(name)
+        catalog.check_name(name)
         self.decide(
             lambda snapshot: catalog_changes.create_topic(snapshot, self.place.path, name, partitions, settings)
         )
@@ -505,7 +505,7 @@ class Engine:
         """
 
         def decide(snapshot: Snapshot) -> list[Append]:
-            catalogue.revalidate(snapshot.lmdb_transaction, altered, -1)
+            catalog.revalidate(snapshot.lmdb_transaction, altered, -1)
             also(snapshot.lmdb_transaction)
             return catalog_changes.alter_topic(snapshot, self.place.path, altered, settings, partitions)
 

@@ -21,7 +21,7 @@ import lmdb
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.storage import frame, index, internal, key_index, segment
-from kafkalite.storage.catalogue import CATALOGUE_LOG, FIRST_USER_LOG
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import next_state, segment_row
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.frame import Frame
@@ -234,10 +234,10 @@ class Follower:
             with environment.begin(write=True) as transaction:
                 number = transaction.id()
                 now = index.read_positions(transaction)
-                self._update_key_indexes(transaction, now.catalogue)
+                self._update_key_indexes(transaction, now.catalog)
                 for part in parts:
                     now = self._add_part(transaction, part, now)
-                self._update_key_indexes(transaction, now.catalogue)
+                self._update_key_indexes(transaction, now.catalog)
                 (end, chain), size = parts[-1].end, now.spare_size if spare is None else spare
                 now = now._replace(tail=end, chain=chain, durable=end, published=end, spare_size=size)
                 index.write_positions(transaction, now)
@@ -267,8 +267,8 @@ class Follower:
             _replace_batches(transaction, found, batch)
             return now
         self._add_batch(transaction, found, batch)
-        catalogue = batch.last_offset + 1 if found.log_id == CATALOGUE_LOG else now.catalogue
-        return now._replace(catalogue=catalogue, batches=now.batches + 1, records=now.records + batch.count)
+        catalog = batch.last_offset + 1 if found.log_id == CATALOG_LOG else now.catalog
+        return now._replace(catalog=catalog, batches=now.batches + 1, records=now.records + batch.count)
 
     def _add_batch(self, transaction: lmdb.Transaction, found: Frame, batch: Envelope) -> None:
         log_id = found.log_id
@@ -288,16 +288,16 @@ class Follower:
             rows += key_index.rows(log_id, found.batch).items()
         _put(transaction, rows)
 
-    def _update_key_indexes(self, transaction: lmdb.Transaction, catalogue: int) -> None:
+    def _update_key_indexes(self, transaction: lmdb.Transaction, catalog: int) -> None:
         """After a change of topics: if a key index was switched on, write the rows of earlier records."""
         known, before = self._indexed
-        if known != catalogue:
+        if known != catalog:
             logs = frozenset(key_index.log_ids(transaction))
             if known >= 0 and logs - before:
                 for log_id in logs - before:
                     key_index.forget(transaction, log_id)  # rows from before an index was switched off
                 key_index.Builder(self._journal, sorted(logs - before)).finish(transaction)
-            self._indexed = catalogue, logs
+            self._indexed = catalog, logs
 
 
 def _replace_batches(transaction: lmdb.Transaction, found: Frame, batch: Envelope) -> None:

@@ -46,7 +46,7 @@ RELOCATED: Final = 2
 MUST_UNDERSTAND: Final = 128
 KINDS: Final = (BATCH, END)
 NO_PREFIX: Final = bytes(PREFIX_SIZE)
-MOST_OVERHEAD: Final = HEADER_SIZE + BATCH_HEADER_SIZE + ALIGNMENT - 1
+MAX_OVERHEAD: Final = HEADER_SIZE + BATCH_HEADER_SIZE + ALIGNMENT - 1
 """Maximum number of bytes that a frame adds to its batch's payload."""
 PADDING: Final = tuple(bytes(-size % ALIGNMENT) for size in range(ALIGNMENT))
 

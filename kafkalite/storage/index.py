@@ -79,7 +79,7 @@ ENLARGE_TIMEOUT: Final = 60.0
 LOGS: Final = b"\x01"
 TOPICS: Final = b"\x02"
 SEGMENTS: Final = b"\x03"
-CATALOGUE: Final = b"\x04"
+CATALOG: Final = b"\x04"
 BATCHES: Final = b"\x05"
 PRODUCERS: Final = b"\x06"
 POSITIONS: Final = b"\x07"
@@ -124,7 +124,7 @@ class Positions(NamedTuple):
     flush_failed: int
     """1 while the last flush is known to have failed, 2 when the failure cannot be repaired."""
     era: int
-    catalogue: int
+    catalog: int
     """The end offset of log 0, which changes with every change of topics and settings."""
     segment_size: int
     """Size of the segment that the tail is in."""
@@ -588,7 +588,7 @@ def topic_key(name: str) -> bytes:
 
 def fact(transaction: lmdb.Transaction, name: str) -> Any:
     """Return a fact of the catalog, or None."""
-    row = get(transaction, CATALOGUE + name.encode())
+    row = get(transaction, CATALOG + name.encode())
     return None if row is None else msgpack.unpackb(row)
 
 

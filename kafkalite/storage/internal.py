@@ -1,7 +1,7 @@
 """The internal logs: the index rows that their records set, the same way at the commit and at a rebuild.
 
     log  topic                  its records                     its rows
-      0  __cluster_metadata     facts (`catalogue`)             topics, logs, catalog
+      0  __cluster_metadata     facts (`catalog`)             topics, logs, catalog
       1  __consumer_offsets     Kafka's, by group               state: the last value of every key
       2  __transaction_state    Kafka's, by transactional id    state
       3  __share_group_state    Kafka's, by group               state
@@ -17,8 +17,8 @@ import lmdb
 
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import HEADER_SIZE, SealedBatch, parse
-from kafkalite.storage import catalogue, index
-from kafkalite.storage.catalogue import CATALOGUE_LOG, FIRST_USER_LOG
+from kafkalite.storage import catalog, index
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.system import clock
 
 OFFSETS_LOG: Final = 1
@@ -34,8 +34,8 @@ KeyedRecord = tuple[bytes, bytes | None]
 def rows(log_id: int, batch: bytes) -> list[tuple[bytes, bytes | None]]:
     """Return the rows of the index that a whole batch of an internal log sets, or removes where the value is None."""
     columns = native.decode(parse(batch), memoryview(batch)[HEADER_SIZE:])
-    if log_id == CATALOGUE_LOG:
-        return catalogue.rows(columns)
+    if log_id == CATALOG_LOG:
+        return catalog.rows(columns)
     return [(state_key(log_id, key), value) for key, value in zip(columns.keys, columns.values, strict=True) if key]
 
 

@@ -25,8 +25,8 @@ from kafkalite.errors import CorruptRecordError, OffsetConflictError, TopicSetti
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.formats.records.native import Columns
-from kafkalite.storage import catalogue, frame, index
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage import catalog, frame, index
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.journal import Journal
 from kafkalite.system.clock import Deadline
@@ -206,7 +206,7 @@ class Builder:
 
 def log_ids(transaction: lmdb.Transaction) -> set[int]:
     """Return the logs of all topics that have a key index."""
-    topics = [catalogue.read_topic(transaction, name, -1) for name in catalogue.topic_names(transaction)]
+    topics = [catalog.read_topic(transaction, name, -1) for name in catalog.topic_names(transaction)]
     return {log_id for topic in topics if topic and topic.settings["key_index"] for log_id in topic.log_ids}
 
 

@@ -39,7 +39,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
-from kafkalite.storage import catalogue, checkpoint, frame, index, recovery, segment, superblock
+from kafkalite.storage import catalog, checkpoint, frame, index, recovery, segment, superblock
 from kafkalite.storage.index import Index
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import SUPERBLOCK_NAME, Place, resolve
@@ -379,9 +379,9 @@ def _write_settings(journal: Journal, header: Header, settings: Mapping[str, Any
     """Write the new store's settings as the first record of log 0."""
     if not settings:
         return End(header.start, header.checksum)
-    batch = catalogue.batch_of([(("store",), dict(settings))])
+    batch = catalog.batch_of([(("store",), dict(settings))])
     head, chain = frame.encode_batch(
-        batch, catalogue.CATALOGUE_LOG, 0, 0, frame.COMMIT, header.start, header.checksum, header.start
+        batch, catalog.CATALOG_LOG, 0, 0, frame.COMMIT, header.start, header.checksum, header.start
     )
     size = frame.padded_size(batch.size)
     journal.write(header.start, [head, batch.payload, bytes(size - len(head) - len(batch.payload))], size)

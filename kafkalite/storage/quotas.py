@@ -11,8 +11,8 @@ from typing import Final
 import msgpack
 
 from kafkalite.errors import ConfigError
-from kafkalite.storage import catalogue, index
-from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.storage import catalog, index
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
@@ -21,7 +21,7 @@ PRODUCER: Final = "producer_byte_rate"
 CONSUMER: Final = "consumer_byte_rate"
 USER: Final = "user"
 CLIENT_ID: Final = "client-id"
-_QUOTAS: Final = index.CATALOGUE + msgpack.packb(("quota", ""))[:-1]
+_QUOTAS: Final = index.CATALOG + msgpack.packb(("quota", ""))[:-1]
 """Prefix of their rows."""
 
 Entity = tuple[tuple[str, str | None], ...]
@@ -42,7 +42,7 @@ def alter_quotas(
         if wanted == found:
             return []
         key = "quota", hashlib.blake2b(msgpack.packb(entity), digest_size=16).digest()
-        return [Append(CATALOGUE_LOG, catalogue.batch_of([(key, [entity, wanted] if wanted else None)]))]
+        return [Append(CATALOG_LOG, catalog.batch_of([(key, [entity, wanted] if wanted else None)]))]
 
     if not is_trial:
         engine.decide(decide)

@@ -42,7 +42,7 @@ import lmdb
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, SealedBatch, parse
 from kafkalite.storage import frame, index, internal, key_index, segment
-from kafkalite.storage.catalogue import CATALOGUE_LOG, FIRST_USER_LOG
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import next_state, segment_row, state_with_copy
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.index import BatchRow, Index, Positions, ProducerState
@@ -51,7 +51,7 @@ from kafkalite.storage.removal import Removed
 from kafkalite.storage.segment import Extent, Header
 
 ROWS_PER_TRANSACTION: Final = 20_000
-CATALOGUE_TABLES: Final = (index.TOPICS, index.CATALOGUE, index.LOGS)
+CATALOG_TABLES: Final = (index.TOPICS, index.CATALOG, index.LOGS)
 """The tables that records of log 0 set."""
 
 
@@ -247,7 +247,7 @@ class Derivation:
         self._rows: dict[bytes, bytes | None] = {}
         self._latest: dict[int, int] = {}
         self._producers: dict[tuple[int, int], ProducerState] = {}
-        self._catalogue: list[tuple[int, Sequence[tuple[bytes, bytes | None]]]] = []
+        self._catalog: list[tuple[int, Sequence[tuple[bytes, bytes | None]]]] = []
         """Rows that records of log 0 set, with the offset of their batch."""
         self._states: dict[bytes, int] = {}
         """For each key of logs 1 to 3, the offset of its last record."""
@@ -282,9 +282,9 @@ class Derivation:
         self._states = {key: self.ends[key[1]] - 1 for key, _ in index.rows(transaction, index.STATE)}
         indexed = key_index.log_ids(transaction)
         self.indexed = {log_id: end for log_id, end in self.ends.items() if log_id in indexed}
-        facts = [row for table in CATALOGUE_TABLES for row in index.rows(transaction, table)]
-        self._catalogue.append((self.ends.get(CATALOGUE_LOG, 0) - 1, facts))
-        for table in (*CATALOGUE_TABLES, index.SEGMENTS, index.LOCKS, index.MEMBERS, index.POSITIONS):
+        facts = [row for table in CATALOG_TABLES for row in index.rows(transaction, table)]
+        self._catalog.append((self.ends.get(CATALOG_LOG, 0) - 1, facts))
+        for table in (*CATALOG_TABLES, index.SEGMENTS, index.LOCKS, index.MEMBERS, index.POSITIONS):
             for key, _ in list(index.rows(transaction, table)):
                 transaction.delete(key)
 
@@ -314,8 +314,8 @@ class Derivation:
         if envelope.producer_id >= 0 and envelope.base_sequence >= 0:
             key = (log_id, envelope.producer_id)
             self._producers[key] = next_state(self._producers.get(key), sealed(envelope), envelope.base_offset)
-        if log_id == CATALOGUE_LOG:
-            self._catalogue.append((envelope.base_offset, internal.rows(CATALOGUE_LOG, found.batch)))
+        if log_id == CATALOG_LOG:
+            self._catalog.append((envelope.base_offset, internal.rows(CATALOG_LOG, found.batch)))
         elif log_id < FIRST_USER_LOG:  # in the log's order: a later record replaces an earlier one
             rows = internal.rows(log_id, found.batch)
             self._rows.update(rows)
@@ -349,7 +349,7 @@ class Derivation:
         self._rows.update(map(segment_row, headers))
         for (log_id, producer_id), state in self._producers.items():
             self._rows[index.PRODUCER_KEY.pack(index.PRODUCER, log_id, producer_id)] = state.encode()
-        self._rows.update(self._catalogue_rows())
+        self._rows.update(self._catalog_rows())
         self.write()
         with self._target.writing() as transaction:
             removed = Removed(transaction)
@@ -369,12 +369,12 @@ class Derivation:
             for log_id in removed.starts.keys() | self._copied:
                 index.raise_timestamps(transaction, log_id, is_sorted=log_id not in self._copied)
 
-    def _catalogue_rows(self) -> dict[bytes, bytes | None]:
+    def _catalog_rows(self) -> dict[bytes, bytes | None]:
         """Return the rows that the records of log 0 set, from the log's start on. Its last records determine that
         start.
         """
-        batches = sorted(self._catalogue, key=itemgetter(0))
-        key = index.LOG_KEY.pack(index.LOG, CATALOGUE_LOG)
+        batches = sorted(self._catalog, key=itemgetter(0))
+        key = index.LOG_KEY.pack(index.LOG, CATALOG_LOG)
         row = dict(chain.from_iterable(rows for _, rows in batches)).get(key)
         start = index.LOG_ROW.unpack(row)[0] if row else 0
         return dict(chain.from_iterable(rows for offset, rows in batches if offset >= start))
@@ -389,7 +389,7 @@ class Derivation:
         """
         return Positions(
             tail=end.position, chain=end.chain, durable=end.position, published=end.position,
-            flush_failed=0, era=header.era, catalogue=self.ends.get(CATALOGUE_LOG, 0), segment_size=header.size,
+            flush_failed=0, era=header.era, catalog=self.ends.get(CATALOG_LOG, 0), segment_size=header.size,
             spare_size=0,
         )  # fmt: skip
 

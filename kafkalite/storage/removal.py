@@ -17,7 +17,7 @@ import lmdb
 import msgpack
 
 from kafkalite.storage import index, key_index
-from kafkalite.storage.catalogue import FIRST_USER_LOG, LOG_ID_LIMIT
+from kafkalite.storage.catalog import FIRST_USER_LOG, LOG_ID_LIMIT
 from kafkalite.storage.index import ProducerState
 from kafkalite.storage.segment import position_of
 

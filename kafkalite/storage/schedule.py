@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from kafkalite.errors import ClosedError, KafkaliteError
 from kafkalite.log import Guard
 from kafkalite.storage import index
-from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import Engine
 from kafkalite.system import background, clock, lifecycle
 
@@ -134,7 +134,7 @@ def _interval(engine: Engine) -> float:
 def _seconds_until_due(engine: Engine) -> float:
     """Return the time until the next regular cleaning. The first one counts from the beginning of the journal."""
     with engine.reading, engine.snapshot() as transaction:
-        last_ms = index.cleaned(transaction, CATALOGUE_LOG).time_ms
+        last_ms = index.cleaned(transaction, CATALOG_LOG).time_ms
         first_segment = index.SEGMENT_KEY.unpack(next(index.rows(transaction, index.SEGMENTS))[0])[1]
     elapsed_ms = clock.now_ms() - (last_ms or engine.journal.header(first_segment).created_ms)
     return 0 if elapsed_ms < 0 else _interval(engine) - elapsed_ms / 1000  # the clock may have been set back

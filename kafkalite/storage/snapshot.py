@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 
 import lmdb
 
-from kafkalite.storage import catalogue, index, internal, key_index
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage import catalog, index, internal, key_index
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState
 
 
@@ -35,17 +35,17 @@ class Snapshot:
 
     def topic(self, name: str) -> TopicState | None:
         """Return a topic's state, or None if it does not exist."""
-        return catalogue.read_topic(self.lmdb_transaction, name, self.positions.catalogue)
+        return catalog.read_topic(self.lmdb_transaction, name, self.positions.catalog)
 
     def topic_names(self) -> dict[bytes, str]:
         """Return the name of every topic, by topic id."""
-        return catalogue.names_by_id(self.lmdb_transaction)
+        return catalog.names_by_id(self.lmdb_transaction)
 
     def refresh(self, topic: TopicState) -> None:
         """Bring a topic's state up to date; raises `UnknownTopicError` if the topic was deleted."""
-        epoch = self.positions.catalogue
+        epoch = self.positions.catalog
         if topic.epoch != epoch:
-            catalogue.revalidate(self.lmdb_transaction, topic, epoch)
+            catalog.revalidate(self.lmdb_transaction, topic, epoch)
 
     # Logs
 

@@ -16,8 +16,8 @@ import lmdb
 import msgpack
 
 from kafkalite.errors import ConfigError
-from kafkalite.storage import catalogue, index
-from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.storage import catalog, index
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
@@ -29,7 +29,7 @@ ITERATIONS: Final = 16_384
 """The maximum number of iterations that Kafka allows: a guess then costs about 10 ms."""
 SALT_SIZE: Final = 24
 _NAME: Final = re.compile(r"[!-~]{1,249}")
-_USERS: Final = index.CATALOGUE + msgpack.packb(("user", ""))[:-1]
+_USERS: Final = index.CATALOG + msgpack.packb(("user", ""))[:-1]
 """Prefix of the rows of users."""
 
 
@@ -104,7 +104,7 @@ def change_user(engine: Engine, name: str, changes: Mapping[str, Credential | No
         if not wanted or any(each is None and mechanism not in found for mechanism, each in wanted.items()):
             raise ConfigError(f"there is no user {name!r} in {engine.place.path}: store.users() lists the names")
         kept = {mechanism: each for mechanism, each in (found | wanted).items() if each is not None}
-        return [Append(CATALOGUE_LOG, catalogue.batch_of([(("user", name), kept or None)]))]
+        return [Append(CATALOG_LOG, catalog.batch_of([(("user", name), kept or None)]))]
 
     engine.decide(decide)
 
@@ -129,7 +129,7 @@ def credentials(engine: Engine, name: str) -> dict[str, Credential]:
 def _read(transaction: lmdb.Transaction, name: str) -> dict[str, Credential]:
     if not _NAME.fullmatch(name):  # the name may have any size
         return {}
-    row = index.get(transaction, index.CATALOGUE + msgpack.packb(("user", name)))
+    row = index.get(transaction, index.CATALOG + msgpack.packb(("user", name)))
     return _decoded(row) if row else {}
 
 

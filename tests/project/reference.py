@@ -88,12 +88,12 @@ class Limit(NamedTuple):
 
 LIMITS = (
     Limit(
-        "partitions of a topic", "kafkalite.storage.catalogue:MAX_PARTITIONS", "",
+        "partitions of a topic", "kafkalite.storage.catalog:MAX_PARTITIONS", "",
         "`ConfigError`",
     ),
     Limit(
         "log ids of a store: partitions ever created, those of deleted topics included",
-        "kafkalite.storage.catalogue:LOG_ID_LIMIT", "", "no further partitions: ids are never used again",
+        "kafkalite.storage.catalog:LOG_ID_LIMIT", "", "no further partitions: ids are never used again",
     ),
     Limit("offset", "kafkalite.storage.index:OFFSET_MAX", "", "not reached in this life"),
     Limit("records of a batch", "kafkalite.formats.records.envelope:MAX_BATCH_RECORDS", "", "the next batch begins"),

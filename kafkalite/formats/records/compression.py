@@ -69,9 +69,9 @@ class _TooLargeError(Exception):
     """A payload has more content than the limit."""
 
 
-def decompress(codec: int, payload: bytes | memoryview, most_bytes: int = MAX_PAYLOAD_BYTES) -> bytes | memoryview:
+def decompress(codec: int, payload: bytes | memoryview, max_bytes: int = MAX_PAYLOAD_BYTES) -> bytes | memoryview:
     """Decompress a payload of any codec; raises `CorruptRecordError` if that fails, `RecordTooLargeError` if there are
-    more than `most_bytes`.
+    more than `max_bytes`.
 
     Snappy and lz4 need the `wire` extra: without it they raise `UnsupportedError`.
     """
@@ -81,13 +81,13 @@ def decompress(codec: int, payload: bytes | memoryview, most_bytes: int = MAX_PA
         raise UnsupportedError(f"a batch is compressed with codec {codec}, which Kafka does not define")
     possible = min(MAX_PAYLOAD_BYTES, max(SMALLEST_LIMIT, len(payload) * MAX_EXPANSION[codec]))
     try:
-        return _DECOMPRESS[codec](payload, min(possible, most_bytes))
+        return _DECOMPRESS[codec](payload, min(possible, max_bytes))
     except (UnsupportedError, MemoryError):
         raise
     except _TooLargeError as error:
-        if most_bytes < possible:
+        if max_bytes < possible:
             raise RecordTooLargeError(
-                f"{len(payload)} bytes of {CODEC_NAMES[codec]} hold more than the {most_bytes} bytes that are allowed"
+                f"{len(payload)} bytes of {CODEC_NAMES[codec]} hold more than the {max_bytes} bytes that are allowed"
             ) from error
         raise _corrupt(codec, payload, f"has more content than {possible} bytes, the limit for its size") from error
     except Exception as error:  # each library has its own errors

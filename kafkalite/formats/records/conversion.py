@@ -48,8 +48,8 @@ def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
 class ConvertedBatches:
     """A cache of the last converted batches of one journal, by position. Threads may share it."""
 
-    def __init__(self, most_bytes: int = KEPT_BYTES) -> None:
-        self._most_bytes = most_bytes
+    def __init__(self, max_bytes: int = KEPT_BYTES) -> None:
+        self._max_bytes = max_bytes
         self._lock = threading.Lock()
         self._kept: OrderedDict[int, bytes | memoryview] = OrderedDict()
         self._size = 0
@@ -68,6 +68,6 @@ class ConvertedBatches:
             if position not in self._kept:
                 self._kept[position] = converted
                 self._size += len(converted)
-            while self._size > self._most_bytes:
+            while self._size > self._max_bytes:
                 self._size -= len(self._kept.popitem(last=False)[1])
         return converted

@@ -187,19 +187,19 @@ class Budget:
         self.decompressed_bytes = decompressed_bytes
 
 
-def check(batch: SealedBatch, most_bytes: int = compression.MAX_PAYLOAD_BYTES, budget: Budget | None = None) -> Checked:
+def check(batch: SealedBatch, max_bytes: int = compression.MAX_PAYLOAD_BYTES, budget: Budget | None = None) -> Checked:
     """Check that `decode` can decode a client's batch, at half its cost.
 
-    Raises `InvalidRecordError`, and `RecordTooLargeError` if decompressed records take more than `most_bytes`, or the
+    Raises `InvalidRecordError`, and `RecordTooLargeError` if decompressed records take more than `max_bytes`, or the
     budget is used up.
     """
     budget, codec = budget or Budget(), codec_of(batch)
     try:
         if codec and budget.decompressed_bytes <= 0:
             raise _over_budget("decompressed bytes")
-        charged = most_bytes if codec else 0  # what a failure may cost
+        charged = max_bytes if codec else 0  # what a failure may cost
         budget.decompressed_bytes -= charged
-        payload = compression.decompress(codec, batch.payload, most_bytes)
+        payload = compression.decompress(codec, batch.payload, max_bytes)
         budget.decompressed_bytes += charged and charged - len(payload)
         return _check(bytes(payload), batch.count, FIELDS.unpack(batch.fields)[2], budget)
     except RecordTooLargeError:

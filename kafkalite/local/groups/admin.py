@@ -48,7 +48,7 @@ from kafkalite.local.share_groups.membership import is_share_group, living
 from kafkalite.log import log
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
 from kafkalite.storage import internal
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord

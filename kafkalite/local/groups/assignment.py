@@ -16,7 +16,7 @@ from kafkalite.local.groups.group_log import Owner
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.reader import PartitionReader
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 
 PART_RECORDS: Final = 1000

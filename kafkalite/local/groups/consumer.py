@@ -36,7 +36,7 @@ from kafkalite.local.groups.step import fence
 from kafkalite.local.read import log_reader
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
@@ -168,7 +168,7 @@ class LocalMember:
 
     def end_offsets(self) -> dict[int, int]:
         self._engine.use()
-        if self._engine.positions().catalogue != self.membership.catalogue:
+        if self._engine.positions().catalog != self.membership.catalog:
             self._is_synced = False  # topics were created or deleted: apply that before the next read
         ends: dict[int, int] = {}
         for name in self._config.subscription.names(self._engine.topic_names):

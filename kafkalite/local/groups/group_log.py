@@ -38,7 +38,7 @@ from kafkalite.formats.schemas.internal_records import (
 from kafkalite.formats.schemas.record import Record
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions, State
 from kafkalite.model import TopicPartition
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
@@ -70,7 +70,7 @@ class TopicLookup:
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
-        self.epoch = snapshot.positions.catalogue
+        self.epoch = snapshot.positions.catalog
         self._by_name: dict[str, TopicState | None] = {}
         self._by_id: dict[bytes, TopicState] = {}
         self._owners: dict[int, Owner] = {}

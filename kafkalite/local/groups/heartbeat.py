@@ -98,11 +98,11 @@ class Heartbeat:
             now = clock.boot_ms()
             is_late, self._last = now - self._last > LATE_MS, now
             self.engine.member_files.beat()
-            catalogue = self.engine.positions().catalogue
+            catalog = self.engine.positions().catalog
             failure: Exception | None = None
             for member in members:
                 try:
-                    self._maintain(member, now, catalogue, is_late=is_late)
+                    self._maintain(member, now, catalog, is_late=is_late)
                 except FencedMemberError:  # the member's own thread notices at its next request
                     member.interrupt()
                 except StoreBusyError:  # the other members would time out as well
@@ -120,9 +120,9 @@ class Heartbeat:
         finally:
             self._thread.after(PROBE_SECONDS, self.round)
 
-    def _maintain(self, member: Membership, now: int, catalogue: int, *, is_late: bool) -> None:
-        if catalogue not in (member.catalogue, member.announced_catalog):
-            member.announced_catalog = catalogue
+    def _maintain(self, member: Membership, now: int, catalog: int, *, is_late: bool) -> None:
+        if catalog not in (member.catalog, member.announced_catalog):
+            member.announced_catalog = catalog
             self.engine.wakeup.poke([member.slot])
         if member.has_changed():
             member.interrupt()

@@ -41,7 +41,7 @@ from kafkalite.local.groups.state_machine import (
 from kafkalite.local.groups.step import Stepped, resolved, step
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal
-from kafkalite.storage.catalogue import TopicState, matching
+from kafkalite.storage.catalog import TopicState, matching
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
@@ -109,9 +109,9 @@ class Membership:
         self._valid = b""
         self._valid_logs: Partitions = NONE
         """The partitions that it owns as long as that record is still `_valid`."""
-        self._valid_catalogue = -1
+        self._valid_catalog = -1
         """The catalog version for which that holds: a topic may have been repartitioned since."""
-        self.catalogue = -1
+        self.catalog = -1
         """The catalog version that the group's topics were last compared with."""
         self.announced_catalog = -1
         """The newest catalog version that the background thread has announced to this member."""
@@ -151,7 +151,7 @@ class Membership:
         if self.is_held and self.owned and self.file.words[HEARTBEAT]:
             return False
         try:
-            return bool(self.page.epochs[self._slot] != self._seen) or self.announced_catalog > self.catalogue
+            return bool(self.page.epochs[self._slot] != self._seen) or self.announced_catalog > self.catalog
         except ValueError as error:  # the page was closed with the store
             raise ClosedError("the store was closed during the call: open it again") from error
 
@@ -224,7 +224,7 @@ class Membership:
         record = decode(OFFSETS_LOG, self._key, raw) if raw is not None else None
         if (
             not is_seen
-            or positions.catalogue != self.catalogue
+            or positions.catalog != self.catalog
             or not isinstance(record, ConsumerGroupCurrentMemberAssignment)
             or record.partitions_pending_revocation
         ):
@@ -371,7 +371,7 @@ class Membership:
 
     def _check_topics(self) -> bool:
         """Notify the group of subscribed topics that were created, deleted or expanded. Return False if none were."""
-        if self._engine.positions().catalogue == self.catalogue:
+        if self._engine.positions().catalog == self.catalog:
             return False
         names = self._engine.topic_names()
 
@@ -379,7 +379,7 @@ class Membership:
             loaded = self._load(snapshot)
             if loaded.group.target_epoch < loaded.group.epoch:
                 return None
-            return snapshot.positions.catalogue, self._topics_change(loaded, names)
+            return snapshot.positions.catalog, self._topics_change(loaded, names)
 
         compared = self._engine.read(compare)
         if compared is None:
@@ -387,7 +387,7 @@ class Membership:
         epoch, change = compared
         if change is not None:
             self._step(lambda _: [change])
-        self.catalogue = epoch
+        self.catalog = epoch
         return change is not None
 
     @staticmethod
@@ -564,11 +564,11 @@ class Membership:
     def recorded(self, snapshot: Snapshot) -> Partitions | None:
         """Return this member's partitions according to the group's records, or None if it is not a member."""
         raw, topics = snapshot.state(OFFSETS_LOG, self._key), self._topics(snapshot)
-        if raw is None or raw != self._valid or topics.epoch != self._valid_catalogue:
+        if raw is None or raw != self._valid or topics.epoch != self._valid_catalog:
             found = self._as_recorded(raw, topics)
             if found is None:
                 return None
-            self._valid, self._valid_catalogue, self._valid_logs = raw or b"", topics.epoch, found[1]
+            self._valid, self._valid_catalog, self._valid_logs = raw or b"", topics.epoch, found[1]
         return self._valid_logs
 
     def _as_recorded(self, raw: bytes | None, topics: TopicLookup) -> tuple[int, Partitions] | None:

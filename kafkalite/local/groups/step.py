@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from kafkalite.formats.schemas.internal_records import OffsetCommits
 from kafkalite.local.groups.group_log import Loaded, committed_offset, keep_deadlines
 from kafkalite.local.groups.state_machine import NONE, Event, Gone, Group, Owns, Partitions
-from kafkalite.storage.catalogue import matching
+from kafkalite.storage.catalog import matching
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import KeyedRecord
 from kafkalite.system import clock

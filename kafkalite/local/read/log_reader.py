@@ -22,7 +22,7 @@ from kafkalite.formats.records.envelope import CONTROL, FIELDS, HEADER_SIZE, PRE
 from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage import frame
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import OFFSET_MAX, BatchRow
 from kafkalite.storage.internal import TRANSACTION_LOG

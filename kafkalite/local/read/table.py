@@ -18,7 +18,7 @@ from kafkalite.formats.records.native import Columns, pick
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.reader import LocalReader, PartitionReader
 from kafkalite.storage import key_index
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.key_index import NO_RECORD

@@ -11,7 +11,7 @@ from kafkalite.formats.schemas.group_records import ShareGroupMetadata
 from kafkalite.formats.schemas.internal_records import ShareSnapshot, decode, group_prefix
 from kafkalite.local.share_groups.state import Progress, SharePartitionKey, ShareState
 from kafkalite.storage import internal
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG

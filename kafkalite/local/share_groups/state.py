@@ -55,7 +55,7 @@ from kafkalite.local.share_groups.state_machine import (
 )
 from kafkalite.local.share_groups.state_machine import Snapshot as PartitionSnapshot
 from kafkalite.storage import internal
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, Decide
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG

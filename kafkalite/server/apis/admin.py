@@ -40,7 +40,7 @@ from kafkalite.server.extensions import authorized_topic, on_leader
 from kafkalite.server.limits import Limits
 from kafkalite.server.topics import PartitionBudget, check_count
 from kafkalite.storage.acls import read_acls, restriction
-from kafkalite.storage.catalogue import UNFINISHED, TopicState, check_name
+from kafkalite.storage.catalog import UNFINISHED, TopicState, check_name
 from kafkalite.storage.quotas import CONSUMER
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.storage.users import first_credentials
@@ -226,7 +226,7 @@ def _clear_acls(_request: AdminRequest, call: Call) -> None:
 
 def _describe_access(request: AdminRequest, call: Call) -> AdminResponse:
     def read(snapshot: Snapshot) -> AccessDescription | None:
-        epoch = snapshot.positions.catalogue
+        epoch = snapshot.positions.catalog
         if epoch == request.known_epoch:
             return None
         acls = (

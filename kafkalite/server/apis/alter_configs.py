@@ -22,7 +22,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 
 OURS: Final = ("key_index",)
 """Settings that Kafka does not have, so its clients do not name them."""

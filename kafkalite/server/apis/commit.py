@@ -37,7 +37,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, failure_of, on_leader
 from kafkalite.server.limits import Limits
 from kafkalite.server.partition_log import request_budget
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import missing_key, too_large
 from kafkalite.storage.engine import Engine

@@ -24,7 +24,7 @@ from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
 from kafkalite.server.topics import PartitionBudget, check_count
-from kafkalite.storage.catalogue import check_name
+from kafkalite.storage.catalog import check_name
 
 INVALID_REPLICATION_FACTOR = 38
 INVALID_REPLICA_ASSIGNMENT = 39

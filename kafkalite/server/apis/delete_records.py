@@ -17,7 +17,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 
 ALL = -1
 

@@ -18,7 +18,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
-from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.system import clock
 
 METADATA: Final = "__cluster_metadata"
@@ -56,7 +56,7 @@ async def describe_quorum(request: DescribeQuorumRequest, call: Call) -> Describ
 def _end(call: Call) -> int:
     call.check("CLUSTER")
     engine = call.broker.engine
-    return engine.read(lambda snapshot: snapshot.high_watermark(CATALOGUE_LOG))
+    return engine.read(lambda snapshot: snapshot.high_watermark(CATALOG_LOG))
 
 
 def _partition(number: int, end: int, brokers: Brokers) -> QuorumPartition:

@@ -56,7 +56,7 @@ class _Found(NamedTuple):
     size: int
     ends: Mapping[int, int]
     """The high watermark of each log. Empty if there is nothing to wait for."""
-    catalogue: int
+    catalog: int
     """The catalog epoch at the time of the read."""
 
 
@@ -100,7 +100,7 @@ def _requested_bytes(request: FetchRequest) -> int:
 
 def _read(request: FetchRequest, call: Call, max_bytes: int) -> _Found:
     broker = call.broker
-    epoch = broker.engine.positions().catalogue
+    epoch = broker.engine.positions().catalog
     found = [one for topic in request.topics for one in _wanted(call, topic)]
     wanted = [one for one in found if isinstance(one, Wanted)]
     reads_committed = request.isolation_level == READ_COMMITTED
@@ -138,7 +138,7 @@ async def _wait_for_change(broker: Broker, found: _Found, deadline: Deadline) ->
             return True  # this thread can wait for the index
         return engine.read(
             lambda snapshot: (
-                snapshot.positions.catalogue != found.catalogue
+                snapshot.positions.catalog != found.catalog
                 or any(snapshot.high_watermark(log_id) != end for log_id, end in found.ends.items())
             )
         )

@@ -21,7 +21,7 @@ from kafkalite.server.apis.alter_configs import change
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
 LIST: Final = "cleanup.policy"

@@ -19,7 +19,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, on_leader
 from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.storage import key_index
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.quotas import CONSUMER

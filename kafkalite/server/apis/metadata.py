@@ -29,7 +29,7 @@ from kafkalite.server.forwarding import forward
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import NOT_ASKED
 from kafkalite.server.topics import MAX_PARTITIONS_PER_REQUEST, PartitionBudget
-from kafkalite.storage.catalogue import TopicState, check_name
+from kafkalite.storage.catalog import TopicState, check_name
 
 LEADER_NOT_AVAILABLE: Final = 5
 """Clients retry, possibly on another broker."""

@@ -34,7 +34,7 @@ from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_PRODUCE_ITEMS, Limits
 from kafkalite.server.partition_log import Appended, Produced, check_all, check_quickly
 from kafkalite.server.producer_order import Sequenced
-from kafkalite.storage.catalogue import check_name
+from kafkalite.storage.catalog import check_name
 from kafkalite.storage.quotas import PRODUCER
 
 INVALID_REQUIRED_ACKS: Final = 21

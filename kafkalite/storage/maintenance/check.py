@@ -59,7 +59,7 @@ TABLE_NAMES: Final = {
     index.PRODUCERS: "producers",
     index.TOPICS: "topics",
     index.SEGMENTS: "segments",
-    index.CATALOGUE: "catalogue",
+    index.CATALOG: "catalog",
     index.STATE: "state",
     index.KEYS: "keys",
 }
@@ -327,7 +327,7 @@ def _topics(transaction: lmdb.Transaction) -> tuple[int, Owners]:
 def _known_lost(transaction: lmdb.Transaction) -> dict[int, list[list[int]]]:
     """Return the offsets of each log that a repair discarded: [first, end]."""
     found = {}
-    for row, value in index.rows(transaction, index.CATALOGUE):
+    for row, value in index.rows(transaction, index.CATALOG):
         if row[1:2] >= b"\x80":  # a packed key; facts with a name in the index have text keys
             key = msgpack.unpackb(row[1:])
             if key[0] == "lost":

@@ -47,7 +47,7 @@ from kafkalite.formats.records.native import Columns
 from kafkalite.formats.schemas.internal_records import NO_TIMESTAMP, OffsetCommit, TransactionLog, decode
 from kafkalite.log import log
 from kafkalite.storage import index, internal, segment
-from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
+from kafkalite.storage.catalog import CATALOG_LOG, TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import BatchRow, ProducerState
@@ -103,15 +103,15 @@ def expired(
     return end
 
 
-def exceeding(rows: Iterable[BatchRow], most_bytes: int) -> int | None:
-    """Return the end of the batches that can be removed so that `most_bytes` are left; `rows` begin with the last
+def exceeding(rows: Iterable[BatchRow], max_bytes: int) -> int | None:
+    """Return the end of the batches that can be removed so that `max_bytes` are left; `rows` begin with the last
     batch.
 
     None if no batch can be removed.
     """
     kept = 0
     for row in rows:
-        if kept >= most_bytes:
+        if kept >= max_bytes:
             return row.last_offset + 1
         kept += row.length
     return None
@@ -335,7 +335,7 @@ class Cleaner:
 
 def _record_cleaning(engine: Engine, time_ms: int) -> None:
     with engine.index.writing() as transaction:
-        index.set_cleaned(transaction, CATALOGUE_LOG, index.Cleaned(time_ms=time_ms))
+        index.set_cleaned(transaction, CATALOG_LOG, index.Cleaned(time_ms=time_ms))
 
 
 def _retain(engine: Engine, topic: _Cleanable) -> tuple[dict[int, int], int]:

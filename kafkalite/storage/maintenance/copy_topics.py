@@ -31,7 +31,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.formats.records.envelope import SealedBatch
-from kafkalite.storage.catalogue import UNFINISHED, TopicState
+from kafkalite.storage.catalog import UNFINISHED, TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.maintenance import transfer

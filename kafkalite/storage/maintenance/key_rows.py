@@ -9,7 +9,7 @@ from collections.abc import Callable
 import lmdb
 
 from kafkalite.storage import index
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.key_index import Builder
 from kafkalite.storage.removal import Removed

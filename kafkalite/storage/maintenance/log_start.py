@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 
-from kafkalite.storage import catalogue, index
-from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
+from kafkalite.storage import catalog, index
+from kafkalite.storage.catalog import CATALOG_LOG, TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
@@ -20,15 +20,15 @@ def remove_before(engine: Engine, starts: Mapping[int, int], topic: TopicState |
         nonlocal passed
         transaction = snapshot.lmdb_transaction
         if topic is not None:
-            catalogue.revalidate(transaction, topic, -1)
+            catalog.revalidate(transaction, topic, -1)
         now = {log_id: index.log_bounds(transaction, log_id)[0] for log_id in starts}
         passed = sum(max(0, start - now[log_id]) for log_id, start in starts.items())
         facts = [
-            catalogue.start_fact(log_id, start, index.latest_before(transaction, log_id, start))
+            catalog.start_fact(log_id, start, index.latest_before(transaction, log_id, start))
             for log_id, start in starts.items()
             if start > now[log_id]
         ]
-        return [Append(CATALOGUE_LOG, catalogue.batch_of(facts))] if facts else []
+        return [Append(CATALOG_LOG, catalog.batch_of(facts))] if facts else []
 
     engine.decide(decide)
     return passed

@@ -39,7 +39,7 @@ from kafkalite.errors import (
     StoreVersionError,
 )
 from kafkalite.storage import frame, index, segment, superblock
-from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.maintenance.check import Report, check, check_journal, matches_index, slot_problems
@@ -121,7 +121,7 @@ class RepairReport:
             One message per warning.
         """
         lines = [f"the topic of log {name.split('-')[2]} is not known: it is {name!r} now" for name in self.recovered]
-        if any(one.log_id == CATALOGUE_LOG for one in self.lost) or (self.recovered and not self.is_exact):
+        if any(one.log_id == CATALOG_LOG for one in self.lost) or (self.recovered and not self.is_exact):
             lines.append("topics, users, ACLs and settings may be older than they were, and deleted topics may be back")
         if not self.is_exact:
             lines.append("the extent of the damage is unknown: the last records of a partition may be lost undetected")

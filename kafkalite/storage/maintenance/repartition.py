@@ -60,8 +60,8 @@ from kafkalite.formats.schemas.internal_records import (
 )
 from kafkalite.log import log
 from kafkalite.model import REPARTITION_GAP, REPEATS
-from kafkalite.storage import catalogue, index, internal
-from kafkalite.storage.catalogue import CATALOGUE_LOG, UNFINISHED, TopicState
+from kafkalite.storage import catalog, index, internal
+from kafkalite.storage.catalog import CATALOG_LOG, UNFINISHED, TopicState
 from kafkalite.storage.commit import Append, next_sequence
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG, TRANSACTION_LOG, KeyedRecord
@@ -132,7 +132,7 @@ def repartition(
         engine.flush()  # makes an earlier copy's records visible
         try:
             copy = _Copy(engine, topic, partitions, progress, abort_abandoned)
-            deadline = Deadline(transfer.PATIENCE)
+            deadline = Deadline(transfer.TRANSACTION_TIMEOUT)
             while not copy.finish(is_last_try=deadline.passed()):
                 transfer.pause(engine, abort_abandoned)
             for group_id in copy.repeating:
@@ -199,7 +199,7 @@ class _Copy:
         if index.log_end(snapshot.lmdb_transaction, log_ids[0])[0]:
             return []
         base = (max(self._ends_before) // BASE_UNIT + 2) * BASE_UNIT
-        return [Append(CATALOGUE_LOG, catalogue.batch_of([catalogue.start_fact(one, base) for one in log_ids]))]
+        return [Append(CATALOG_LOG, catalog.batch_of([catalog.start_fact(one, base) for one in log_ids]))]
 
     def _base_of(self, target: TopicState) -> int:
         with self._engine.reading, self._engine.snapshot() as transaction:
@@ -339,7 +339,7 @@ class _Copy:
         """Under WRITE: copy the rest, give the topic its new logs, and move its groups' offsets there."""
         transaction = snapshot.lmdb_transaction
         topic, target = self._topic, self._target
-        catalogue.revalidate(transaction, topic, -1)
+        catalog.revalidate(transaction, topic, -1)
         self._refuse_changed([index.log_bounds(transaction, log_id)[0] for log_id in topic.log_ids])
         _refuse_groups(transaction, topic)
         _refuse_transactions(transaction, topic)
@@ -361,11 +361,11 @@ class _Copy:
         history: dict[str, Any] = {"former": [*topic.former, topic.extents], "base": [self._base, count], "grown": []}
         facts = [
             (("topic", target.name), None),
-            catalogue.topic_fact(topic.name, [[first, count]], topic.settings, topic, **history),
+            catalog.topic_fact(topic.name, [[first, count]], topic.settings, topic, **history),
         ]
         if moved:
             appends.append(Append(OFFSETS_LOG, internal.batch_of(moved)))
-        return [*appends, *known, Append(CATALOGUE_LOG, catalogue.batch_of(facts))]
+        return [*appends, *known, Append(CATALOG_LOG, catalog.batch_of(facts))]
 
     def _known_batches(self, transaction: lmdb.Transaction, rest: Iterable[Append]) -> list[Append]:
         """Return empty batches that carry the last sequences of Kafka client producers over to the new logs.

@@ -52,9 +52,9 @@ from kafkalite.formats.records.envelope import (
     sealed,
 )
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
-from kafkalite.storage import catalogue, frame, segment
+from kafkalite.storage import catalog, frame, segment
 from kafkalite.storage.acls import RESTRICTED
-from kafkalite.storage.catalogue import CATALOGUE_LOG, FIRST_USER_LOG, Fact
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, Fact
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.journal import valid_frames
 from kafkalite.storage.maintenance.damaged_files import (
@@ -139,7 +139,7 @@ class Rescued(NamedTuple):
 
 def name_of(log_id: int) -> str:
     """Return a name for a log without a topic."""
-    return "the catalogue (log 0)" if log_id == CATALOGUE_LOG else f"log {log_id}"
+    return "the catalog (log 0)" if log_id == CATALOG_LOG else f"log {log_id}"
 
 
 def trouble(data: bytes) -> str:
@@ -439,7 +439,7 @@ class Salvage:
         self.batches += 1
         self.records += rescued[-1].batch.count
         self.bytes += found.length
-        if log_id == CATALOGUE_LOG:
+        if log_id == CATALOG_LOG:
             self._unlearned.append((envelope, found.batch))
         return rescued
 
@@ -542,11 +542,11 @@ class Salvage:
                 for one in _merged(ranges)
             ]
         self.torn = [one._replace(kept=tuple(map(self._owners.named, one.kept))) for one in self.torn]
-        end = self.ends.get(CATALOGUE_LOG, 0)
+        end = self.ends.get(CATALOG_LOG, 0)
         closing = list(fillers)
         for start in range(0, len(facts), FACTS_PER_BATCH):
-            some = catalogue.batch_of(facts[start : start + FACTS_PER_BATCH])
-            closing.append(Rescued(CATALOGUE_LOG, end + start, NEW_EPOCH, some))
+            some = catalog.batch_of(facts[start : start + FACTS_PER_BATCH])
+            closing.append(Rescued(CATALOG_LOG, end + start, NEW_EPOCH, some))
         return [closing] if closing else []
 
     def _is_before_start(self, missing: Lost) -> bool:
@@ -560,7 +560,7 @@ class Salvage:
 
     def _is_deleted(self, log_id: int) -> bool:
         """Return whether log 0 is undamaged, and no topic has this log."""
-        if log_id < FIRST_USER_LOG or self.unplaced or any(one.log_id == CATALOGUE_LOG for one in self.lost):
+        if log_id < FIRST_USER_LOG or self.unplaced or any(one.log_id == CATALOG_LOG for one in self.lost):
             return False
         extents = [msgpack.unpackb(value)["logs"] for key, value in self.facts.items() if key[0] == "topic" and value]
         return not any(first <= log_id < first + count for logs in extents for first, count in logs)
@@ -571,11 +571,11 @@ class Salvage:
         Records before log 0's start have no effect, because the cleaner has rewritten the live ones after it. If some
         of those rewrites are lost, the older records replace them. Otherwise they are dropped.
         """
-        told = self.facts.get(("log_start", CATALOGUE_LOG))
+        told = self.facts.get(("log_start", CATALOG_LOG))
         start = msgpack.unpackb(told)[0] if told else 0
         old = {fact: self.facts[fact] for fact, offset in self._learned.items() if offset < start}
-        end = self._learned.get(("log_start", CATALOGUE_LOG), 0)
-        if any(one.log_id == CATALOGUE_LOG and one.first < end for one in self.lost):
+        end = self._learned.get(("log_start", CATALOG_LOG), 0)
+        if any(one.log_id == CATALOG_LOG and one.first < end for one in self.lost):
             return [(fact, msgpack.unpackb(value)) for fact, value in old.items() if value]
         for fact in old:
             del self.facts[fact]
@@ -587,7 +587,7 @@ class Salvage:
         for log_id in seen:
             if self._owners.of(log_id)[0] is None and not self._is_deleted(log_id):
                 name = self._free_name(f"recovered-log-{log_id}")
-                fact = catalogue.topic_fact(name, [[log_id, 1]], {})
+                fact = catalog.topic_fact(name, [[log_id, 1]], {})
                 self.facts[fact[0]] = msgpack.packb(fact[1])
                 self._owners.add(name, [[log_id, 1]])
                 self.recovered.append(name)
@@ -615,7 +615,7 @@ class Salvage:
 
     def _restriction(self) -> Iterator[Fact]:
         """Yield the fact that the store is restricted, if it was lost with the first ACL and other ACLs remain."""
-        is_lost = RESTRICTED not in self.facts and any(one.log_id == CATALOGUE_LOG for one in self.lost)
+        is_lost = RESTRICTED not in self.facts and any(one.log_id == CATALOG_LOG for one in self.lost)
         if is_lost and any(key[0] == "acl" and value for key, value in self.facts.items()):
             yield RESTRICTED, True
 

@@ -29,8 +29,8 @@ from typing import Final, NamedTuple
 
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import envelope
-from kafkalite.storage import catalogue, index, internal, recovery, segment
-from kafkalite.storage.catalogue import CATALOGUE_LOG, FIRST_USER_LOG
+from kafkalite.storage import catalog, index, internal, recovery, segment
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import Append, Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.frame import ALIGNMENT
@@ -215,8 +215,8 @@ def _relocate(engine: Engine, segments: Collection[int]) -> set[int]:
 
 def _state_tables(log_id: int) -> Sequence[bytes]:
     """Return the index's tables with the state of an internal log."""
-    if log_id == CATALOGUE_LOG:
-        return index.TOPICS, index.CATALOGUE, index.LOGS
+    if log_id == CATALOG_LOG:
+        return index.TOPICS, index.CATALOG, index.LOGS
     return (internal.state_key(log_id, b""),)
 
 
@@ -263,7 +263,7 @@ class _Chunk:
         self.end, self.last = index.log_end(transaction, self._log_id)[0], None
         records, size = [], 0
         for key, value in islice(index.rows(transaction, self._table, self._start), ROWS_PER_STEP):
-            records.append(catalogue.record_of(key, value) if self._log_id == CATALOGUE_LOG else (key[2:], value))
+            records.append(catalog.record_of(key, value) if self._log_id == CATALOG_LOG else (key[2:], value))
             self.last = key
             size += len(key) + len(value)
             if size >= BYTES_PER_COMMIT:

@@ -25,7 +25,7 @@ from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedE
 from kafkalite.formats.records import batch, control
 from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, parse
 from kafkalite.storage import frame, index
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow, Positions
 from kafkalite.storage.journal import Journal
@@ -184,7 +184,7 @@ class PartitionWatch:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._catalogue = -1
+        self._catalog = -1
         self._topics: dict[str, TopicState] = {}
         self._logs: dict[int, _Counted] = {}
 
@@ -208,12 +208,12 @@ class PartitionWatch:
     def _read_topics(self, engine: Engine) -> None:
         """Update the topics, and forget the logs of those that were deleted."""
         with engine.reading, engine.snapshot() as transaction:
-            epoch = engine.index.seen(transaction).catalogue
-            if epoch == self._catalogue:
+            epoch = engine.index.seen(transaction).catalog
+            if epoch == self._catalog:
                 return
             rows = index.rows(transaction, index.TOPICS)
             topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), epoch) for key, value in rows]
-        self._topics, self._catalogue = {topic.name: topic for topic in topics}, epoch
+        self._topics, self._catalog = {topic.name: topic for topic in topics}, epoch
         self._logs = {one: self._logs[one] for topic in topics for one in topic.log_ids if one in self._logs}
 
     def _count(self, engine: Engine, log_ids: Sequence[int]) -> None:

@@ -5,7 +5,7 @@ and leader epoch. Producer id and sequence are removed, because they say what th
 In the other log, a second transfer would look like a duplicate, and the producer's own records like a gap.
 
 Committed batches of Kafka clients' transactions become plain ones. Aborted ones, and markers, lose their records and
-keep their offsets. A transfer waits for the end of an open transaction, up to `PATIENCE`.
+keep their offsets. A transfer waits for the end of an open transaction, up to `TRANSACTION_TIMEOUT`.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -16,8 +16,8 @@ from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, TopicSet
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.envelope import Envelope, SealedBatch
 from kafkalite.formats.records.markers import Markers
-from kafkalite.storage import catalogue, frame, index
-from kafkalite.storage.catalogue import CATALOGUE_LOG, TopicState
+from kafkalite.storage import catalog, frame, index
+from kafkalite.storage.catalog import CATALOG_LOG, TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow
@@ -26,7 +26,7 @@ from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
 LOOKUP_ROWS: Final = 1024
-PATIENCE: Final = 90.0
+TRANSACTION_TIMEOUT: Final = 90.0
 """Seconds to wait for the end of a transaction. One that was abandoned is aborted after 60, unless its producer chose
 another timeout.
 """
@@ -72,7 +72,7 @@ def ends(engine: Engine, topics: Sequence[TopicState]) -> list[list[tuple[int, i
     with engine.reading, engine.snapshot() as transaction:
         positions = engine.index.seen(transaction)
         for topic in topics:
-            catalogue.revalidate(transaction, topic, positions.catalogue)
+            catalog.revalidate(transaction, topic, positions.catalog)
         return [
             [
                 (
@@ -98,7 +98,7 @@ def batches(
     """Yield the batches of a partition with the offsets from `start` to `end`, an end that `ends` returned.
 
     Raises `CorruptRecordError`, `OffsetOutOfRangeError` if some were removed, `UnknownTopicError`, and
-    `OpenTransactionError` for a transaction that does not end within `patience` seconds (`PATIENCE`). While it
+    `OpenTransactionError` for a transaction that does not end within `patience` seconds (`TRANSACTION_TIMEOUT`). While it
     waits for one, it calls `abort_abandoned`.
     """
     markers: Markers | None = None
@@ -120,8 +120,8 @@ def _rows(engine: Engine, topic: TopicState, partition: int, start: int, end: in
     log_id = topic.log_id(partition)
     with engine.reading, engine.snapshot() as transaction:
         positions = engine.index.seen(transaction)
-        if topic.epoch != positions.catalogue:
-            catalogue.revalidate(transaction, topic, positions.catalogue)
+        if topic.epoch != positions.catalog:
+            catalog.revalidate(transaction, topic, positions.catalog)
         found: list[BatchRow] = []
         for row in index.batches(transaction, log_id, start):
             if row.last_offset >= end or len(found) >= LOOKUP_ROWS:
@@ -169,7 +169,7 @@ def _is_committed(
     abort_abandoned: AbortAbandoned | None,
 ) -> bool:
     """Return whether a transactional batch was committed. Read ahead to its marker, waiting if necessary."""
-    deadline = Deadline(PATIENCE if patience is None else patience)
+    deadline = Deadline(TRANSACTION_TIMEOUT if patience is None else patience)
     while (is_committed := markers.verdict(header)) is None:
         if markers.end < end:
             for row in _rows(engine, topic, partition, markers.end, end):
@@ -232,14 +232,14 @@ def rename(engine: Engine, renames: Sequence[tuple[TopicState, str, Mapping[str,
 
     def decide(snapshot: Snapshot) -> list[Append]:
         transaction = snapshot.lmdb_transaction
-        facts: list[catalogue.Fact] = []
+        facts: list[catalog.Fact] = []
         for topic, name, settings in renames:
             if index.get(transaction, index.topic_key(name)) is not None:
                 raise exists(engine, [name])
-            catalogue.revalidate(transaction, topic, -1)
+            catalog.revalidate(transaction, topic, -1)
             facts.append((("topic", topic.name), None))
-            facts.append(catalogue.topic_fact(name, topic.extents, settings, topic, is_unchosen=topic.is_unchosen))
-        return [Append(CATALOGUE_LOG, catalogue.batch_of(facts))] if facts else []
+            facts.append(catalog.topic_fact(name, topic.extents, settings, topic, is_unchosen=topic.is_unchosen))
+        return [Append(CATALOG_LOG, catalog.batch_of(facts))] if facts else []
 
     engine.decide(decide)
 

@@ -21,7 +21,7 @@ from kafkalite.remote import connection as connection_module
 from kafkalite.remote import extensions
 from kafkalite.remote.commit import CommitWriter
 from kafkalite.remote.connection import Connection
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.key_index import Expectation
 from tests.conftest import OpenStore

@@ -16,7 +16,7 @@ from kafkalite.replication import host as host_module
 from kafkalite.replication.connection import COPY, HELLO, Message, connect, facts
 from kafkalite.replication.etcd import Found
 from kafkalite.replication.host import Host, ask_host
-from kafkalite.replication.record import ClusterRecord
+from kafkalite.replication.record import LeadershipRecord
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
 
@@ -50,7 +50,7 @@ def test_a_single_file_is_refused(tmp_path: Path) -> None:
 def test_peers_that_lack_a_host_of_the_cluster_are_refused(tmp_path: Path) -> None:
     host = Host(tmp_path / "store", "a", "a=h1,b=h2,c=h3")
     with kafkalite.connect(tmp_path / "store") as store:
-        record = ClusterRecord(1, "a:1", ["a:1", "d:1"], "", engine_of(store).journal.store_id.hex())
+        record = LeadershipRecord(1, "a:1", ["a:1", "d:1"], "", engine_of(store).journal.store_id.hex())
         with pytest.raises(ConfigError, match="lacks d"):
             host._check(store, record, is_first=True)
 
@@ -67,7 +67,7 @@ def test_a_second_host_of_the_same_name_is_told_what_to_do(tmp_path: Path) -> No
 def test_a_copy_of_a_leader_that_etcd_does_not_know_is_refused(tmp_path: Path, epoch: int) -> None:
     host = Host(tmp_path / "store", "a", "a=h1,b=h2,c=h3")
     etcd = Mock()
-    etcd.get.return_value = [Found(ClusterRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
+    etcd.get.return_value = [Found(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
     stranger = Mock()
     stranger.receive.return_value = Message(HELLO, epoch, body=facts(leader="b:1", store="id"))
     assert not host._is_copied(stranger, etcd, Mock())
@@ -79,7 +79,7 @@ def test_a_host_that_waits_for_a_copy_survives_a_greeting_without_sense(tmp_path
     port = free_ports()
     host = Host(tmp_path / "store", "a", f"a=127.0.0.1:{port},b=h2,c=h3")
     etcd = Mock()
-    etcd.get.return_value = [Found(ClusterRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
+    etcd.get.return_value = [Found(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(host._receive_copy, etcd)
         until(lambda: ask_host(host.members["a"]))
@@ -111,7 +111,7 @@ def test_a_host_ends_while_it_receives_a_copy(tmp_path: Path) -> None:
     port = free_ports()
     host = Host(tmp_path / "store", "a", f"a=127.0.0.1:{port},b=h2,c=h3")
     etcd = Mock()
-    etcd.get.return_value = [Found(ClusterRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
+    etcd.get.return_value = [Found(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(host._receive_copy, etcd)
         until(lambda: ask_host(host.members["a"]))

@@ -34,7 +34,7 @@ from kafkalite.replication.etcd import Found, Unanswered
 from kafkalite.replication.host import _brokers
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.node import Node
-from kafkalite.replication.record import ClusterRecord
+from kafkalite.replication.record import LeadershipRecord
 from kafkalite.storage import segment
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.recovery import End
@@ -90,7 +90,7 @@ def peer(node: Node, listening: Mock) -> Iterator[Connection]:
 
 
 def take_over(node: Node) -> None:
-    record = ClusterRecord(1, "b:1", [node.copy, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
+    record = LeadershipRecord(1, "b:1", [node.copy, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
     node._take_over(record, Found(record._asdict(), 1), NOTHING)
 
 
@@ -125,7 +125,7 @@ def test_a_copy_may_lead_although_the_cleaner_removed_what_was_noted_as_publishe
     assert node.leader is not None
     node.leader.stop("test")
     until(lambda: node.leader is None)
-    record = ClusterRecord(node.epoch, "b:1", [node.copy, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
+    record = LeadershipRecord(node.epoch, "b:1", [node.copy, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
     node._take_over(record, Found(record._asdict(), 1), Found([noted.tail, noted.chain], 1))
     assert node.leader is not None
 
@@ -214,7 +214,7 @@ def test_the_leader_of_another_store_is_told_no_epoch(node: Node, peer: Connecti
 def test_no_greeting_raises_the_epoch_beyond_what_etcd_has(node: Node, peer: Connection, listening: Mock) -> None:
     """After the highest possible one, nobody could lead any more."""
     store = node.engine.journal.store_id.hex()
-    node.record = ClusterRecord(7, "b:1", ["b:1", "c:1"], "", store)
+    node.record = LeadershipRecord(7, "b:1", ["b:1", "c:1"], "", store)
     peer.send(Message(HELLO, (1 << 64) - 1, body=facts(leader="b:1", store=store)))
     with pytest.raises(ConnectionError):
         peer.receive()
@@ -263,7 +263,7 @@ def test_a_leader_that_reaches_a_follower_is_not_isolated(node: Node, manual_clo
 
 def test_a_follower_without_etcd_names_the_leader_that_it_follows(node: Node, peer: Connection) -> None:
     store = node.engine.journal.store_id.hex()
-    node.record = ClusterRecord(1, "b:1", ["a:1", "b:1"], "", store)
+    node.record = LeadershipRecord(1, "b:1", ["a:1", "b:1"], "", store)
     peer.send(Message(HELLO, 2, body=facts(leader="c:1", store=store)))
     assert peer.receive().kind == TAIL
     assert (_brokers(node).leader, _brokers(node).epoch) == (3, 2)

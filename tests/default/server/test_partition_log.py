@@ -36,7 +36,7 @@ from kafkalite.server.partition_log import (
     Produced,
     Wanted,
 )
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock

@@ -6,7 +6,7 @@ import kafkalite
 from kafkalite import UnknownTopicError, UnknownTopicIdError
 from kafkalite.api.store import engine_of
 from kafkalite.server.topics import ServedTopics
-from kafkalite.storage.catalogue import UNFINISHED
+from kafkalite.storage.catalog import UNFINISHED
 
 
 def test_clients_see_no_unfinished_copy(store: kafkalite.Store) -> None:

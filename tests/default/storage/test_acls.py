@@ -10,7 +10,7 @@ import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
 from kafkalite.storage.acls import is_restricted
-from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.storage.catalog import CATALOG_LOG
 from tests.default.storage.kit import flip, frames_of
 
 READ = Acl("User:bob", "READ", "TOPIC", "orders")
@@ -52,7 +52,7 @@ def test_damage_to_the_first_acl_does_not_give_all_rights_to_everybody(
 ) -> None:
     with open_store(path) as store:
         store.add_acls(READ._replace(operation="WRITE"))
-        first = frames_of(path, CATALOGUE_LOG)[-1]
+        first = frames_of(path, CATALOG_LOG)[-1]
         store.add_acls(READ)
     flip(path, first.end - 16)
     assert kafkalite.repair(path).lost

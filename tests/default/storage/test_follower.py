@@ -105,7 +105,7 @@ def test_follower_has_all_that_the_leader_commits(copies: list[Store]) -> None:
     assert contents(first) == contents(second)
     assert second.topic("keyed").get(b"3") == first.topic("keyed").get(b"3")
     one, other = (engine_of(store).index.positions() for store in copies)
-    assert (one.tail, one.chain, one.catalogue, one.era) == (other.tail, other.chain, other.catalogue, 1)
+    assert (one.tail, one.chain, one.catalog, one.era) == (other.tail, other.chain, other.catalog, 1)
 
 
 def test_key_that_was_deleted_while_a_topic_had_no_index_stays_deleted(copies: list[Store]) -> None:

@@ -128,7 +128,7 @@ def test_recoveries_without_an_append_between_them(path: Path, monkeypatch: pyte
     assert recovered(path) == NAMES
 
 
-def test_everything_of_the_catalogue_survives(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_everything_of_the_catalog_survives(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = kafkalite.connect(path, durability="interval", segment_bytes=1 << 20)
     store.topic("gone", partitions=3).append(b"x")
     store.topic("t", partitions=4, retention_ms=5).append(b"y", partition=3)

@@ -27,7 +27,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.formats import serde
 from kafkalite.formats.records import batch, compression, control, conversion, envelope, native, partitioner
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.storage import catalogue, frame, index, segment, superblock
+from kafkalite.storage import catalog, frame, index, segment, superblock
 from kafkalite.storage.place import resolve
 from tests.kit import damage, small_store
 from tests.kit.ledger import LEDGER
@@ -106,13 +106,13 @@ def decode_resealed_superblock(data: bytes) -> None:
     superblock.decode(slot + struct.pack(">Q", hash64(slot)))
 
 
-def decode_catalogue(data: bytes) -> None:
+def decode_catalog(data: bytes) -> None:
     for sealed in (
         native.encode([data], keys=[data], base_timestamp=0),
         native.encode([data], keys=[b"\xa0"], base_timestamp=0),
     ):
         raw = whole(sealed)
-        catalogue.rows(native.decode(envelope.parse(raw), raw[envelope.HEADER_SIZE :]))
+        catalog.rows(native.decode(envelope.parse(raw), raw[envelope.HEADER_SIZE :]))
 
 
 SERDES: dict[str, Any] = {
@@ -144,7 +144,7 @@ DECODERS: dict[str, Callable[[bytes], object]] = {
     "segment header": segment.decode_header,
     "superblock": decode_superblock,
     "resealed superblock": decode_resealed_superblock,
-    "catalogue": decode_catalogue,
+    "catalog": decode_catalog,
     **{name: partial(compression.decompress, codec) for name, codec in compression.CODECS.items() if codec},
     "murmur2": partitioner.murmur2,
     "partitions": lambda data: partitioner.KeyPartitions(7)[data],

@@ -107,7 +107,7 @@ def test_every_length_of_the_superblock(truth: Truth) -> None:
     assert derive(truth.path) == truth.answer
 
 
-def test_a_superblock_of_no_length_is_no_licence_to_begin_anew(truth: Truth) -> None:
+def test_a_superblock_of_no_length_is_no_licence_to_restart(truth: Truth) -> None:
     """Segments that hold records are not a creation that was never finished: they are not removed."""
     if truth.path.is_file():
         zeros = damage.zero_block(truth.path, 0, superblock.SIZE)

@@ -37,7 +37,7 @@ def test_a_batch_of_a_client_is_not_touched() -> None:
 
 def test_the_batches_converted_last_are_kept() -> None:
     raw = whole(native.encode([bytes(100)], base_timestamp=0))
-    kept = ConvertedBatches(most_bytes=2 * len(to_v2(raw)))
+    kept = ConvertedBatches(max_bytes=2 * len(to_v2(raw)))
     first, second = kept.get(1, raw), kept.get(2, raw)
     assert kept.get(1, raw) is first
     kept.get(3, raw)  # takes the place of the one that was not asked for longest

@@ -14,8 +14,8 @@ from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, StoreFul
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
-from kafkalite.storage import catalogue
-from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.storage import catalog
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
 from tests.default.storage.kit import LOG, append, batch, flip, frames_of
@@ -31,7 +31,7 @@ def offsets(engine: Engine, start: int, partition: int = 0) -> list[int]:
 
 
 @pytest.fixture
-def topic(engine: Engine) -> catalogue.TopicState:
+def topic(engine: Engine) -> catalog.TopicState:
     """A topic of batches with 1, 2 … 6 records: offsets 0 to 20."""
     state = engine.create_topic("t", 2, {})
     for count in range(1, 7):
@@ -39,7 +39,7 @@ def topic(engine: Engine) -> catalogue.TopicState:
     return state
 
 
-def test_reading_begins_with_the_batch_that_holds_the_offset(engine: Engine, topic: catalogue.TopicState) -> None:
+def test_reading_begins_with_the_batch_that_holds_the_offset(engine: Engine, topic: catalog.TopicState) -> None:
     bases = [0, 1, 3, 6, 10, 15]
     for start in range(21):
         base = max(base for base in bases if base <= start)
@@ -48,7 +48,7 @@ def test_reading_begins_with_the_batch_that_holds_the_offset(engine: Engine, top
     assert offsets(engine, 0, partition=1) == []
 
 
-def test_a_reader_at_the_end_goes_on_when_there_is_more(engine: Engine, topic: catalogue.TopicState) -> None:
+def test_a_reader_at_the_end_goes_on_when_there_is_more(engine: Engine, topic: catalog.TopicState) -> None:
     found = LogReader(engine, topic, 0, 21)
     assert not found.has_next()
     assert found.next_batch() is None
@@ -60,7 +60,7 @@ def test_a_reader_at_the_end_goes_on_when_there_is_more(engine: Engine, topic: c
     assert found.offset == 22
 
 
-def test_a_read_that_the_system_refuses_may_be_tried_again(engine: Engine, topic: catalogue.TopicState) -> None:
+def test_a_read_that_the_system_refuses_may_be_tried_again(engine: Engine, topic: catalog.TopicState) -> None:
     found = LogReader(engine, topic, 0, 0)
     engine.journal._maps.clear()
     no_map = Kind("no map", "map".__eq__, errno.EMFILE, looks=True)
@@ -71,7 +71,7 @@ def test_a_read_that_the_system_refuses_may_be_tried_again(engine: Engine, topic
     assert list(fetched.columns.offsets) == [0]
 
 
-def test_only_what_is_published_is_read(engine: Engine, topic: catalogue.TopicState) -> None:
+def test_only_what_is_published_is_read(engine: Engine, topic: catalog.TopicState) -> None:
     engine.committer.submit([append(b"not yet")], 60)
     assert offsets(engine, 0) == list(range(21))
     assert log_reader.bounds(engine, topic, [0, 1]) == {0: (0, 21), 1: (0, 0)}
@@ -80,9 +80,9 @@ def test_only_what_is_published_is_read(engine: Engine, topic: catalogue.TopicSt
     assert offsets(engine, 0) == list(range(22))
 
 
-def test_removed_offsets_are_out_of_range(engine: Engine, topic: catalogue.TopicState) -> None:
+def test_removed_offsets_are_out_of_range(engine: Engine, topic: catalog.TopicState) -> None:
     found = LogReader(engine, topic, 0, 0)
-    engine.commit(Operation([Append(CATALOGUE_LOG, catalogue.batch_of([catalogue.start_fact(LOG, 6)]))]))
+    engine.commit(Operation([Append(CATALOG_LOG, catalog.batch_of([catalog.start_fact(LOG, 6)]))]))
     with pytest.raises(OffsetOutOfRangeError, match="the first one left is 6"):
         found.next_batch()
     assert log_reader.bounds(engine, topic, [0]) == {0: (6, 21)}
@@ -90,7 +90,7 @@ def test_removed_offsets_are_out_of_range(engine: Engine, topic: catalogue.Topic
     assert log_reader.offset_at(engine, topic, 0, 0) == 6
 
 
-def test_a_topic_deleted_under_a_reader(engine: Engine, topic: catalogue.TopicState) -> None:
+def test_a_topic_deleted_under_a_reader(engine: Engine, topic: catalog.TopicState) -> None:
     found = LogReader(engine, topic, 0, 0)
     engine.delete_topic("t")
     with pytest.raises(UnknownTopicError, match="deleted"):
@@ -115,7 +115,7 @@ def test_a_damaged_batch_is_an_error_and_its_neighbours_are_read(path: Path) -> 
 
 
 def test_a_pointer_that_moved_is_followed_once_more(
-    engine: Engine, topic: catalogue.TopicState, monkeypatch: pytest.MonkeyPatch
+    engine: Engine, topic: catalog.TopicState, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = LogReader(engine, topic, 0, 0)
     assert found.has_next()

@@ -14,7 +14,7 @@ from kafkalite import (
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, UnknownTopicError
 from kafkalite.local.read.log_reader import LogReader
-from kafkalite.storage import catalogue
+from kafkalite.storage import catalog
 from kafkalite.storage.commit import Append
 from tests.conftest import OpenStore
 from tests.default.local.share_groups.kit import drained, lag
@@ -206,7 +206,7 @@ def test_records_deleted_under_the_group_are_done(store: Store, jobs: Topic[byte
     with store.share_group("g", [jobs]) as group:
         assert group.poll(2)[1].value == 1
         log_id = jobs._state.log_ids[0]
-        engine_of(store).append([Append(0, catalogue.batch_of([catalogue.start_fact(log_id, 5)]))])
+        engine_of(store).append([Append(0, catalog.batch_of([catalog.start_fact(log_id, 5)]))])
         assert [record.value for record in group.poll()] == [5, 6, 7, 8, 9]
         assert group.poll(timeout=0) == []
         assert lag(group) == 0

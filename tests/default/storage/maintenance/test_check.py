@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import seal
-from kafkalite.storage import catalogue, index, recovery, segment, superblock
+from kafkalite.storage import catalog, index, recovery, segment, superblock
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.index import Positions
 from kafkalite.storage.maintenance import check
@@ -56,7 +56,7 @@ def rows_of(store: kafkalite.Store, table: bytes) -> list[tuple[bytes, bytes]]:
         return list(index.rows(transaction, table))
 
 
-@pytest.mark.parametrize("table", [index.BATCHES, index.PRODUCERS, index.TOPICS, index.SEGMENTS, index.CATALOGUE])
+@pytest.mark.parametrize("table", [index.BATCHES, index.PRODUCERS, index.TOPICS, index.SEGMENTS, index.CATALOG])
 def test_a_row_that_is_missing_changed_or_invented_is_found(store: kafkalite.Store, table: bytes) -> None:
     name = check.TABLE_NAMES[table]
     key, value = rows_of(store, table)[0]
@@ -285,7 +285,7 @@ def test_offsets_without_records_must_be_known_as_lost(path: Path) -> None:
         engine_of(store).append([Append(LOG, native.encode([], base_timestamp=1, last_offset_delta=4))])
         problems = store.check().problems
         assert problems == ["topic 't', partition 0: offsets 0 to 4 have no records, and are not recorded as lost"]
-        engine_of(store).append([Append(0, catalogue.batch_of([(("lost", LOG), [[0, 5]])]))])
+        engine_of(store).append([Append(0, catalog.batch_of([(("lost", LOG), [[0, 5]])]))])
         report = store.check()
         assert report.ok, report
         assert [str(one) for one in report.lost] == ["topic 't', partition 0: offsets 0 to 4"]

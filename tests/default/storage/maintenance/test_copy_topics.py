@@ -13,7 +13,7 @@ from kafkalite import StoreBusyError, TopicSettingsError
 from kafkalite.api.store import engine_of
 from kafkalite.formats.records import control, kafka_v2, native
 from kafkalite.formats.records.envelope import seal
-from kafkalite.storage.catalogue import UNFINISHED
+from kafkalite.storage.catalog import UNFINISHED
 from kafkalite.storage.commit import Append
 from kafkalite.storage.maintenance import copy_topics as copying
 from kafkalite.storage.maintenance import transfer

@@ -13,7 +13,7 @@ from kafkalite.errors import StoreLocationError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import parse, seal
 from kafkalite.storage import index, segment, superblock
-from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.commit import Append
 from kafkalite.storage.maintenance import repair as repair_module
 from kafkalite.storage.maintenance.salvage import Damage, Lost
@@ -251,7 +251,7 @@ def test_a_damage_without_trace_is_said_not_to_be_exact(path: Path) -> None:
 
 
 @pytest.mark.parametrize("both", [True, False])
-def test_a_lost_catalogue_gives_names_to_logs(path: Path, both: bool) -> None:
+def test_a_lost_catalog_gives_names_to_logs(path: Path, both: bool) -> None:
     facts = frames_of(shop(path), 0)
     for one in facts if both else facts[-1:]:
         flip(path, one.position + BODY)
@@ -516,11 +516,11 @@ def test_topics_outlive_the_records_that_the_cleaner_wrote_anew(path: Path) -> N
         store.topic("t").append(b"kept")
         store.topic("gone").append(b"")
         store.delete_topic("gone")
-        end = engine_of(store).index.positions().catalogue
-        _rewrite(engine_of(store), CATALOGUE_LOG)
-    flip(path, batch_at(path, CATALOGUE_LOG, end) + BODY)
+        end = engine_of(store).index.positions().catalog
+        _rewrite(engine_of(store), CATALOG_LOG)
+    flip(path, batch_at(path, CATALOG_LOG, end) + BODY)
     report = reported(path)
-    assert [(one.log_id, one.first) for one in report.lost] == [(CATALOGUE_LOG, end)]
+    assert [(one.log_id, one.first) for one in report.lost] == [(CATALOG_LOG, end)]
     with kafkalite.connect(path) as store:
         assert store.topics() == ["t"]
         assert values(store) == [b"kept"]

@@ -38,7 +38,7 @@ def test_bytes_are_those_of_the_frames(path: Path) -> None:
         assert store.check().ok
 
 
-def test_counters_outlive_a_close_and_begin_anew_with_the_index(path: Path) -> None:
+def test_counters_outlive_a_close_and_restart_with_the_index(path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"x")
         before = store.stats()

@@ -9,7 +9,7 @@ import pytest
 import kafkalite
 from kafkalite import CorruptRecordError, StoreBusyError
 from kafkalite.api.store import engine_of
-from kafkalite.storage.catalogue import CATALOGUE_LOG
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.maintenance.cleaner import Cleaner
 from kafkalite.storage.maintenance.log_start import remove_before
 from kafkalite.storage.maintenance.segment_space import _rewrite
@@ -98,7 +98,7 @@ def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(
         fill(busy)
         fill(busy)
         remove_before(engine_of(store), {busy._state.log_id(0): 15})
-        _rewrite(engine_of(store), CATALOGUE_LOG)
+        _rewrite(engine_of(store), CATALOG_LOG)
         store.compact()
         assert store.check().ok
     assert kafkalite.vacuum(path).bytes_after

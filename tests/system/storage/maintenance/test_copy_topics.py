@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.storage.catalogue import UNFINISHED
+from kafkalite.storage.catalog import UNFINISHED
 from kafkalite.storage.maintenance import copy_topics as copying
 from tests.default.storage import kit
 from tests.default.storage.maintenance.test_copy_topics import contents

@@ -47,7 +47,7 @@ from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.storage import index
 from kafkalite.system import clock, disk
 
-CATALOGUE_LOG: Final = 0
+CATALOG_LOG: Final = 0
 FIRST_USER_LOG: Final = 16
 UNFINISHED: Final = "unfinished-copy."
 """Prefix of the names of unfinished copies. Patterns do not match these topics."""
@@ -239,12 +239,12 @@ def _row(key: Sequence[Any], value: bytes | None) -> tuple[bytes, bytes | None]:
         case ["topic", str(name)]:
             return index.topic_key(name), value
         case [("store" | "next_log") as fact]:
-            return index.CATALOGUE + fact.encode(), value
+            return index.CATALOG + fact.encode(), value
         case ["log_start", int(log_id)]:
             start, latest = msgpack.unpackb(value) if value else (0, index.NO_TIMESTAMP)
             return index.LOG_KEY.pack(index.LOG, log_id), index.LOG_ROW.pack(start, start, latest)
     # Facts that later versions may add and that this version can ignore.
-    return index.CATALOGUE + msgpack.packb(key), value
+    return index.CATALOG + msgpack.packb(key), value
 
 
 def record_of(key: bytes, value: bytes) -> tuple[bytes, bytes]:

@@ -1,4 +1,4 @@
-"""The catalogue: names, topics and settings as records of log 0, and what a handle sees of a change."""
+"""The catalog: names, topics and settings as records of log 0, and what a handle sees of a change."""
 
 from pathlib import Path
 
@@ -14,8 +14,8 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import parse
-from kafkalite.storage import catalogue, index
-from kafkalite.storage.catalogue import TopicState
+from kafkalite.storage import catalog, index
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from tests.default.storage.kit import values
 
@@ -24,13 +24,13 @@ VALUE = {"id": bytes(16), "logs": [[16, 3]], "settings": {"retention_ms": 5}, "c
 
 @pytest.mark.parametrize("name", ["a", ".a", "a.", "...", "A-Z_0.9", "x" * 249])
 def test_names_that_kafka_allows(name: str) -> None:
-    catalogue.check_name(name)
+    catalog.check_name(name)
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a b", "a/b", "é", "a\n", "x" * 250, "__consumer_offsets", None, 7])
 def test_names_that_are_refused(name: str) -> None:
     with pytest.raises(InvalidTopicError, match="is"):
-        catalogue.check_name(name)
+        catalog.check_name(name)
 
 
 def test_partitions_of_one_extent_and_of_several() -> None:
@@ -49,28 +49,28 @@ def test_a_partition_that_there_is_not(partition: int) -> None:
 
 
 def test_facts_become_rows_and_rows_go_with_them() -> None:
-    topic = catalogue.topic_fact("t", [[16, 1]], {})
+    topic = catalog.topic_fact("t", [[16, 1]], {})
     facts = [
         topic,
         (("next_log",), 17),
         (("store",), {"durability": "none"}),
-        catalogue.start_fact(16, 40, 7),
+        catalog.start_fact(16, 40, 7),
         (("topic", "u"), None),
     ]
-    sealed = catalogue.batch_of(facts)
+    sealed = catalog.batch_of(facts)
     envelope = parse(sealed.prefix(0, 0) + sealed.fields + sealed.payload)
-    rows = dict(catalogue.rows(native.decode(envelope, sealed.payload)))
+    rows = dict(catalog.rows(native.decode(envelope, sealed.payload)))
     assert rows[index.topic_key("t")] is not None
     assert rows[index.topic_key("u")] is None
     assert rows[index.LOG_KEY.pack(index.LOG, 16)] == index.LOG_ROW.pack(40, 40, 7)
-    assert set(rows) >= {index.CATALOGUE + b"store", index.CATALOGUE + b"next_log"}
+    assert set(rows) >= {index.CATALOG + b"store", index.CATALOG + b"next_log"}
 
 
 def test_a_fact_of_a_later_version_is_kept_and_not_understood() -> None:
-    sealed = catalogue.batch_of([(("later", "x"), 5)])
+    sealed = catalog.batch_of([(("later", "x"), 5)])
     envelope = parse(sealed.prefix(0, 0) + sealed.fields + sealed.payload)
-    ((key, value),) = catalogue.rows(native.decode(envelope, sealed.payload))
-    assert key.startswith(index.CATALOGUE)
+    ((key, value),) = catalog.rows(native.decode(envelope, sealed.payload))
+    assert key.startswith(index.CATALOG)
     assert value == b"\x05"
 
 
@@ -135,7 +135,7 @@ def test_logs_that_are_added_join_the_last_extent_or_begin_another(
     extents: list[list[int]], first: int, expected: list[list[int]]
 ) -> None:
     before = [list(extent) for extent in extents]
-    assert catalogue.extended(extents, first, 2) == expected
+    assert catalog.extended(extents, first, 2) == expected
     assert extents == before
 
 
@@ -175,7 +175,7 @@ def test_a_topic_does_not_shrink_and_nothing_is_written(engine: Engine, count: i
 
 def test_no_log_ids_left_to_grow_by(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     topic = engine.create_topic("a", 3, {})
-    monkeypatch.setattr(catalogue, "LOG_ID_LIMIT", 21)
+    monkeypatch.setattr(catalog, "LOG_ID_LIMIT", 21)
     engine.alter_topic(topic, {}, 5)
     with pytest.raises(UnsupportedError, match="no 1 log ids left for topic 'a'"):
         engine.alter_topic(topic, {}, 6)
