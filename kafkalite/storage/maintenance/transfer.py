@@ -98,8 +98,8 @@ def batches(
     """Yield the batches of a partition with the offsets from `start` to `end`, an end that `ends` returned.
 
     Raises `CorruptRecordError`, `OffsetOutOfRangeError` if some were removed, `UnknownTopicError`, and
-    `OpenTransactionError` for a transaction that does not end within `patience` seconds (`TRANSACTION_TIMEOUT`). While it
-    waits for one, it calls `abort_abandoned`.
+    `OpenTransactionError` for a transaction that does not end within `patience` seconds (`TRANSACTION_TIMEOUT`). While
+    it waits for one, it calls `abort_abandoned`.
     """
     markers: Markers | None = None
     while start < end:

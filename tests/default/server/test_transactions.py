@@ -416,14 +416,14 @@ def test_a_repartition_waits_for_transactions_of_the_topic(
 ) -> None:
     producer = Producer(client, version)
     assert producer.send(b"0") == 0
-    monkeypatch.setattr(transfer, "PATIENCE", 0)
+    monkeypatch.setattr(transfer, "TRANSACTION_TIMEOUT", 0)
     with pytest.raises(UnsupportedError, match="open transaction"):
         topic.repartition(2)
     assert producer.end(commit=True) == 0
     assert producer.commit_offset(1) == 0
     with pytest.raises(UnsupportedError, match="topic 'in' is in an open transaction of transactional_id='t'"):
         store.topic("in").repartition(2)
-    monkeypatch.setattr(transfer, "PATIENCE", 60)
+    monkeypatch.setattr(transfer, "TRANSACTION_TIMEOUT", 60)
     monkeypatch.setattr(transfer, "pause", lambda *_: producer.end(commit=True))
     store.topic("in").repartition(2)
     topic.repartition(2)

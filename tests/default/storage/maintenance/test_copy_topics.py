@@ -474,7 +474,7 @@ def test_somebody_who_writes_into_an_unfinished_copy_is_noticed(
 
 
 def test_ended_transactions_are_copied_as_readers_see_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transfer, "PATIENCE", 0)
+    monkeypatch.setattr(transfer, "TRANSACTION_TIMEOUT", 0)
     with kafkalite.connect(tmp_path / "s.klite") as source, kafkalite.connect(tmp_path / "t") as target:
         topic = source.topic("a")
         one, two = (Wire(engine_of(source), native.encode, producer) for producer in (5, 6))

@@ -143,7 +143,7 @@ def test_a_compacted_topic_keeps_the_last_record_of_a_key_that_is_in_two_partiti
 
 
 def test_only_committed_records_of_kafka_clients_move(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transfer, "PATIENCE", 0)
+    monkeypatch.setattr(transfer, "TRANSACTION_TIMEOUT", 0)
     topic = store.topic("t")
     fill(topic, 20)
     one, two = (Wire(engine_of(store), native.encode, producer) for producer in (5, 6))
