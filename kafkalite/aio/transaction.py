@@ -264,6 +264,7 @@ class Transaction:
         """
         self._context.use()
         if not self._is_open:
+            self._sync._refuse_forked()
             self._sync._check_open()
             raise TransactionStateError("another task is beginning or ending this transaction: begin one for each task")
 

@@ -355,9 +355,9 @@ class Transaction:
             stamp = clock.now_ms() if timestamp_ms is None else check_timestamp(timestamp_ms)
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
             self._writer.validate((stamp,), (pairs or (),), is_conditional)
-            size = len(raw or b"") + len(raw_key or b"") + header_size(pairs or ())
+            size = len(raw or b"") + len(raw_key or b"") + (header_size(pairs) if pairs else 0)
             encoder.check_size(size)
-            size += RECORD_OVERHEAD + HEADER_OVERHEAD * len(pairs or ())
+            size += RECORD_OVERHEAD + (HEADER_OVERHEAD * len(pairs) if pairs else 0)
             self._check_room(size + MAX_OVERHEAD)
             if partition is None:
                 partition = self._batches.choose(encoder, raw_key) if expected_end_offset is None else 0
@@ -489,6 +489,7 @@ class Transaction:
             TransactionStateError: The transaction is not open.
             UnsupportedError: On Apache Kafka, the client library cannot represent this member.
         """
+        self._refuse_forked()
         with self._lock:
             self._check_open()
             if not isinstance(group, GroupMetadata):
@@ -530,7 +531,6 @@ class Transaction:
             raise ForkedError("this transaction belongs to the parent process: begin one in the child")
 
     def _check_open(self) -> None:
-        self._refuse_forked()
         if self._phase is not Phase.OPEN:
             raise TransactionStateError(
                 f"this transaction {self._phase.value}{': ' if self._why else ''}{self._why}; begin another with `with`"
