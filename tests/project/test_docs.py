@@ -31,6 +31,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite import aio
 from tests.kit.golden import compare
 from tests.kit.table import for_each
 from tests.project import reference
@@ -221,6 +222,11 @@ def test_every_public_name_is_on_a_page_of_the_reference() -> None:
     pages = "".join((DOCS / "reference" / name).read_text() for name in ("api.md", "errors.md"))
     public = [name for name in kafkalite.__all__ if not name.startswith("_")]
     assert [name for name in public if f"### kafkalite.{name}\n" not in pages and f"| `{name}` |" not in pages] == []
+
+
+def test_every_asyncio_name_is_in_the_reference() -> None:
+    page = (DOCS / "reference" / "asyncio.md").read_text()
+    assert [name for name in aio.__all__ if f"## kafkalite.aio.{name}\n" not in page] == []
 
 
 def test_the_readme_shows_python() -> None:
