@@ -1,8 +1,8 @@
-"""asyncio: many tasks share one commit, followers wait without threads, workers share the work, exactly once.
+"""asyncio: concurrent producers, followers, consumer groups, exactly-once processing and a job queue.
 
     python examples/asyncio_events.py
 
-`kafkalite.aio` has the same API with `await`. The event loop continues while a task waits.
+`kafkalite.aio` provides the same API with `await`. The event loop keeps running while a task waits.
 """
 
 import asyncio
@@ -13,31 +13,31 @@ from kafkalite import aio
 
 
 async def handle_request(producer: aio.Producer, clicks: aio.Topic[str, int], user: str, page: int) -> int:
-    """As a web server has them by the hundred: what they send at the same time is one commit, on disk on return."""
+    """Handle one web request. Concurrent sends share a commit, and are on disk when they return."""
     metadata = await producer.send(clicks, page, key=user)
     return metadata.offset
 
 
 async def watch(clicks: aio.Topic[str, int], wanted: int) -> int:
-    """Follow the topic, as a live page would: the loop watches a socket, and no thread waits."""
+    """Follow the topic, as a live page would. Waiting does not use a thread."""
     count = 0
     async for _ in clicks.read(start="latest", until=None):
         count += 1
         if count == wanted:
-            break  # following has no end of its own
+            break  # otherwise the loop waits forever
     return count
 
 
 async def work(store: aio.Store, clicks: aio.Topic[str, int], done: list[int]) -> None:
-    """A member of a group: asking for the next record confirms the one before."""
+    """Consume as a group member. Requesting the next record confirms the previous one."""
     async with store.consumer_group("billing", [clicks]) as group:
         async for record in group.records(until="end"):
-            await asyncio.sleep(0)  # something slow
+            await asyncio.sleep(0)  # simulate slow work
             done.append(record.value)
 
 
 async def bill(store: aio.Store, clicks: aio.Topic[str, int], bills: aio.Topic[str, int]) -> None:
-    """Exactly once: a bill and how far this has read are one commit, which an exception or a cancelled task aborts."""
+    """Commit each bill atomically with its input offset. An exception or cancellation aborts the transaction."""
     async with store.consumer_group("bills", [clicks], enable_auto_commit=False) as group:
         async for record in group.records(until="end"):
             async with store.transaction(group) as tx:
@@ -45,7 +45,7 @@ async def bill(store: aio.Store, clicks: aio.Topic[str, int], bills: aio.Topic[s
 
 
 async def send_bills(store: aio.Store, bills: aio.Topic[str, int], sent: list[int]) -> None:
-    """A work queue: each bill goes to one of the workers, whatever partition it is in, and may be tried again."""
+    """Consume from a job queue. Each bill goes to one worker, regardless of partition, and can be retried."""
     async with store.share_group("mailers", bills) as group:
         async for record in group.records(until="end"):
             if record.value % 50 == 0 and record.delivery_count == 1:
@@ -55,7 +55,7 @@ async def send_bills(store: aio.Store, bills: aio.Topic[str, int], sent: list[in
 
 
 async def main() -> None:
-    """Requests, watchers, workers: all in one loop."""
+    """Run the requests, watchers and workers in one event loop."""
     with tempfile.TemporaryDirectory() as directory:
         async with aio.connect(Path(directory) / "shop.klite") as store:
             clicks = await store.topic("clicks", partitions=4, key=str, value=int)
@@ -69,7 +69,7 @@ async def main() -> None:
 
             done: list[int] = []
             await asyncio.gather(*(work(store, clicks, done) for _ in range(3)))
-            print("worked off:", set(done) == set(range(200)))
+            print("all processed:", set(done) == set(range(200)))
 
             bills = await store.topic("bills", key=str, value=int)
             await bill(store, clicks, bills)

@@ -1,8 +1,8 @@
-"""Back up a store while it is written to, and restore it; copy one topic of it.
+"""Back up a store during writes, restore it, and copy one of its topics.
 
     python examples/backup.py
 
-A backup is a copy of the whole store at one moment. Other processes continue to write meanwhile.
+A backup is a consistent snapshot of the whole store. Other processes can keep writing.
 """
 
 import tempfile
@@ -13,7 +13,7 @@ import kafkalite
 
 
 def main() -> None:
-    """Write without pause, back up meanwhile, lose the store, go on with the backup."""
+    """Back up during continuous writes, delete the store, and continue from the backup."""
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         with kafkalite.connect(directory / "meter.klite", durability="interval") as store:
@@ -27,7 +27,7 @@ def main() -> None:
 
             writer = threading.Thread(target=write)
             writer.start()
-            made = store.backup(directory / "monday.klite")  # into one file; without a suffix into a directory
+            made = store.backup(directory / "monday.klite")  # a single file; omit the suffix for a directory
             stop.set()
             writer.join()
             print("a backup:", made.path.name, "of", made.segments, "segment(s)")
@@ -35,13 +35,13 @@ def main() -> None:
             try:
                 store.backup(directory / "monday.klite")
             except kafkalite.StoreExistsError:
-                print("a second one to the same place: refused")
+                print("overwriting it: refused")
 
-        (directory / "meter.klite").unlink()  # an accident
-        (directory / "monday.klite").rename(directory / "meter.klite")  # the old index is still there: it is noticed
+        (directory / "meter.klite").unlink()  # simulate data loss
+        (directory / "monday.klite").rename(directory / "meter.klite")  # the stale index is detected
         with kafkalite.connect(directory / "meter.klite", create=False) as store:
             readings = store.topic("readings")
-            print("restored, with all that was there:", readings.end_offsets()[0] >= 1000)
+            print("restored completely:", readings.end_offsets()[0] >= 1000)
             print("check:", "clean" if store.check().ok else "damaged")
             store.topic("notes").append(b"restored on Monday")
 

@@ -1,4 +1,4 @@
-"""Exactly once: workers read payments and write bookings, and are killed while they do so.
+"""Exactly-once processing: workers turn payments into bookings, and are killed in the process.
 
     python examples/exactly_once.py
 
@@ -17,11 +17,11 @@ import kafkalite
 
 PAYMENTS = 40
 FATAL = (7, 19, 31)
-"""The first worker that gets one of these is killed by it."""
+"""Each of these payments kills the first worker that receives it."""
 
 
 def book(path: Path) -> None:
-    """A worker: books what is there."""
+    """Book all pending payments."""
     with kafkalite.connect(path) as store, store.producer(transactional_id="bookkeeper") as producer:
         payments, bookings = store.topic("payments", value=int), store.topic("bookings", value=int)
         deaths = store.topic("deaths", value=int)
@@ -35,7 +35,7 @@ def book(path: Path) -> None:
 
 
 def main() -> None:
-    """Ask for payments, let workers book them, look at the books."""
+    """Write the payments, run the workers, and verify the bookings."""
     spawn = multiprocessing.get_context("spawn")
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "bank.klite"

@@ -1,8 +1,8 @@
-"""Quick start: write records of a type into a topic, read them back.
+"""Quick start: write typed records to a topic and read them back.
 
     python examples/quick_start.py
 
-A store is one file. Nothing runs beside this script: no server, no daemon.
+A store is one file. There is no server or daemon to run.
 """
 
 import tempfile
@@ -14,14 +14,14 @@ import kafkalite
 
 @dataclass
 class Order:
-    """What the topic's values are: stored as JSON, checked when read."""
+    """The topic's value type, stored as JSON and validated when read."""
 
     id: int
     amount: float
 
 
 def main() -> None:
-    """Write three orders, read them back."""
+    """Write three orders and read them back."""
     with (
         tempfile.TemporaryDirectory() as directory,
         kafkalite.connect(Path(directory) / "shop.klite") as store,
@@ -32,12 +32,12 @@ def main() -> None:
         metadata = orders.append(Order(1, 42.0), key="alice")
         print(f"order 1 is record {metadata.offset} of partition {metadata.partition}")
 
-        # A producer batches: fast for many records. Leaving the block flushes, and raises what failed.
+        # A producer batches records for throughput. Exiting the block flushes them and raises any errors.
         with store.producer() as producer:
             producer.send(orders, Order(2, 7.5), key="bob")
             producer.send(orders, Order(3, 12.0), key="alice")
 
-        # The same key goes to the same partition, and a partition keeps its order.
+        # Records with the same key go to the same partition, which preserves their order.
         for record in orders.read():
             print(f"{record.key} ordered {record.value.id} for {record.value.amount}")
 

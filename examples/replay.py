@@ -1,8 +1,8 @@
-"""Replay: read the past again, from an offset, from a time, or from a while ago.
+"""Replay: read records again from an offset, a timestamp or a relative time.
 
     python examples/replay.py
 
-Reading removes nothing. Each reader can start at any offset or time.
+Reading does not delete records, and a reader can start at any offset or timestamp.
 """
 
 import tempfile
@@ -21,7 +21,7 @@ class Temperature:
 
 
 def main() -> None:
-    """Write two days of measurements, one an hour, and read parts of them again."""
+    """Write two days of hourly measurements, and replay parts of them."""
     noon = datetime.now(UTC).replace(minute=0, second=0, microsecond=0)
     hours = [noon - timedelta(hours=ago) for ago in range(47, -1, -1)]
     with (
@@ -37,16 +37,16 @@ def main() -> None:
         everything = list(measurements.read())
         print("everything:", len(everything))
 
-        from_offset = list(measurements.read(0, start=40))  # an offset is one partition's
+        from_offset = list(measurements.read(0, start=40))  # offsets are per partition
         print("from offset 40:", len(from_offset))
 
-        from_time = list(measurements.read(start=hours[24]))  # a datetime with its time zone
+        from_time = list(measurements.read(start=hours[24]))  # a timezone-aware datetime
         print("from a time:", len(from_time), "starting at offset", from_time[0].offset)
 
         between = list(measurements.read(start=hours[10], until=hours[20]))  # until is exclusive
         print("between two times:", len(between))
 
-        lately = list(measurements.read(start=timedelta(hours=6)))  # before now
+        lately = list(measurements.read(start=timedelta(hours=6)))  # relative to now
         print("the last six hours:", len(lately))
 
         print("the last three:", [record.value.celsius for record in measurements.tail(3)])

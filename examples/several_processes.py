@@ -1,9 +1,9 @@
-"""Several processes: some write to a topic, others read it, all at the same time.
+"""Multiple processes: writers and readers use the same topic concurrently.
 
     python examples/several_processes.py
 
-Any number of processes open the same file. Each writer's records come out in the order in which it wrote them
-(its key puts them into one partition), and every reader sees all records.
+Any number of processes can open the same file. Each writer uses one key, and therefore one partition, so its records
+stay in order. Every reader sees all records.
 """
 
 import multiprocessing
@@ -17,11 +17,11 @@ import kafkalite
 WRITERS = 3
 READERS = 2
 RECORDS = 2_000
-"""By each writer."""
+"""The number of records per writer."""
 
 
 def write(path: Path, name: str) -> None:
-    """A writing process."""
+    """Write a sequence of numbers."""
     with kafkalite.connect(path) as store, store.producer() as producer:
         numbers = store.topic("numbers", key=str, value=int)
         for number in range(RECORDS):
@@ -29,7 +29,7 @@ def write(path: Path, name: str) -> None:
 
 
 def read(path: Path) -> Counter[str | None]:
-    """A reading process: follows the topic until it has everything, and checks the order."""
+    """Follow the topic until all records have arrived, and verify their order."""
     with kafkalite.connect(path) as store:
         numbers = store.topic("numbers", key=str, value=int)
         seen: Counter[str | None] = Counter()
@@ -42,7 +42,7 @@ def read(path: Path) -> Counter[str | None]:
 
 
 def main() -> None:
-    """Start readers and writers together, wait for all of them."""
+    """Start the readers and writers together, and wait for them to finish."""
     spawn = multiprocessing.get_context("spawn")
     with (
         tempfile.TemporaryDirectory() as directory,

@@ -1,8 +1,8 @@
-"""Tail -f: follow a topic, and get each record the moment another process has written it.
+"""tail -f: follow a topic and receive each record as soon as another process writes it.
 
     python examples/tail_f.py
 
-`read(until=None)` waits for more instead of ending. An append in any process wakes it.
+`read(until=None)` waits for new records instead of stopping at the end. An append in any process wakes it.
 """
 
 import multiprocessing
@@ -14,7 +14,7 @@ import kafkalite
 
 
 def write(path: Path) -> None:
-    """Another process: log a line now and then."""
+    """Log a few lines at intervals, from another process."""
     with kafkalite.connect(path) as store:
         log = store.topic("log", value=str)
         for number in range(1, 6):
@@ -33,11 +33,11 @@ def main() -> None:
 
             writer = multiprocessing.get_context("spawn").Process(target=write, args=(path,))
             writer.start()
-            for record in log.read(start="earliest", until=None):  # "latest": only what comes from now on
+            for record in log.read(start="earliest", until=None):  # "latest" skips existing records
                 delay_ms = time.time() * 1000 - record.timestamp_ms
                 print(f"{record.value}  ({delay_ms:.0f} ms after it was written)", flush=True)
                 if record.value == "bye":
-                    break  # following has no end of its own
+                    break  # otherwise the loop waits forever
             writer.join()
 
 

@@ -2,8 +2,8 @@
 
     python examples/work_queue.py
 
-Each job goes to one worker at a time. Another worker gets the job of the killed one. The job that always fails goes to
-the dead letter topic.
+Each job goes to one worker at a time. The killed worker's job is redelivered to another worker, and the job that always
+fails goes to the dead letter topic.
 """
 
 import multiprocessing
@@ -19,11 +19,11 @@ JOBS = 60
 WORKERS = 3
 BROKEN = 13
 FATAL = 7
-"""The first worker that gets this job is killed by it."""
+"""This job kills the first worker that receives it."""
 
 
 def work(path: Path, name: str) -> None:
-    """A worker: do jobs until none is left."""
+    """Process jobs until none are left."""
     with kafkalite.connect(path) as store:
         jobs, done = store.topic("jobs", value=int), store.topic("done", key=str, value=int)
         with store.share_group("workers", jobs, max_delivery_count=3, dead_letter="failed") as group:
@@ -31,7 +31,7 @@ def work(path: Path, name: str) -> None:
                 if job.value == FATAL and job.delivery_count == 1:
                     os.kill(os.getpid(), signal.SIGKILL)
                 if job.value == BROKEN:
-                    group.release(job)  # it is tried again, perhaps elsewhere
+                    group.release(job)  # redeliver it to any worker
                 else:
                     done.append(job.value, key=name)
 
@@ -58,7 +58,7 @@ def main() -> None:
             print("jobs done:", len(done), "without the broken one:", BROKEN not in done)
             for letter in store.topic("failed", value=int).read():
                 deliveries = dict(letter.headers)["_dlq.errors.delivery.count"]
-                print("given up: job", letter.value, "after", (deliveries or b"").decode(), "deliveries")
+                print("dead letter: job", letter.value, "after", (deliveries or b"").decode(), "deliveries")
             print("check:", "clean" if store.check().ok else "damaged")
 
 

@@ -1,9 +1,9 @@
-"""A pool of worker processes resizes pictures: one record fails, one kills its worker, the rest is done.
+"""A worker pool resizes pictures. One record fails, one crashes its worker, and the rest succeed.
 
     python examples/worker_pool.py
 
-The pool repeats the record that fails, and gives the one that kills to another worker. In the end both go to the dead
-letter topic. Each partition keeps its order.
+The pool retries the failing record, and redelivers the crashing one to another worker. Eventually, both go to the dead
+letter topic. Order is preserved within each partition.
 """
 
 import os
@@ -47,7 +47,7 @@ def main() -> None:
             print("resized:", len(done), "without the two:", done.isdisjoint({BROKEN, FATAL}))
             for letter in sorted(failed.read(), key=lambda letter: letter.value):
                 why = dict(letter.headers)["_dlq.errors.message"] or b""
-                print(f"given up: picture {letter.value}, which {why.decode()}")
+                print(f"dead letter: picture {letter.value}, which {why.decode()}")
             print("check:", "clean" if store.check().ok else "damaged")
 
 

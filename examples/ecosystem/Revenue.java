@@ -6,7 +6,7 @@ import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.kstream.KTable;
 import org.apache.kafka.streams.kstream.TimeWindows;
 
-/** Joins orders with the cities of their customers, and adds up each city's revenue by the minute, exactly once. */
+/** Joins orders with the cities of their customers, and sums each city's revenue per minute, exactly once. */
 public class Revenue {
     public static void main(String[] args) {
         var settings = new Properties();

@@ -1,4 +1,4 @@
-"""Celery writes bills, with a served store as its broker.
+"""Run Celery tasks that write bills, with a kafkalite server as the broker.
 
 pip install '.[wire]' celery 'kombu[confluentkafka]' pytest
 pytest examples/ecosystem/celery_tasks.py
@@ -20,7 +20,7 @@ app = Celery("shop", broker=os.environ.get("BROKER"))
 
 @app.task(bind=True, max_retries=3)
 def bill(self: Any, number: int) -> None:
-    """Write a bill. The printer jams once, and Celery repeats the task."""
+    """Write a bill. The printer jams once, and Celery retries the task."""
     if number == 7 and self.request.retries == 0:
         raise self.retry(countdown=0.1)
     with kafkalite.connect(os.environ["STORE"]) as store:
@@ -28,7 +28,7 @@ def bill(self: Any, number: int) -> None:
 
 
 def test_each_task_is_done(tmp_path: Path) -> None:
-    """Two processes do 200 tasks."""
+    """Two processes run 200 tasks."""
     path = tmp_path / "shop.klite"
     with kafkalite.connect(path) as store, kafkalite.serve(store, port=0) as server:
         bills = store.topic("bills", value=int)

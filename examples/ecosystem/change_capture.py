@@ -1,10 +1,10 @@
-"""Kafka Connect copies every change of a PostgreSQL table into a topic, exactly once, although it is killed.
+"""Capture every change to a PostgreSQL table exactly once with Kafka Connect, even if the worker is killed.
 
     mvn -q -f examples/ecosystem dependency:copy-dependencies -DoutputDirectory=jars
     python examples/ecosystem/change_capture.py postgresql://me:secret@localhost/shop
 
-Debezium's connector reads the changes, and Connect's file sink writes the topic into a file. The database needs
-`wal_level=logical`. Needs `psql`.
+Debezium's connector reads the changes, and Connect's file sink writes the topic to a file. Requires `psql` and a
+database with `wal_level=logical`.
 """
 
 import json
@@ -43,7 +43,7 @@ value.converter.schemas.enable=false
 
 
 def source(database: str) -> dict[str, object]:
-    """The settings of Debezium's connector."""
+    """Return the settings for Debezium's connector."""
     url = urlsplit(database)
     return {
         "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
@@ -61,7 +61,7 @@ def source(database: str) -> dict[str, object]:
 
 
 def sink(path: Path) -> dict[str, object]:
-    """The settings of the file sink."""
+    """Return the settings for the file sink."""
     return {
         "connector.class": "org.apache.kafka.connect.file.FileStreamSinkConnector",
         "topics": "shop.public.orders",
@@ -71,7 +71,7 @@ def sink(path: Path) -> dict[str, object]:
 
 
 def configure(name: str, settings: dict[str, object]) -> None:
-    """Create a connector, once the worker answers."""
+    """Create a connector, retrying until the worker responds."""
     request = urllib.request.Request(
         f"{REST}/connectors/{name}/config",
         json.dumps({key: str(value) for key, value in settings.items()}).encode(),

@@ -1,4 +1,4 @@
-"""FastStream prices orders, and a test runs the service on a served store.
+"""A FastStream service that prices orders, tested against a kafkalite server.
 
 pip install '.[wire]' 'faststream[confluent]' pytest
 pytest examples/ecosystem/fast_stream.py
@@ -16,20 +16,20 @@ PRICES = {"tea": 4, "pot": 20}
 
 
 class Order(BaseModel):
-    """What a customer wants."""
+    """A customer's order."""
 
     item: str
     count: int
 
 
 class Bill(BaseModel):
-    """What it costs."""
+    """The price of an order."""
 
     amount: int
 
 
 def service(bootstrap: str) -> KafkaBroker:
-    """The service: reads each order, and writes a bill for it."""
+    """Create the service, which writes a bill for each order."""
     broker = KafkaBroker(bootstrap)
 
     @broker.subscriber("orders", group_id="billing", auto_offset_reset="earliest")
@@ -41,7 +41,7 @@ def service(bootstrap: str) -> KafkaBroker:
 
 
 def test_each_order_gets_a_bill(tmp_path: Path) -> None:
-    """1,000 orders give 1,000 bills."""
+    """1,000 orders produce 1,000 bills."""
     with kafkalite.connect(tmp_path / "shop.klite") as store, kafkalite.serve(store, port=0) as server:
         orders, bills = (
             store.topic("orders", value=kafkalite.json(dict)),

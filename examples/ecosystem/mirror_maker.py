@@ -1,10 +1,9 @@
-"""MirrorMaker 2 copies topics both ways between a served store and a Kafka cluster.
+"""Copy topics in both directions between a kafkalite server and a Kafka cluster with MirrorMaker 2.
 
     mvn -q -f examples/ecosystem dependency:copy-dependencies -DoutputDirectory=jars
     python examples/ecosystem/mirror_maker.py localhost:9092
 
-Each side gets the other's topic under a name that begins with where it comes from. Requires the `kafka` and `wire`
-extras.
+Each mirrored topic's name is prefixed with its source. Requires the `kafka` and `wire` extras.
 """
 
 import os
@@ -60,8 +59,8 @@ def main(bootstrap: str) -> None:
                 got_there = [record.value for record in cluster.topic("store.orders", value=str).read()]
         maker.terminate()
         maker.wait()
-        print("copied from Kafka:", len(got_here), "as it was:", got_here == there)
-        print("copied to Kafka:", len(got_there), "as it was:", got_there == here)
+        print("copied from Kafka:", len(got_here), "identical:", got_here == there)
+        print("copied to Kafka:", len(got_there), "identical:", got_there == here)
         print("check:", "clean" if store.check().ok else "damaged")
 
 

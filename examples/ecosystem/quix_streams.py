@@ -1,9 +1,9 @@
-"""Quix Streams adds up each customer's orders, exactly once, and a test runs the pipeline on a served store.
+"""A Quix Streams pipeline that sums each customer's orders exactly once, tested against a kafkalite server.
 
     pip install '.[wire]' quixstreams pytest
     pytest examples/ecosystem/quix_streams.py
 
-Quix Streams needs an older confluent-kafka than other tools may want: give it a virtual environment of its own.
+Quix Streams pins an older confluent-kafka, so install it in a separate virtual environment.
 """
 
 from pathlib import Path
@@ -15,7 +15,7 @@ import kafkalite
 
 
 def pipeline(bootstrap: str, state_dir: Path) -> Application:
-    """The application: reads orders, keeps a sum for each customer, and writes it after each order."""
+    """Run the pipeline, which writes the customer's running total after each order."""
     application = Application(
         bootstrap,
         consumer_group="totals",
@@ -35,7 +35,7 @@ def pipeline(bootstrap: str, state_dir: Path) -> Application:
 
 
 def test_each_customer_has_a_total(tmp_path: Path) -> None:
-    """1,000 orders of two customers give 1,000 totals, and the last ones are right."""
+    """1,000 orders from two customers produce 1,000 totals, and the final ones are correct."""
     with kafkalite.connect(tmp_path / "shop.klite") as store, kafkalite.serve(store, port=0) as server:
         orders = store.topic("orders", partitions=2, key=str, value=kafkalite.json(dict))
         orders.append_many([{"amount": n} for n in range(1000)], keys=["alice", "bob"] * 500)

@@ -1,9 +1,9 @@
-"""Kafka Streams adds up revenue exactly once, with a join and a window, although it is killed in the middle.
+"""Sum revenue exactly once with a Kafka Streams join and window, even if the application is killed.
 
     mvn -q -f examples/ecosystem dependency:copy-dependencies -DoutputDirectory=jars
     python examples/ecosystem/revenue.py
 
-The pipeline is `Revenue.java`, beside this file.
+The pipeline is in `Revenue.java`.
 """
 
 import os
@@ -38,7 +38,7 @@ def main() -> None:
 
         def sell(numbers: range) -> None:
             names = [list(CITIES)[number % len(CITIES)] for number in numbers]
-            times = [begin_ms + number * 30 for number in numbers]  # five minutes in all
+            times = [begin_ms + number * 30 for number in numbers]  # five minutes in total
             orders.append_many(map(str, numbers), keys=names, timestamps_ms=times)
             for number, name, time_ms in zip(numbers, names, times, strict=True):
                 expected[f"{CITIES[name]} {time_ms // MINUTE_MS * MINUTE_MS}"] += number
@@ -59,7 +59,7 @@ def main() -> None:
             sums = {record.key: int(record.value) for record in revenue.read()}
         pipeline.terminate()
         pipeline.wait()
-        print("orders added up:", ORDERS, "revenue:", sum(sums.values()), "in", len(sums), "windows")
+        print("orders summed:", ORDERS, "revenue:", sum(sums.values()), "in", len(sums), "windows")
         print("check:", "clean" if store.check().ok else "damaged")
 
 

@@ -1,4 +1,4 @@
-"""Kafka Streams counts words: the demo of its documentation, as Apache Kafka ships it, on a served store.
+"""Run Apache Kafka's unmodified Kafka Streams word count demo against a kafkalite server.
 
 mvn -q -f examples/ecosystem dependency:copy-dependencies -DoutputDirectory=jars
 python examples/ecosystem/word_count.py
@@ -19,7 +19,7 @@ LINES = ["all streams lead to kafka", "hello kafka streams", "join kafka summit"
 
 
 def main() -> None:
-    """Write the lines, start the demo, and look at its counts until they are complete."""
+    """Write the lines, start the demo, and poll its counts until they are complete."""
     expected = Counter(word for line in LINES for word in line.split())
     with (
         tempfile.TemporaryDirectory() as directory,

@@ -1,12 +1,12 @@
-"""The demo: a month of real events through a store, and the proofs that a stranger would ask for.
+"""A demo that runs a month of real flight data through a store and verifies kafkalite's guarantees.
 
-`tour` is the whole walk and only composes. Each part is a noun of its own: `flights` (the data), `ingest`,
-`readers`, `replay`, `summary` (what the data says), `crash`, `groups`. Parts measure and return plain results; `report`
-alone prints. `reader`, `writer`, `checker` and `member` are programs: they run in child processes started by `child`.
+`tour` runs the steps, each of which has its own module: `flights` (the data), `ingest`, `readers`, `replay`, `summary`,
+`crash` and `groups`. The steps return plain results, and only `report` prints. `reader`, `writer`, `checker` and
+`member` are programs that `child` runs as subprocesses.
 
-Everything here goes through the public face (`import kafkalite`), so that it reads as a user's program would.
+The demo uses only the public API, as an application would.
 """
 
 
 class DemoFailedError(RuntimeError):
-    """Something that the demo set out to show did not hold; the message says what."""
+    """One of the demo's checks failed. The message says which."""

@@ -1,6 +1,6 @@
 """The demo's command line: `python -m examples.flights`, from the root of a checkout.
 
-Exit status: 0 when every proof holds, 1 when one does not or the input is bad, 2 for wrong usage, 130 after Ctrl-C.
+The exit status is 0 if all checks pass, 1 for a failed check or bad input, 2 for a usage error and 130 after Ctrl-C.
 """
 
 import argparse
@@ -19,15 +19,15 @@ DATA_VARIABLE = "KAFKALITE_FLIGHTS"
 
 
 def positive(text: str) -> int:
-    """A number of things, at least one."""
+    """Parse a positive integer."""
     number = int(text)
     if number < 1:
-        raise argparse.ArgumentTypeError(f"{number} is too small; give at least 1")
+        raise argparse.ArgumentTypeError(f"{number} is too small; use at least 1")
     return number
 
 
 def file(text: str) -> Path:
-    """The path of a file that is there."""
+    """Parse the path of an existing file."""
     path = Path(text)
     if not path.is_file():
         raise argparse.ArgumentTypeError(f"{text} is not a file")
@@ -35,24 +35,24 @@ def file(text: str) -> Path:
 
 
 def parse(arguments: list[str]) -> Options:
-    """Read the command line. Exits with status 2 when it is wrong."""
+    """Parse the command line, and exit with status 2 if it is invalid."""
     parser = argparse.ArgumentParser(
         prog="python -m examples.flights",
-        description="Take a month of flights through a store, and try to lose some.",
+        description="Run a month of flights through a store, and verify that none are lost.",
     )
     parser.add_argument(
         "--data",
         type=file,
-        default=os.environ.get(DATA_VARIABLE) or None,  # argparse applies `type` to a default that is text
-        help="another file of flights: csv, or csv in gzip, zip or zstandard; January 2013 lies here "
+        default=os.environ.get(DATA_VARIABLE) or None,  # argparse applies `type` to a string default
+        help="a CSV file of flights, plain, gzip, zip or Zstandard; the default is January 2013 "
         f"(environment: {DATA_VARIABLE})",
     )
-    parser.add_argument("--limit", type=positive, metavar="N", help="take only so many lines of the file")
-    parser.add_argument("--store", type=Path, help="make the store here, and leave it; it must not exist")
-    parser.add_argument("--keep", action="store_true", help="leave the temporary store, too")
-    parser.add_argument("--partitions", type=positive, default=8, metavar="N", help="partitions of the topic")
-    parser.add_argument("--readers", type=positive, default=3, metavar="N", help="processes that read at once")
-    parser.add_argument("--kills", type=positive, default=3, metavar="N", help="writers to kill")
+    parser.add_argument("--limit", type=positive, metavar="N", help="read only the first N lines")
+    parser.add_argument("--store", type=Path, help="create and keep the store at this new path")
+    parser.add_argument("--keep", action="store_true", help="keep the temporary store")
+    parser.add_argument("--partitions", type=positive, default=8, metavar="N", help="number of partitions")
+    parser.add_argument("--readers", type=positive, default=3, metavar="N", help="number of reader processes")
+    parser.add_argument("--kills", type=positive, default=3, metavar="N", help="number of writers to kill")
     return Options(**vars(parser.parse_args(arguments)))
 
 

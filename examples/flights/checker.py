@@ -1,9 +1,8 @@
-"""A process that checks a crash: `python -m examples.flights.checker STORE TOPIC ACKNOWLEDGEMENTS`.
+"""Verify a store after a crash: `python -m examples.flights.checker STORE TOPIC ACKNOWLEDGEMENTS`.
 
-Opens the store as any next process would, reads the topic and compares it with the acknowledgements kept outside.
-Prints one line of JSON: `acknowledged` and `found` (how many of each), `missing` (acknowledged and not found where
-they were said to be, or with another value; the first few), `gaps` (partitions whose offsets are not 0, 1, 2 …),
-`is_clean` and `report`, what `store.check()` says.
+Compares the topic with an external file of acknowledgements, and prints one line of JSON: `acknowledged` and `found`
+(counts), `missing` (the first few acknowledged records that are absent or altered), `gaps` (partitions whose offsets
+are not consecutive from 0), and `is_clean` and `report` (the result of `store.check()`).
 """
 
 import json
@@ -19,7 +18,7 @@ SHOWN: Final = 5
 
 
 def compare(store: kafkalite.Store, name: str, acknowledgement_data: bytes) -> dict[str, object]:
-    """Compare the topic with the acknowledgements and return the answer described above."""
+    """Compare the topic with the acknowledgements, and return the result described above."""
     topic = store.topic(name, create=False)
     checksums: list[dict[int, int]] = [{} for _ in range(topic.partition_count)]
     for record in topic.read():
@@ -39,7 +38,7 @@ def compare(store: kafkalite.Store, name: str, acknowledgement_data: bytes) -> d
 
 
 def main(path: str, name: str, acknowledgement_path: str) -> None:
-    """Open, compare, answer."""
+    """Open the store, compare, and print the result."""
     with kafkalite.connect(path, create=False) as store:
         print(json.dumps(compare(store, name, Path(acknowledgement_path).read_bytes())))
 

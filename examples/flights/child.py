@@ -1,11 +1,10 @@
-"""A child process of the demo: a program `python -m examples.flights.<name>` that answers in one line of JSON.
+"""Run `python -m examples.flights.<name>` as a subprocess that prints its result as one line of JSON.
 
-Real processes, started from nothing, so that all they share with this one is the store. Each stands in a process
-group of its own: Ctrl-C at the terminal reaches the demo alone, which then ends its children (leaving the `with`
-block kills a child that still runs). If the demo itself is killed, its children notice and end: readers by the end
-of their input, writers by their parent's pid, checkers when they are done.
+Children share only the store with this process. Each has its own process group, so Ctrl-C reaches only the demo, which
+kills any running child when its `with` block exits. If the demo itself is killed, its children exit on their own:
+readers at the end of their input, writers when their parent PID changes, and checkers when they finish.
 
-A child that fails says why on its standard error; that becomes the message of `DemoFailedError` here.
+If a child fails, its standard error becomes the message of a `DemoFailedError`.
 """
 
 import json
@@ -47,7 +46,7 @@ class Child:
         self.kill()
 
     def await_line(self) -> str:
-        """The next line of the child's standard output; raises `DemoFailedError` if it ends instead."""
+        """Return the next line of the child's output, or raise `DemoFailedError` if it exits first."""
         assert self.process.stdout is not None
         line = self.process.stdout.readline()
         if not line:
@@ -55,7 +54,7 @@ class Child:
         return line.rstrip("\n")
 
     def say(self, line: str) -> None:
-        """A line for the child's standard input; that a child has ended is noticed in `answer`."""
+        """Write a line to the child's input. If the child has exited, `answer` reports it."""
         assert self.process.stdin is not None
         try:
             self.process.stdin.write(f"{line}\n")
@@ -64,18 +63,18 @@ class Child:
             return
 
     def answer(self) -> Any:
-        """Wait for the child's end and return what it printed last, decoded from JSON."""
+        """Wait for the child to exit, and return its last line of output decoded from JSON."""
         output, complaint = self._end()
         if self.process.returncode != 0 or not output:
             self._fail(output, complaint)
         return json.loads(output.splitlines()[-1])
 
     def is_running(self) -> bool:
-        """Whether the child has not ended."""
+        """Return whether the child is still running."""
         return self.process.poll() is None
 
     def kill(self) -> None:
-        """SIGKILL: no handler, no flush, no goodbye."""
+        """Send SIGKILL, so that the child cannot flush or clean up."""
         if self.is_running():
             self.process.send_signal(signal.SIGKILL)
         self.process.communicate()
@@ -85,16 +84,16 @@ class Child:
             return self.process.communicate(timeout=ANSWER_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self.kill()
-            raise DemoFailedError(f"{self.name} gave no answer within {ANSWER_TIMEOUT_S:g} s") from None
+            raise DemoFailedError(f"{self.name} did not respond within {ANSWER_TIMEOUT_S:g} s") from None
 
     def _fail(self, output: str, complaint: str) -> None:
         said = (complaint or output).strip() or "nothing"
-        raise DemoFailedError(f"{self.name} ended with status {self.process.returncode}, saying: {said}")
+        raise DemoFailedError(f"{self.name} exited with status {self.process.returncode}; stderr: {said}")
 
 
 def _environment() -> dict[str, str]:
-    """This environment, in which the child finds this package and the kafkalite beside it.
+    """Return an environment in which the child can import this package and kafkalite.
 
-    `-P` keeps the working directory out of it: a `json.py` that happens to lie there is not ours to import.
+    `-P` keeps the working directory off the path, so that a stray `json.py` there is not imported.
     """
     return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, [CHECKOUT, os.environ.get("PYTHONPATH")]))}

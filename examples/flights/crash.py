@@ -1,10 +1,9 @@
-"""The crash proof: a writing process is killed with SIGKILL, another process looks whether anything is missing.
+"""The crash test: kill a writer with SIGKILL, and verify in another process that nothing is missing.
 
-The writer (`writer`) keeps its acknowledgements in a file outside the store, so that the proof does not rest on
-what is to be proved. It is killed at a random moment, several times over: each next writer opens the store that the
-one before left behind. Nobody else has the store open meanwhile, so each opening is a recovery. The last process
-(`checker`) must find every acknowledged record at its place with its value. It may find more: at most one per kill,
-the append whose acknowledgement the kill cut off.
+The writer (`writer`) logs its acknowledgements outside the store, so the test does not depend on what it verifies.
+Several writers are killed in turn, each at a random moment. No other process has the store open, so each new writer
+must recover it. Finally, `checker` must find every acknowledged record with the correct offset and value. It may find
+one extra record per kill: an append that was committed but not yet logged.
 """
 
 import os
@@ -19,12 +18,12 @@ from examples.flights.child import Child
 
 FIRST_ACKNOWLEDGEMENT_TIMEOUT_S: Final = 60.0
 LIFE_S: Final = (0.05, 0.4)
-"""A writer is killed a random time between these after its first acknowledgement."""
+"""The range of the random delay between a writer's first acknowledgement and its kill."""
 
 
 @dataclass(frozen=True, slots=True)
 class Crashed:
-    """What the checking process found after `kills` writers; `missing` holds the first few lost."""
+    """The checker's findings after `kills` writers were killed. `missing` holds the first few lost records."""
 
     kills: int
     seconds: float
@@ -38,19 +37,19 @@ class Crashed:
 
     @property
     def unacknowledged(self) -> int:
-        """Records found beyond the acknowledged ones."""
+        """The number of records that were found but not acknowledged."""
         return self.found + self.missing_count - self.acknowledged
 
     @property
     def is_proved(self) -> bool:
-        """Nothing acknowledged is missing, nothing is too much, offsets are dense, the check is clean."""
+        """Whether no record is missing or unexpected, offsets are dense, and the store passes its check."""
         return self.missing_count == 0 and not self.gaps and self.is_clean and 0 <= self.unacknowledged <= self.kills
 
 
 def crash(store: Path, topic: str, acknowledgement_path: Path, *, kills: int) -> Crashed:
     """Kill `kills` writers to `topic` one after another, then let another process check it.
 
-    Nobody should have the store open, this process included.
+    No process, including this one, should have the store open.
     """
     acknowledgement_path.touch()
     seconds = sum(_kill_one(store, topic, acknowledgement_path) for _ in range(kills))
@@ -59,7 +58,7 @@ def crash(store: Path, topic: str, acknowledgement_path: Path, *, kills: int) ->
 
 
 def _kill_one(store: Path, topic: str, acknowledgement_path: Path) -> float:
-    """Start a writer and kill it; returns the seconds from its first acknowledgement to its death."""
+    """Start and kill a writer. Return the seconds between its first acknowledgement and the kill."""
     size = acknowledgement_path.stat().st_size
     with Child("writer", store, topic, acknowledgement_path, os.getpid()) as writer:
         deadline = monotonic() + FIRST_ACKNOWLEDGEMENT_TIMEOUT_S

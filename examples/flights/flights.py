@@ -1,17 +1,17 @@
 """The demo's data: departures from New York as records.
 
-A file of flights is CSV, the columns of nycflights13 in its order, plain or compressed (gzip, zip, zstandard;
-told apart by their first bytes, not by the file's name). Each line after the header becomes one record:
+The input is CSV with the columns of nycflights13, either plain or compressed with gzip, zip or Zstandard (detected from
+the contents, not the file name). Each line after the header becomes one record:
 
     value      the line's bytes without the newline, untouched
-    key        the aircraft's tail number; null where the file says NA (2,512 cancelled flights of the year)
+    key        the aircraft's tail number; null where the file says NA (2,512 canceled flights of the year)
     timestamp  the scheduled departure's hour in UTC (the column `time_hour`), in milliseconds
 
-Invariant: the values, each with its newline, put in the file's order, are the file again, byte for byte.
-Partitions keep that order only within each, so `weave` puts them back together along the source's own lines.
+Invariant: joining the values with newlines in their original order reproduces the file byte for byte. Order is
+preserved only within a partition, so `weave` merges the partitions using the source's lines.
 
-Why lines and not parsed rows: what went in can be compared with what comes out by a checksum that any tool
-prints. January (27,004 lines) lies here; see the README beside it for source and licence.
+Values are raw lines rather than parsed rows, so that input and output can be compared with a standard checksum tool.
+January (27,004 lines) is included; see the README for its source and license.
 """
 
 import gzip
@@ -56,21 +56,21 @@ class Flight(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Flights:
-    """A file of flights, read whole: `rows` in the file's order; `name` is what to call the file."""
+    """A loaded flight file, with its `rows` in file order and a display `name`."""
 
     name: str
     rows: Sequence[Flight]
 
     @property
     def size(self) -> int:
-        """Bytes of all lines, newlines included, header apart."""
+        """The total size of the lines in bytes, including newlines but not the header."""
         return sum(len(row.line) + 1 for row in self.rows)
 
 
 def read_flights(path: str | Path | None = None, *, limit: int | None = None) -> Flights:
-    """Read the file at `path`, or January, which lies here; at most the first `limit` lines.
+    """Read at most `limit` lines from the file at `path`, or from the bundled January data.
 
-    Raises `ConfigError` for a file that is not of this form, `OSError` for one that cannot be read.
+    Raises `ConfigError` if the file is malformed, and `OSError` if it cannot be read.
     """
     if path is None:
         data = Path(__file__).with_name(PACKAGED).read_bytes()
@@ -80,12 +80,12 @@ def read_flights(path: str | Path | None = None, *, limit: int | None = None) ->
 
 
 def csv_lines(lines: Iterable[bytes]) -> bytes:
-    """The part of the file after its header, from its lines in order."""
+    """Join lines into the file's contents, without the header."""
     return b"".join(line + b"\n" for line in lines)
 
 
 def sha256(lines: Iterable[bytes]) -> str:
-    """SHA-256, in hex, of `csv_lines(lines)`: for a whole file what `tail -n +2 FILE | sha256sum` prints."""
+    """Return the hex SHA-256 of `csv_lines(lines)`, like `tail -n +2 FILE | sha256sum`."""
     digest = hashlib.sha256()
     iterator = iter(lines)
     while chunk := list(islice(iterator, 4096)):
@@ -94,11 +94,10 @@ def sha256(lines: Iterable[bytes]) -> str:
 
 
 def weave(source: Iterable[bytes], partitions: Sequence[Iterable[bytes]]) -> Iterator[bytes]:
-    """The values of all partitions in the order of `source`'s lines.
+    """Merge the values of all partitions in the order of `source`'s lines.
 
-    Each line must be the next value of some partition, and at the end nothing may be left over: the
-    partitions are then a split of the file that keeps its order. Raises `ValueError` otherwise, naming the
-    first line that differs.
+    Each line must be the next value of some partition, with no values left over, which proves that the partitions are
+    an order-preserving split of the file. Otherwise, raises `ValueError` with the first line that differs.
     """
     rest = [iter(values) for values in partitions]
     heads: defaultdict[bytes, list[int]] = defaultdict(list)  # a partition's next value -> the partition
@@ -115,7 +114,7 @@ def weave(source: Iterable[bytes], partitions: Sequence[Iterable[bytes]]) -> Ite
         for value in islice(rest[partition], 1):
             heads[value].append(partition)
     for value, (partition, *_) in heads.items():
-        raise ValueError(f"partition {partition} goes on after the last line: {value!r}")
+        raise ValueError(f"partition {partition} has values after the last line: {value!r}")
 
 
 def _parsed(data: bytes, name: str, limit: int | None) -> list[Flight]:
@@ -125,7 +124,7 @@ def _parsed(data: bytes, name: str, limit: int | None) -> list[Flight]:
             f"{name} is not a file of flights: its first line is {header[:80]!r} and should be {HEADER.decode()!r}"
         )
     if lines and not lines[-1]:
-        lines.pop()  # what follows the last newline
+        lines.pop()  # the empty string after the last newline
     return [_flight(line, number, name) for number, line in enumerate(lines[:limit], 2)]
 
 
@@ -139,7 +138,7 @@ def _decompressed(data: bytes, name: str) -> bytes:
         if data.startswith(b"\x28\xb5\x2f\xfd"):
             return zstandard.ZstdDecompressor().stream_reader(data, read_across_frames=True).read()
     except (OSError, EOFError, zlib.error, zipfile.BadZipFile, zstandard.ZstdError) as error:
-        raise ConfigError(f"{name} cannot be decompressed ({error}); give a whole file") from error
+        raise ConfigError(f"{name} cannot be decompressed ({error}); pass a complete file") from error
     return data
 
 
@@ -157,8 +156,8 @@ def _flight(line: bytes, number: int, name: str) -> Flight:
 
 @cache
 def _milliseconds(time_hour: bytes) -> int:
-    """`2013-01-01T10:00:00Z` in milliseconds since 1970; each hour of the year is parsed once."""
+    """Convert a time such as `2013-01-01T10:00:00Z` to Unix milliseconds. Results are cached."""
     time = datetime.fromisoformat(time_hour.decode())
     if time.tzinfo is None:
-        raise ValueError(f"time_hour {time_hour.decode()!r} has no time zone; write it in UTC, with a Z at its end")
+        raise ValueError(f"time_hour {time_hour.decode()!r} has no time zone; write it in UTC, with a trailing Z")
     return round(time.timestamp() * 1000)

@@ -1,12 +1,12 @@
 """A group of processes shares the partitions of a topic; one is killed, and its partitions move to the others.
 
-The members (`member`) are processes that know nothing of each other. Each keeps a file of what it has done and when, so
-that the killed one's last moments are known too. The one that has done most is killed when a part of the records is
-done. Then the others have to do the rest: every record, and only the one that the killed member had in hand twice.
+The members (`member`) are independent processes. Each logs the records that it processes, with timestamps, so the log
+survives a kill. Partway through, the member that has processed the most is killed. The others must then process all
+remaining records, and only the killed member's in-flight record may be processed twice.
 
-What is measured: from the kill to the next record of each partition that it had (the *takeover*), and the longest time
-between two records of a survivor, before the kill and in the second after it, which shows whether those that are not
-concerned pause.
+Two things are measured. The *takeover* is the time from the kill to the next record of each affected partition. The
+*gap* is a survivor's longest time between two records, before the kill and in the second after it, which shows whether
+unaffected members pause.
 """
 
 from collections import Counter
@@ -23,7 +23,7 @@ from examples.flights.child import Child
 from examples.flights.member import Done, done
 
 WORK_S: Final = 1.2
-"""How long the members are to have work, all together."""
+"""The target duration of the group's work, in seconds."""
 SLOWEST_S: Final = 0.02
 KILL_AFTER: Final = 0.2
 AFTERMATH_NS: Final = 1_000_000_000
@@ -32,7 +32,7 @@ PATIENCE_S: Final = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """What one process did, in its order."""
+    """The records that one process handled, in order."""
 
     pid: int
     was_killed: bool
@@ -41,7 +41,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Shared:
-    """What the members of a group did. Times in seconds; those of the survivors' gaps are None where they had none."""
+    """The group's results. Times are in seconds, and a gap is None if there was none to measure."""
 
     members: tuple[Member, ...]
     total: int
@@ -52,17 +52,17 @@ class Shared:
 
     @property
     def missing(self) -> int:
-        """Records that nobody did."""
+        """The number of records that no member processed."""
         return self.total - len(self._counts())
 
     @property
     def repeats(self) -> int:
-        """Records that were done once more."""
+        """The number of records that were processed again."""
         return sum(self._counts().values()) - len(self._counts())
 
     @property
     def is_proved(self) -> bool:
-        """All were done, and none twice but the one that the killed member had in hand."""
+        """Whether all records were processed, with at most the killed member's in-flight record repeated."""
         return self.missing == 0 and self.repeats <= 1
 
     def _counts(self) -> Counter[tuple[int, int]]:
@@ -70,7 +70,7 @@ class Shared:
 
 
 def share(store: Path, topic: str, total: int, directory: Path, *, members: int) -> Shared:
-    """Let so many processes share a topic of `total` records, and kill one. Their files stand in `directory`."""
+    """Run a group on a topic of `total` records and kill one member. The logs go in `directory`."""
     pace = min(SLOWEST_S, members * WORK_S / max(total, 1))
     logs = [directory / f"member-{number}" for number in range(members)]
     with ExitStack() as stack:
@@ -96,14 +96,14 @@ def share(store: Path, topic: str, total: int, directory: Path, *, members: int)
 
 
 def _await(children: Sequence[Child], logs: Sequence[Path], count: int) -> None:
-    """Until so many records are done."""
+    """Wait until `count` records have been processed."""
     deadline = monotonic() + PATIENCE_S
     while len({one[:2] for log in logs for one in _read(log)}) < count:
         for child in children:
             if not child.is_running():
                 child.answer()
         if monotonic() > deadline:
-            raise DemoFailedError(f"the members of the group did not do {count} records in {PATIENCE_S:g} s")
+            raise DemoFailedError(f"the members of the group did not process {count} records in {PATIENCE_S:g} s")
         sleep(0.02)
 
 
@@ -112,7 +112,7 @@ def _read(log: Path) -> list[Done]:
 
 
 def measured(members: Sequence[Member], total: int, killed_at: int) -> Shared:
-    """Takeovers and gaps, out of what the members noted."""
+    """Compute takeovers and gaps from the members' logs."""
     survivors = [member for member in members if not member.was_killed]
     victims = {one.partition for member in members if member.was_killed for one in member.done}
     later = [one for member in survivors for one in member.done if one.at > killed_at]
@@ -126,5 +126,5 @@ def measured(members: Sequence[Member], total: int, killed_at: int) -> Shared:
 
 
 def _gaps(member: Member, start: int, end: int) -> list[float]:
-    """Seconds between two records of a member, where the second one lies between these moments."""
+    """Return the seconds between a member's consecutive records, where the later one is in this interval."""
     return [(two.at - one.at) / 1e9 for one, two in pairwise(member.done) if start < two.at <= end]

@@ -1,7 +1,7 @@
-"""Ingestion: a file of flights into the partitions of a topic, through a producer.
+"""Load a flight file into a topic with a producer.
 
-The rows go in by `send_many`, a chunk at a time, and each chunk is waited for: the progress shown and the
-time taken are of acknowledged records, on disk as the store's durability says, not of records handed over.
+Rows are sent with `send_many`, one chunk at a time, and each chunk is awaited. The progress and timing therefore count
+acknowledged records, not merely buffered ones.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,12 +13,12 @@ from examples.flights.flights import Flight
 from kafkalite import Store, Topic
 
 CHUNK: Final = 3_000
-"""Rows between two acknowledgements: some 35 KB for each of 8 partitions."""
+"""Rows per chunk: about 35 KB for each of 8 partitions."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ingested:
-    """What went in: `counts` by partition; `seconds` from the first send to the last acknowledgement."""
+    """The record `counts` by partition, and the `seconds` from the first send to the last acknowledgement."""
 
     counts: dict[int, int]
     seconds: float

@@ -1,9 +1,8 @@
 """A member of a consumer group: `python -m examples.flights.member STORE TOPIC GROUP LOG PACE`.
 
-Joins, says "ready", waits for a line on its standard input, then works on what its partitions hold, taking PACE seconds
-for each record, until its input ends. When a record is done it adds a line to the file LOG: partition, offset, and the
-monotonic clock in nanoseconds, which all processes of a machine share. One `write` each: once made it survives the
-process, which is made to be killed.
+Joins the group, prints "ready", and waits for a line on standard input. It then processes records, at PACE seconds
+each, until the input is closed. After each record, it appends a line to LOG with the partition, the offset and the
+system-wide monotonic clock in nanoseconds. Each line is a single `write`, so it survives if the process is killed.
 """
 
 import os
@@ -17,25 +16,25 @@ import kafkalite
 
 
 class Done(NamedTuple):
-    """One record that was worked on, as a line of the file; `at` in nanoseconds."""
+    """One processed record, stored as a line of the log. `at` is in nanoseconds."""
 
     partition: int
     offset: int
     at: int
 
     def line(self) -> bytes:
-        """As it stands in the file."""
+        """Encode this entry as a line of the log."""
         return b"%d %d %d\n" % self
 
 
 def done(data: bytes) -> Iterator[Done]:
-    """Those in a file's contents; a last line without its newline was cut off and does not count."""
+    """Parse a log, ignoring a truncated last line."""
     for line in data.split(b"\n")[:-1]:
         yield Done(*map(int, line.split()))
 
 
 def main(path: str, name: str, group_id: str, log_path: str, pace: str) -> None:
-    """Join, say "ready", wait for the word, work until the input ends."""
+    """Join the group, print "ready", wait for the start signal, and consume until the input is closed."""
     file = os.open(log_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     with kafkalite.connect(path, create=False) as store, store.consumer_group(group_id, name) as group:
         print("ready", flush=True)
@@ -49,7 +48,7 @@ def main(path: str, name: str, group_id: str, log_path: str, pace: str) -> None:
 
 
 def _stop_at_end(group: Any) -> None:
-    """End the loop when the input ends."""
+    """Stop the loop when the input is closed."""
     sys.stdin.read()
     group.stop()
 

@@ -1,9 +1,8 @@
 """A reading process: `python -m examples.flights.reader STORE TOPIC`.
 
-Opens the store, says "ready", waits for a line on its standard input, then reads the whole topic as fast as it can
-and prints one line of JSON: `count`, `size` (bytes of the values), `seconds` of the reading alone, and `digests`,
-the SHA-256 of each partition's values in the order of their offsets. The digests are made after the clock has
-stopped: they are the proof, not the work.
+Opens the store, prints "ready", and waits for a line on standard input. It then reads the whole topic and prints one
+line of JSON: `count`, `size` (bytes of values), `seconds` (reading only), and `digests`, the SHA-256 of each
+partition's values in offset order. Computing the digests is not timed.
 """
 
 import json
@@ -15,7 +14,7 @@ from examples.flights.flights import sha256
 
 
 def read_whole(store: kafkalite.Store, name: str) -> dict[str, object]:
-    """Read every record of the topic and return the answer described above."""
+    """Read every record of the topic, and return the result described above."""
     topic = store.topic(name, create=False)
     values: list[list[bytes]] = [[] for _ in range(topic.partition_count)]
     started = perf_counter()
@@ -31,10 +30,10 @@ def read_whole(store: kafkalite.Store, name: str) -> dict[str, object]:
 
 
 def main(path: str, name: str) -> None:
-    """Say "ready", wait for the word, read, answer."""
+    """Print "ready", wait for the start signal, read the topic, and print the result."""
     with kafkalite.connect(path, create=False) as store:
         print("ready", flush=True)
-        if sys.stdin.readline():  # the end of the input instead: whoever asked is gone
+        if sys.stdin.readline():  # end of input means that the parent has exited
             print(json.dumps(read_whole(store, name)))
 
 

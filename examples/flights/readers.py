@@ -1,7 +1,7 @@
-"""Several processes read the same topic at the same moment.
+"""Read the same topic from several processes concurrently.
 
-Each is a process of its own (`reader`) with the whole topic to read. They are started first and given the word
-together, so that none has the disk or the processor to itself. All must have read the same bytes.
+Each `reader` process reads the whole topic. All are started first and then signaled together, so that they compete for
+the disk and the CPU. All must read the same bytes.
 """
 
 from contextlib import ExitStack
@@ -23,7 +23,7 @@ class Reading:
 
 
 def read_at_once(store: Path, topic: str, processes: int) -> list[Reading]:
-    """Let so many processes read the topic of the store at once."""
+    """Read the topic from several processes concurrently, and return their results."""
     with ExitStack() as stack:
         readers = [stack.enter_context(Child("reader", store, topic)) for _ in range(processes)]
         for reader in readers:

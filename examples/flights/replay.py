@@ -1,8 +1,7 @@
-"""A replay: everything from a point in time on, without a scan for where that is.
+"""Replay a topic from a timestamp, without scanning for the starting point.
 
-Kafka's rule holds: in each partition the replay starts at the first record whose timestamp is at or after the
-point, and goes on by offset from there. In data that is not sorted by time, records with earlier timestamps may
-therefore follow; they are counted apart instead of being left out in silence.
+As in Kafka, each partition starts at the first record at or after the timestamp, and continues in offset order. If the
+data is not sorted by time, records with earlier timestamps may follow. These are counted separately.
 """
 
 from collections.abc import Sequence
@@ -17,7 +16,7 @@ from kafkalite import Record, Topic
 
 @dataclass(frozen=True, slots=True)
 class Replayed:
-    """`count` records came, `earlier` of them from before `start`; `first` is the first of the others."""
+    """A replay of `count` records, `earlier` of which predate `start`. `first` is the first that does not."""
 
     start: datetime
     count: int
@@ -27,14 +26,14 @@ class Replayed:
 
 
 def midnight_near_the_end(rows: Sequence[Flight]) -> datetime:
-    """Midnight (UTC) before the last quarter of the time that the rows span: a point worth replaying from."""
+    """Return the midnight (UTC) before the last quarter of the rows' time span."""
     first, last = min(row.timestamp_ms for row in rows), max(row.timestamp_ms for row in rows)
     point = datetime.fromtimestamp((first + (last - first) * 3 // 4) / 1000, UTC)
     return point.replace(hour=0, minute=0, second=0, microsecond=0)
 
 
 def replay(topic: Topic[Any, Any], start: datetime) -> Replayed:
-    """Read `topic` from `start` on."""
+    """Read `topic` starting at `start`."""
     started = perf_counter()
     records = list(topic.read(start=start))
     seconds = perf_counter() - started

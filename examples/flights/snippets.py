@@ -1,7 +1,7 @@
-"""The few lines of Python that do what the demo did, as it prints them.
+"""The Python snippets that the demo prints for each step.
 
-Each goes on where the one before stopped, and the tests run them in this order: what is printed is what
-works. `$source`, `$store`, `$partitions` and `$start` stand for the demo's own; lines stay within 70 columns.
+Each snippet builds on the previous one, and the tests run them in order. `$source`, `$store`, `$partitions` and
+`$start` are replaced with the demo's values. Lines are at most 70 columns.
 """
 
 from string import Template

@@ -1,7 +1,7 @@
-"""What the flights say: departures and their delay, by carrier and by hour of the day, in one pass of the topic.
+"""Summarize departures and delays by carrier and by hour of the day, in one pass over the topic.
 
-A departure is a line with a delay; the others were cancelled and are counted apart. The delay is in minutes, early
-departures counting as negative, as in the data. Hours are New York's (the column `hour`), of the schedule.
+Rows without a delay are canceled flights, and are counted separately. Delays are in minutes, and negative for early
+departures. The hour is the scheduled hour in New York (the `hour` column).
 """
 
 from collections import defaultdict
@@ -19,7 +19,7 @@ _HOUR = COLUMN["hour"]
 
 @dataclass(slots=True)
 class Tally:
-    """Departures of one carrier or hour, the sum of their delays in minutes, and what was cancelled."""
+    """The departures, total delay in minutes, and cancellations for one carrier or hour."""
 
     departures: int = 0
     delay: int = 0
@@ -27,11 +27,11 @@ class Tally:
 
     @property
     def mean_delay(self) -> float:
-        """Minutes per departure; 0 where nothing departed."""
+        """The mean delay in minutes, or 0 if there were no departures."""
         return self.delay / self.departures if self.departures else 0.0
 
     def count(self, delay: bytes) -> None:
-        """Take in one line's delay, as the data has it."""
+        """Add one row's raw delay field."""
         if delay == MISSING:
             self.cancelled += 1
         else:

@@ -1,7 +1,7 @@
-"""The whole demo, part after part; this module only composes.
+"""Run the demo's steps in order.
 
-The store is made for the occasion: an existing one is never touched. Without a path it stands in a temporary
-directory and goes with it. It is closed before the crash proof, so that the killed writers have it to themselves.
+The demo always creates a new store, by default in a temporary directory that is deleted afterward. The store is closed
+before the crash test, so that the killed writers have exclusive use of it.
 """
 
 import shutil
@@ -31,7 +31,7 @@ STORE_NAME: Final = "flights.klite"
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What the command line says. `store` None: a temporary one, removed at the end unless `keep`."""
+    """Command line options. If `store` is None, a temporary store is used, and deleted unless `keep` is set."""
 
     data: Path | None = None
     limit: int | None = None
@@ -44,11 +44,11 @@ class Options:
 
 
 def run(report: Report, options: Options) -> None:
-    """Walk through the demo. Raises `DemoFailedError` if a proof fails, `KafkaliteError` for bad input."""
+    """Run the demo. Raises `DemoFailedError` if a check fails, and `KafkaliteError` for bad input."""
     started = perf_counter()
     flights = read_flights(options.data, limit=options.limit)
     if not flights.rows:
-        raise kafkalite.ConfigError(f"{flights.name} holds no flights; give a file with lines after its header")
+        raise kafkalite.ConfigError(f"{flights.name} holds no flights; pass a file with at least one row")
     with _workshop(keep=options.keep) as workshop:
         path = _new_store_path(options.store or workshop / STORE_NAME)
         report.opening(kafkalite.__version__, path, flights)
@@ -80,7 +80,7 @@ def _ingest(
 
 
 def _read(report: Report, topic: kafkalite.Topic[Any, Any], rows: Sequence[Flight], path: Path, processes: int) -> None:
-    with report.working(f"{processes} processes read"):
+    with report.working(f"{processes} processes are reading"):
         readings = read_at_once(path, topic.name, processes)
         digest = _proved_digest(topic, rows, readings)
     report.read_at_once(readings, digest)
@@ -88,14 +88,14 @@ def _read(report: Report, topic: kafkalite.Topic[Any, Any], rows: Sequence[Fligh
 
 
 def _proved_digest(topic: kafkalite.Topic[Any, Any], rows: Sequence[Flight], readings: list[Reading]) -> str:
-    """SHA-256 of the file, woven from the partitions, once it is sure that all have read just that."""
+    """Verify that every reader read exactly the file's contents, and return their SHA-256."""
     partitions = [[record.value for record in topic.read(partition)] for partition in range(topic.partition_count)]
     if {reading.digests for reading in readings} != {tuple(map(sha256, partitions))}:
         raise DemoFailedError(f"the processes did not read the same bytes: {readings}")
     try:
         return sha256(weave((row.line for row in rows), partitions))
     except ValueError as error:
-        raise DemoFailedError(f"what was read is not the file: {error}") from None
+        raise DemoFailedError(f"the records do not match the file: {error}") from None
 
 
 def _replay(report: Report, topic: kafkalite.Topic[Any, Any], rows: Sequence[Flight]) -> None:
@@ -110,12 +110,12 @@ def _summarize(report: Report, topic: kafkalite.Topic[Any, Any]) -> None:
 
 
 def _crash(report: Report, path: Path, workshop: Path, kills: int) -> None:
-    with report.working("writing, and killed"):
+    with report.working("killing writers"):
         result = crash(path, CRASH_TOPIC, workshop / "acknowledgements", kills=kills)
     report.crashed(result)
     report.code(snippets.CRASH)
     if not result.is_proved:
-        raise DemoFailedError(f"the crash proof failed: {result}")
+        raise DemoFailedError(f"the crash test failed: {result}")
 
 
 def _share(report: Report, path: Path, total: int, workshop: Path, members: int) -> None:
@@ -124,24 +124,24 @@ def _share(report: Report, path: Path, total: int, workshop: Path, members: int)
     report.shared(result)
     report.code(snippets.GROUP)
     if not result.is_proved:
-        raise DemoFailedError(f"the group left {result.missing} records undone, and did {result.repeats} twice")
+        raise DemoFailedError(f"the group missed {result.missing} records and processed {result.repeats} twice")
 
 
 def _new_store_path(path: Path) -> Path:
     if path.exists():
-        raise kafkalite.ConfigError(f"{path} exists, and the demo writes only to a store of its own; name a new path")
+        raise kafkalite.ConfigError(f"{path} exists, and the demo needs a new store; pass a different path")
     return path
 
 
 @contextmanager
 def _workshop(*, keep: bool) -> Iterator[Path]:
-    """A temporary directory, removed at the end; kept on request, and as evidence when a proof fails."""
+    """Yield a temporary directory, which is deleted afterward unless it is to be kept or a check fails."""
     path = Path(tempfile.mkdtemp(prefix="kafkalite-demo-"))
     try:
         yield path
     except DemoFailedError as error:
         keep = True
-        raise DemoFailedError(f"{error}; the evidence stays in {path}") from error
+        raise DemoFailedError(f"{error}; the files were kept in {path}") from error
     finally:
         if not keep:
             shutil.rmtree(path, ignore_errors=True)

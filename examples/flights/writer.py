@@ -1,9 +1,8 @@
-"""A writing process, made to be killed: `python -m examples.flights.writer STORE TOPIC ACKNOWLEDGEMENTS PARENT`.
+"""A writer for the crash test: `python -m examples.flights.writer STORE TOPIC ACKNOWLEDGEMENTS PARENT`.
 
-Appends January's flights to the topic, one commit each, again and again until it is killed (or orphaned: PARENT is
-its parent's pid). After each acknowledgement, and only then, it adds a line to a file outside the store: partition,
-offset and CRC-32 of the value. One `write` per line, straight to the system: once made it survives the process, so
-at the kill the file may lack the acknowledgement of the one append in hand, never hold one too many.
+Appends January's flights in a loop, one per commit, until it is killed or its parent (PID PARENT) exits. After each
+acknowledgement, it logs the partition, the offset and the value's CRC-32 to a file outside the store. Each line is one
+unbuffered `write`, so after a kill, the file may lack the in-flight append but never has an extra one.
 """
 
 import os
@@ -25,12 +24,12 @@ class Acknowledgement(NamedTuple):
     checksum: int
 
     def line(self) -> bytes:
-        """As it stands in the file."""
+        """Encode this acknowledgement as a line of the file."""
         return b"%d %d %d\n" % self
 
 
 def acknowledgements(data: bytes) -> Iterator[Acknowledgement]:
-    """Those in a file's contents; a last line without its newline was cut off and does not count."""
+    """Parse the file's contents, ignoring a truncated last line."""
     for line in data.split(b"\n")[:-1]:
         yield Acknowledgement(*map(int, line.split()))
 

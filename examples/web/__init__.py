@@ -1,4 +1,4 @@
-"""A shop: a web process takes orders, workers pack them, and one served store connects the processes."""
+"""A shop in which a web process accepts orders and workers pack them, connected by a kafkalite server."""
 
 from concurrent.futures import Future
 
@@ -6,7 +6,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 
 
 def send(producer: Producer, topic: str, key: bytes, value: bytes) -> None:
-    """Send a record, and return when it is stored; raises `KafkaException` when it is not."""
+    """Send a record and wait until it is stored. Raises `KafkaException` on failure."""
     outcome: Future[KafkaError | None] = Future()
     producer.produce(topic, value, key, on_delivery=lambda error, _: outcome.set_result(error))
     producer.flush()

@@ -9,17 +9,17 @@ import kafkalite
 
 
 def start(module: str, *arguments: object) -> subprocess.Popen[bytes]:
-    """Start a process of the shop. Ctrl-C in a terminal does not reach it: this process ends it."""
+    """Start a child in its own process group, so that Ctrl-C reaches only this process, which stops it."""
     return subprocess.Popen([sys.executable, "-m", f"examples.web.{module}", *map(str, arguments)], process_group=0)
 
 
 def main() -> None:
-    """Run until Ctrl-C, or until the web process ends."""
+    """Run until Ctrl-C, or until the web process exits."""
     parser = argparse.ArgumentParser(prog="python -m examples.web", description=__doc__)
-    parser.add_argument("--store", default="shop.klite", help="where the orders are (default: %(default)s)")
-    parser.add_argument("--port", type=int, default=8000, help="of the web process (default: %(default)s)")
-    parser.add_argument("--broker-port", type=int, default=9092, help="of the broker (default: %(default)s)")
-    parser.add_argument("--workers", type=int, default=2, help="how many workers (default: %(default)s)")
+    parser.add_argument("--store", default="shop.klite", help="path of the store (default: %(default)s)")
+    parser.add_argument("--port", type=int, default=8000, help="web server port (default: %(default)s)")
+    parser.add_argument("--broker-port", type=int, default=9092, help="broker port (default: %(default)s)")
+    parser.add_argument("--workers", type=int, default=2, help="number of workers (default: %(default)s)")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with kafkalite.connect(options.store) as store:

@@ -1,8 +1,8 @@
-"""The web process: `POST /orders` takes an order, and `GET /orders` shows what was packed.
+"""The web process: `POST /orders` places an order, and `GET /orders` lists the parcels.
 
     python -m examples.web.web BROKER PORT
 
-It reads the topic `parcels` from its beginning, so it knows all parcels again after a restart.
+It reads the `parcels` topic from the beginning, which rebuilds its state after a restart.
 """
 
 import json
@@ -28,7 +28,7 @@ class Shop(ThreadingHTTPServer):
         Thread(target=self.follow_parcels, args=(broker,), daemon=True).start()
 
     def follow_parcels(self, broker: str) -> None:
-        """Read what the workers write, for ever."""
+        """Consume the workers' parcels forever."""
         consumer = Consumer({"bootstrap.servers": broker, "group.id": "web", "enable.auto.commit": False})
         consumer.assign([TopicPartition("parcels", 0, OFFSET_BEGINNING)])
         while True:
@@ -39,12 +39,12 @@ class Shop(ThreadingHTTPServer):
 
 
 class Page(BaseHTTPRequestHandler):
-    """One request."""
+    """Handles one HTTP request."""
 
     server: Shop
 
     def do_POST(self) -> None:
-        """Take an order. It is stored when the browser gets the answer."""
+        """Accept an order, and respond once it is stored."""
         item = self.rfile.read(int(self.headers["Content-Length"]))
         order = uuid4().hex
         try:
@@ -59,7 +59,7 @@ class Page(BaseHTTPRequestHandler):
         self.answer(HTTPStatus.OK, dict(self.server.parcels))
 
     def answer(self, status: HTTPStatus, body: dict[str, str]) -> None:
-        """Answer with JSON."""
+        """Send a JSON response."""
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
         self.end_headers()

@@ -2,8 +2,8 @@
 
     python -m examples.web.worker BROKER
 
-A worker stores an order's offset after it has stored the parcel. So no order is lost when a worker is killed. Another
-worker may pack the last ones again, which changes nothing: a parcel has the key of its order.
+A worker stores an order's offset only after it has stored the parcel, so killing a worker loses no orders. Another
+worker may pack the most recent ones again, which is harmless because a parcel is keyed by its order.
 """
 
 import os
@@ -25,7 +25,7 @@ def main(broker: str) -> None:
             "group.id": "packers",
             "auto.offset.reset": "earliest",
             "enable.auto.offset.store": False,
-            "session.timeout.ms": 6_000,  # after this time the others take over from a killed worker
+            "session.timeout.ms": 6_000,  # how soon the others take over from a killed worker
         }
     )
     consumer.subscribe(["orders"])

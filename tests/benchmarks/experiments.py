@@ -268,7 +268,7 @@ QUEUES = (Kafkalite, PersistQueue, Redis)
 EXPERIMENTS = (
     Experiment(
         "durable",
-        (Row("one record appended, on disk: median", "µs"), Row("… slowest of a hundred (p99)", "µs")),
+        (Row("one record appended, on disk: median", "µs"), Row("… 99th percentile (p99)", "µs")),
         (Kafkalite, Sqlite, Lmdb, PersistQueue, Redis, Machine),
         append_durably,
     ),
@@ -292,7 +292,7 @@ EXPERIMENTS = (
         in_turns(read),
     ),
     Experiment("jobs", (Row("a job claimed and acknowledged, on disk", "µs"),), QUEUES, finish_each_job),
-    Experiment("loop", (Row("jobs worked off in a loop", "jobs/s", is_cost=False),), QUEUES, in_turns(finish_all_jobs)),
+    Experiment("loop", (Row("jobs processed in a loop", "jobs/s", is_cost=False),), QUEUES, in_turns(finish_all_jobs)),
     Experiment(
         "start",
         (Row("import", "ms"), Row("open an existing store, read a record, close", "ms")),

@@ -47,7 +47,7 @@ ASKING_OFTEN: Final = {
 
 START = Row("from the start to the first record", "ms")
 MEDIAN = Row("one record acknowledged: median", "µs")
-SLOWEST = Row("… slowest of a hundred (p99)", "µs")
+SLOWEST = Row("… 99th percentile (p99)", "µs")
 RECORDS = Row("in batches, 100 bytes each", "records/s", is_cost=False)
 BYTES = Row("in batches, 10,000 bytes each", "MB/s", is_cost=False)
 MEMORY = Row("memory of all processes after it", "MB")
@@ -89,13 +89,13 @@ class System:
 
 
 SYSTEMS = (
-    System("3 kafkalite hosts", hosts, "flushed to disk on all hosts in sync"),
+    System("3 kafkalite hosts", hosts, "flushed to disk on all in-sync replicas"),
     System("1 kafkalite server", alone, "flushed to disk"),
-    System("3 Kafka brokers", brokers, "in the memory of all brokers in sync, not flushed"),
+    System("3 Kafka brokers", brokers, "in the memory of all in-sync replicas, not flushed"),
     System(
         "3 Kafka brokers, flushing",
         lambda directory: brokers(directory, "log.flush.interval.messages=1"),
-        "flushed to disk on all brokers in sync (`log.flush.interval.messages=1`)",
+        "flushed to disk on all in-sync replicas (`log.flush.interval.messages=1`)",
     ),
 )
 OWN: Final = SYSTEMS[0]
@@ -271,14 +271,14 @@ class Outcome:
     def notes(self) -> Iterator[str]:
         if self.is_relative:
             yield (
-                f"How to read it: how many times as good {OWN.name} were as what the column names: above 1 they are "
-                "better, below 1 the other is."
+                f"How to read it: each cell is the ratio between {OWN.name} and the column's system: above 1, they are "
+                "better; below 1, the other system is."
             )
         yield "An acknowledged record is\n\n" + "\n".join(f"- {one.name}: {one.acknowledged}" for one in SYSTEMS)
         yield (
             f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors for servers and client, load "
             f"{self.load:.1f} at the start; kafkalite {kafkalite.__version__}, Apache Kafka {KAFKA}. Medians; rounds: "
-            f"{len(self.rounds)}, deaths of the leader in each: {self.kills}."
+            f"{len(self.rounds)}, leader kills per round: {self.kills}."
         )
 
 

@@ -17,8 +17,8 @@ from tests.benchmarks.experiments import Effort, Row
 from tests.benchmarks.peers import PEERS, Kafkalite, Peer
 
 HOW_TO_READ = (
-    "How to read it: the first column has what kafkalite reached on this machine, the others how many times as good "
-    "that is as what the peer reached: above 1 kafkalite is better, below 1 the peer is."
+    "How to read it: the first column is kafkalite's measurement. The other columns are ratios between kafkalite and "
+    "each alternative: above 1, kafkalite is better; below 1, the alternative is."
 )
 BEGIN = "<!-- benchmarks: `python -m tests.benchmarks --markdown` writes what follows -->"
 END = "<!-- end of benchmarks -->"

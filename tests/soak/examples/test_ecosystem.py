@@ -43,7 +43,7 @@ def test_kafka_streams_counts_words(tmp_path: Path) -> None:
 @pytest.mark.needs("javac", "mvn")
 def test_kafka_streams_adds_up_exactly_once(tmp_path: Path) -> None:
     """The pipeline has a join and a window, and is killed once."""
-    assert f"orders added up: 10000 revenue: {sum(range(10_000))} in 15 windows" in run("revenue", tmp_path)
+    assert f"orders summed: 10000 revenue: {sum(range(10_000))} in 15 windows" in run("revenue", tmp_path)
 
 
 @pytest.mark.needs("javac", "mvn", "psql")
@@ -58,7 +58,7 @@ def test_kafka_connect_copies_every_change_once(tmp_path: Path, open_to_all: Pat
 def test_mirror_maker_copies_both_ways(tmp_path: Path) -> None:
     with apache_kafka.apache_kafka(tmp_path, partitions=1) as broker:
         printed = run("mirror_maker", tmp_path, broker.bootstrap)
-    assert "copied from Kafka: 10000 as it was: True\ncopied to Kafka: 10000 as it was: True\n" in printed
+    assert "copied from Kafka: 10000 identical: True\ncopied to Kafka: 10000 identical: True\n" in printed
 
 
 @pytest.mark.parametrize(

@@ -16,12 +16,12 @@ EXAMPLES = Path(__file__).parents[3] / "examples"
 
 EXPECTED = {
     "asyncio_events": [
-        r"^requests answered: 200\neach of 10 watchers saw: \{200\}\nworked off: True\n",
+        r"^requests answered: 200\neach of 10 watchers saw: \{200\}\nall processed: True\n",
         r"bills sent: 200 each once: True\ncheck: clean\n$",
     ],
     "backup": [
-        r"^a backup: monday.klite of \d+ segment\(s\)\na second one to the same place: refused\n",
-        r"restored, with all that was there: True\ncheck: clean\ncopied: \[\('notes', 1\)\]\n$",
+        r"^a backup: monday.klite of \d+ segment\(s\)\noverwriting it: refused\n",
+        r"restored completely: True\ncheck: clean\ncopied: \[\('notes', 1\)\]\n$",
     ],
     "exactly_once": [r"^workers killed: 3\npayments booked: 40 more than once: 0\ncheck: clean\n$"],
     "quick_start": [
@@ -32,7 +32,7 @@ EXPECTED = {
     ],
     "event_store": [
         r"withdrawing 80: done",
-        r"withdrawing 80: the end is 3, not 2; again\n(.*\n)*?withdrawing 80: refused, the balance is 20",
+        r"withdrawing 80: the end is 3, not 2; retrying\n(.*\n)*?withdrawing 80: refused, the balance is 20",
         r"0: Deposited\(amount=60\)\n1: Deposited\(amount=40\)\n2: Withdrawn\(amount=80\)\nbalance: 20\n$",
     ],
     "replay": [
@@ -46,12 +46,12 @@ EXPECTED = {
     "tail_f": [r"line 0, from before  \(\d+ ms .*\n" + "".join(rf"line {n}  .*\n" for n in range(1, 6)) + "bye  "],
     "work_queue": [
         r"^killed: 1\njobs done: 59 without the broken one: True\n",
-        r"given up: job 13 after 3 deliveries\ncheck: clean\n$",
+        r"dead letter: job 13 after 3 deliveries\ncheck: clean\n$",
     ],
     "worker_pool": [
         r"^resized: 38 without the two: True\n",
-        r"given up: picture 7, which failed 2 times, most recently with ValueError: not a picture\n",
-        r"given up: picture 13, which killed its worker 3 times\ncheck: clean\n$",
+        r"dead letter: picture 7, which failed 2 times, most recently with ValueError: not a picture\n",
+        r"dead letter: picture 13, which killed its worker 3 times\ncheck: clean\n$",
     ],
     "several_processes": [
         r"(a reader got 6000 records, .*: \{'writer 0': 2000, 'writer 1': 2000, 'writer 2': 2000\}\n){2}",

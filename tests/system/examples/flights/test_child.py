@@ -20,13 +20,13 @@ def is_alive(pid: int) -> bool:
 def test_failure_carries_the_childs_complaint(tmp_path: Path) -> None:
     with (
         Child("reader", tmp_path / "absent.klite", "flights") as child,
-        pytest.raises(DemoFailedError, match=r"reader ended with status 1, saying:[\s\S]*absent\.klite"),
+        pytest.raises(DemoFailedError, match=r"reader exited with status 1; stderr:[\s\S]*absent\.klite"),
     ):
         child.await_line()
 
 
 def test_child_that_prints_nothing_has_failed(tmp_path: Path) -> None:
-    with Child("snippets") as child, pytest.raises(DemoFailedError, match="status 0, saying: nothing"):
+    with Child("snippets") as child, pytest.raises(DemoFailedError, match="status 0; stderr: nothing"):
         child.answer()
 
 

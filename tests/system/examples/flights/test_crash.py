@@ -43,7 +43,7 @@ def test_killed_writers_lose_nothing_acknowledged(store_path: Path, tmp_path: Pa
 def test_writer_that_cannot_write_fails_the_proof_with_its_reason(store_path: Path, tmp_path: Path) -> None:
     with kafkalite.connect(store_path):
         pass
-    with pytest.raises(DemoFailedError, match=r"writer ended with status 1[\s\S]*nowhere"):
+    with pytest.raises(DemoFailedError, match=r"writer exited with status 1[\s\S]*nowhere"):
         crash(store_path, "nowhere", tmp_path / "acknowledgements", kills=1)
 
 

@@ -159,8 +159,8 @@ def test_weave_accepts_equal_lines_in_several_partitions() -> None:
     [
         ([[b"a"], [b"c"]], "line 2 is not the next value of any of 2 partitions: b'b'"),
         ([[b"b", b"a"], [b"c"]], "line 1 .*: b'a'"),
-        ([[b"a", b"b", b"c", b"c"]], "partition 0 goes on after the last line: b'c'"),
-        ([[b"a", b"b", b"c"], [b"x"]], "partition 1 goes on after the last line: b'x'"),
+        ([[b"a", b"b", b"c", b"c"]], "partition 0 has values after the last line: b'c'"),
+        ([[b"a", b"b", b"c"], [b"x"]], "partition 1 has values after the last line: b'x'"),
     ],
 )
 def test_weave_refuses_what_is_missing_out_of_order_or_too_much(partitions: list[list[bytes]], said: str) -> None:

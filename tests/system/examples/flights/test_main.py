@@ -56,7 +56,7 @@ def test_demo_shows_all_its_parts_and_leaves_nothing(temporary: Path) -> None:
         f"SHA-256 {digest}",
         "3. Replay, from 2013-01-",
         "UA United Air Lines",
-        "5. Crash proof",
+        "5. Crash test",
         "ok  0 acknowledged records missing or altered",
         "ok  store.check() finds nothing wrong",
         "the store was removed",
@@ -78,7 +78,7 @@ def test_named_store_stays_and_holds_the_flights(temporary: Path, tmp_path: Path
     path = tmp_path / "kept.klite"
     done = demo(temporary, *SMALL, "--store", path)
     assert done.returncode == 0, done.stderr
-    assert f"the store stays at {path}" in " ".join(done.stdout.split())
+    assert f"the store was kept at {path}" in " ".join(done.stdout.split())
     assert list(temporary.iterdir()) == []
     with kafkalite.connect(path, create=False) as store:
         assert sum(store.topic("flights").end_offsets().values()) == 1500
@@ -98,7 +98,7 @@ def test_existing_store_is_refused_and_untouched(temporary: Path, tmp_path: Path
     path.write_bytes(b"precious")
     done = demo(temporary, *SMALL, "--store", path)
     assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr == (f"flights: {path} exists, and the demo writes only to a store of its own; name a new path\n")
+    assert done.stderr == (f"flights: {path} exists, and the demo needs a new store; pass a different path\n")
     assert path.read_bytes() == b"precious"
     assert list(temporary.iterdir()) == []
 

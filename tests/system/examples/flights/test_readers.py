@@ -33,5 +33,5 @@ def test_empty_topic_reads_as_nothing(store: kafkalite.Store, store_path: Path) 
 
 def test_failing_reader_says_why(store: kafkalite.Store, store_path: Path) -> None:
     assert store.topics() == []
-    with pytest.raises(DemoFailedError, match=r"reader ended with status 1, saying:[\s\S]*nowhere"):
+    with pytest.raises(DemoFailedError, match=r"reader exited with status 1; stderr:[\s\S]*nowhere"):
         read_at_once(store_path, "nowhere", 2)

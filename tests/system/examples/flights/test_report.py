@@ -102,9 +102,9 @@ def test_terminal_gets_colour(january: Flights) -> None:
     ("changes", "wrong"),
     [
         ({"missing_count": 2}, "2 acknowledged records missing"),
-        ({"gaps": [1]}, "offsets without a gap"),
+        ({"gaps": [1]}, "no offset gaps"),
         ({"is_clean": False}, "store.check()"),
-        ({"found": 3004}, "4 records beyond"),
+        ({"found": 3004}, "4 unacknowledged records"),
     ],
 )
 def test_refuted_proof_is_said_to_be_wrong(january: Flights, changes: dict[str, int], wrong: str) -> None:
@@ -125,5 +125,5 @@ def test_rates_say_no_more_than_three_figures() -> None:
     assert rate(123_456, 1.0) == "123,000 records/s"
     assert rate(1_234_567, 0.5) == "2,470,000 records/s"
     assert rate(7, 2.0) == "4 records/s"
-    assert rate(5, 0.0) == "5 records at once"
+    assert rate(5, 0.0) == "5 records instantly"
     assert megabytes(2_481_331) == "2.5 MB"
