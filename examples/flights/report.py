@@ -266,7 +266,7 @@ class Report:
         most = max(tally.departures for tally in tallies.values()) or 1
         for name, tally in tallies.items():
             bars = [Text(self._bar(tally.departures / most, room), style="cyan")] if has_bars else []
-            delay = Text(f"{tally.mean_delay:+.1f}", style=_colour(tally.mean_delay))
+            delay = Text(f"{tally.mean_delay:+.1f}", style=_color(tally.mean_delay))
             table.add_row(name, f"{tally.departures:,}", *bars, delay, f"{tally.cancelled:,}")
         if has_bars:
             table.columns[2].header, table.columns[2].justify, table.columns[2].min_width = "", "left", room
@@ -294,7 +294,7 @@ def megabytes(size: float) -> str:
     return f"{size / 1e6:,.1f} MB"
 
 
-def _colour(delay: float) -> str:
+def _color(delay: float) -> str:
     return "green" if delay < 8 else "yellow" if delay < 16 else "red"
 
 

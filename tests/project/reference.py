@@ -165,7 +165,7 @@ LIMITS = (
           "`StoreBusyError` names the process"),
     Limit("mapped segments per process", "kafkalite.storage.journal:MAX_MAPS", "",
           "the oldest one is closed. An open store uses about 10 file descriptors, plus one per mapped segment"),
-    Limit("problems that a check lists", "kafkalite.storage.maintenance.check:MAX_PROBLEMS", "", "the rest are omitted"),
+    Limit("problems listed by a check", "kafkalite.storage.maintenance.check:MAX_PROBLEMS", "", "the rest are omitted"),
     Limit("size of the batches in a fetch response",
           "kafkalite.server.apis.fetch:MAX_RESPONSE_BYTES",
           "bytes", "the client fetches again; a single larger batch is sent whole"),
@@ -243,8 +243,8 @@ def settings_page() -> str:
         f"""# Settings
 
 {GENERATED}
-Settings use Kafka's names and units, with `_` instead of `.`. `config={{"linger.ms": 5}}` accepts the dotted names, with
-values as strings or numbers. An unknown setting, or one that is passed in both forms, raises `ConfigError`.
+Settings use Kafka's names and units, with `_` instead of `.`. `config={{"linger.ms": 5}}` accepts the dotted names,
+with values as strings or numbers. An unknown setting, or one that is passed in both forms, raises `ConfigError`.
 
 ```python
 import kafkalite
@@ -450,7 +450,7 @@ def api_page() -> str:
 {GENERATED}
 The public API consists of the names in the `kafkalite` package and their [asyncio counterparts](asyncio.md). Internal
 modules, such as `kafkalite.storage`, can change without notice. [Errors](errors.md) and [settings](settings.md) have
-their own pages. `timeout=` is in seconds, and `None` waits forever. Timestamps are milliseconds since the Unix epoch."""
+their own pages. `timeout=` is in seconds, and `None` waits forever. Timestamps are Unix time in milliseconds."""
     ]
     for title, wanted in sections:
         there = [name for name in wanted if name in names]

@@ -52,7 +52,7 @@ def test_demo_shows_all_its_parts_and_leaves_nothing(temporary: Path) -> None:
     digest = sha256(row.line for row in read_flights(limit=1500).rows)
     for expected in (
         "1,500 records into 3 partitions",
-        "2. Read, in 2 processes at once",
+        "2. Read, in 2 concurrent processes",
         f"SHA-256 {digest}",
         "3. Replay, from 2013-01-",
         "UA United Air Lines",

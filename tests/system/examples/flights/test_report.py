@@ -65,7 +65,7 @@ def test_piped_output_is_plain_and_fits_80_columns(january: Flights) -> None:
         "27,004 departures, 2.5 MB",
         "27,004 records into 2 partitions in 0.250 s: 108,000 records/s, 9.9 MB/s.",
         "UA United Air Lines          4,605  \u2588",
-        "+24.2        182",
+        "+24.2       182",
         'with kafkalite.connect("flights.klite") as store:',
         "Done in 3.2 s; the store was removed",
     ):
