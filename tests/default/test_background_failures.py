@@ -49,7 +49,7 @@ def test_a_task_of_the_library(
             "flush": (engine_of(store), "flush"),
             "linger": (producer, "_seal_all"),
             "heartbeat": (engine_of(store).member_files, "beat"),
-            "acknowledge": (queue._member, "_visit"),
+            "acknowledge": (queue._acquisitions.member, "exchange"),
         }[task]
         with failing_once(owner, name, error) as results:
             manual_clock.advance(3)

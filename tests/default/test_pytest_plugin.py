@@ -109,4 +109,4 @@ def test_a_test_that_names_no_fixture_opens_nothing(pytester: pytest.Pytester, m
 def test_the_fixture_is_listed_with_its_meaning(pytester: pytest.Pytester) -> None:
     said = str(pytester.runpytest_inprocess("--fixtures", "-p", "no:cacheprovider").stdout)
     assert "kafkalite_store" in said
-    assert "A new, empty store for one test" in said
+    assert "Provide a new, empty store for one test" in said

@@ -189,7 +189,7 @@ def test_a_group_that_stands_before_a_marker_gets_nothing_again(store: Store, mo
 
 def test_a_share_group_follows_a_repartition_until_it_has_acquired_records(store: Store, topic: Raw) -> None:
     with store.share_group("q", [topic]) as queue:
-        assert sum(queue._member.unfinished().values()) == 70
+        assert sum(queue.lag().values()) == 70
         topic.repartition(2)
         seen = queue.poll(1)
         with pytest.raises(kafkalite.UnsupportedError, match="share group"):

@@ -19,7 +19,8 @@ def failed(orders: Path) -> Path:
             for record in group.records(until="end"):
                 if record.value in (b"b", b"e"):
                     group.reject(record)
-        assert [letter.value for letter in store.topic("failed").read()] == [b"b", b"e"]
+        letters = [letter.value for letter in store.topic("failed").read()]
+        assert sorted(letters) == [b"b", b"e"]  # they come from different partitions, in either order
     return orders
 
 

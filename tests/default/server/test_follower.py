@@ -56,7 +56,7 @@ def follower(store: kafkalite.Store, replica: kafkalite.Store) -> Iterator[WireC
     """A client of a follower, whose leader has `store`."""
 
     def forward(envelope: ForwardedRequest) -> bytes:
-        return leader._answer(envelope).result()
+        return leader._handle_forwarded(envelope).result()
 
     with (
         served(store, Replication(True, lambda: BROKERS)) as leader,

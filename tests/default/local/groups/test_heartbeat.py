@@ -187,7 +187,7 @@ def test_an_epoch_is_never_raised_to_what_it_was(pair: tuple[Store, Group, Group
     pending = last_transaction(store) + 5
     raise_epoch(stays, pending)
     other.close()
-    assert member_of(stays).page.epochs[member_of(stays).place] > pending
+    assert member_of(stays).page.epochs[member_of(stays).slot] > pending
 
 
 def test_the_keeper_gives_the_group_its_target_when_who_left_did_not(

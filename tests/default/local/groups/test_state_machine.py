@@ -185,7 +185,7 @@ def test_a_refused_join_of_a_static_member_leaves_its_place() -> None:
     group.step(Install(2, {"a": parts(1), "b": parts(2)}), 0)
     group.step(Gone("a"), 0)
     described = group.describe()
-    with pytest.raises(GroupError, match=r"no assignment strategy in common .range; sticky.: give partition_assign"):
+    with pytest.raises(GroupError, match=r"no assignment strategy in common .range; sticky.: set this member"):
         group.step(Join("c", ("t",), instance_id="A", assignors=("sticky",)), 1)
     assert group.describe() == described
     assert group.owner(1) == "a"
