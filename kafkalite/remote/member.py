@@ -573,16 +573,17 @@ def _new_consumer(
 def _protocol_settings(cluster: KafkaCluster, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Choose the rebalance protocol, and return librdkafka's settings for it.
 
-    The consumer protocol (KIP-848) has no round-robin assignor, and the broker sets its session timeout. So on Kafka,
-    those settings select the classic protocol. A kafkalite server prefers the consumer protocol, because only then can
-    its local processes be members of the same group.
+    The consumer protocol (KIP-848) has no round-robin assignor, the broker sets its session timeout, and a static
+    member that crashed cannot rejoin before that timeout. So on Kafka, those settings select the classic protocol. A
+    kafkalite server prefers the consumer protocol, because only then can its local processes be in the same group.
     """
     strategy, protocol = settings["partition_assignment_strategy"], settings["group_protocol"]
     has_timeout = settings["session_timeout_ms"] != SETTINGS["group"]["session_timeout_ms"].default
     if callable(strategy):
         raise UnsupportedError("a function cannot assign partitions over kafka://: pass the name of a strategy")
     if protocol is None:
-        needs_classic = strategy == "roundrobin" or (has_timeout and not cluster.is_kafkalite)
+        is_static = settings["group_instance_id"] is not None
+        needs_classic = strategy == "roundrobin" or ((has_timeout or is_static) and not cluster.is_kafkalite)
         protocol = "consumer" if cluster.offers_consumer_protocol and not needs_classic else "classic"
     if protocol == "classic":
         return {

@@ -205,9 +205,11 @@ def test_a_pool_goes_on_when_the_store_is_busy_as_a_worker_dies(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(store, [b"a", b"bad", b"c"])
-    monkeypatch.setattr(pool, "remove_dead", Mock(side_effect=StoreBusyError("another process writes")))
+    busy = Mock(side_effect=StoreBusyError("another process writes"))
+    monkeypatch.setattr(type(store._handle.backend.admin), "remove_dead_members", busy)
     store.consumer_group("g", "jobs").run(handlers.exit_at_bad, dead_letter="dead", until="end")
     assert [letter.value for letter in store.topic("dead").read()] == [b"bad"]
+    assert busy.called
 
 
 def test_the_last_failure_shows_the_line_of_the_handler(
