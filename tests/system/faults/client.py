@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import kafkalite
 from kafkalite.errors import KafkaTimeoutError, OffsetConflictError, OutcomeUnknownError, StoreBusyError
-from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import Index
 from kafkalite.system import disk
 from tests.kit.forks import PATIENCE_S, Board
 from tests.kit.history import Name, Recorder, Run, log_name, name_of, value_of
@@ -271,18 +271,18 @@ class Impatient(Client):
 
     def _open(self) -> None:
         if self._recorder.client % 2 == 0:
-            Engine.positions = _positions_of_all  # type: ignore[method-assign]
+            Index.seen = _positions_of_all  # type: ignore[method-assign]
         super()._open()
 
     def alter(self) -> None:
         """Not the durability: without a flush to wait for there is nothing to show too early."""
 
 
-_positions = Engine.positions
+_positions = Index.seen
 
 
-def _positions_of_all(engine: Engine, transaction: Any) -> Any:
-    positions = _positions(engine, transaction)
+def _positions_of_all(index: Index, transaction: Any) -> Any:
+    positions = _positions(index, transaction)
     return positions._replace(published=positions.tail)
 
 

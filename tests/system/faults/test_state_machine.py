@@ -379,7 +379,7 @@ class FaceMachine(StoreMachine):
         """After a crash the other stores of the path are gone as well: they are of the same process."""
         if any(not engine_of(other).is_open for other in self.others):
             for other in self.others:
-                other._closed = True
+                other._handle.is_closed = True
             self.others.clear()
         self._leave()
         super()._open_again()
