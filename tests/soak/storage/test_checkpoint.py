@@ -37,9 +37,9 @@ def random_step(store: kafkalite.Store, draw: random.Random) -> None:
             store.delete_topic(draw.choice(topics))
         case "commit" if topics:
             end = store.topic(topics[0]).end_offsets()[0]
-            admin.alter_offsets(store, group, {kafkalite.TopicPartition(topics[0], 0): end})
+            admin.alter_offsets(engine_of(store), group, {kafkalite.TopicPartition(topics[0], 0): end})
         case "forget" if group in {one.group_id for one in store.groups()}:
-            admin.delete_group(store, group)
+            admin.delete_group(engine_of(store), group)
         case "clean":
             cleaner_of(engine_of(store)).clean()
         case "take":
