@@ -321,7 +321,8 @@ class KafkaMember:
         topics = [self._catalog.get(name) for name in self._subscription.names(self._catalog.names)]
         if any(topic.name not in self._names for topic in topics):
             self._subscribe()
-        if any((topic.name, topic.partition_count - 1) not in self._original for topic in topics):
+        known = self._original | self.owned.keys()
+        if any((topic.name, topic.partition_count - 1) not in known for topic in topics):
             with suppress(KafkaException):  # in a classic group, only new metadata starts the rebalance
                 self._consumer.list_topics(timeout=JOIN_SECONDS)
         return {
