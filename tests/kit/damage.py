@@ -8,7 +8,7 @@
     misdirect_block(file, meant, hit, size)      a write went astray: where it was meant the old bytes (zeros) are, and
                                                  what it hit is gone
 
-Every verb changes the file in place, so that its inode stays and whoever has it mapped sees the damage at once, and
+Every action changes the file in place, so that its inode stays and whoever has it mapped sees the damage at once, and
 gives back what undoes it: `Damage.undo()`, or the end of a `with` block. Sizes and places are in bytes from the start
 of the file; `SECTOR` and `PAGE` are the units in which disks and systems write.
 """

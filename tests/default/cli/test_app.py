@@ -15,7 +15,7 @@ from tests.kit.table import for_each
 
 
 def run(fail: Callable[[], object], *arguments: str) -> Result:
-    """Run a root command with one nested verb that does `fail`."""
+    """Run a root command with one nested subcommand that does `fail`."""
 
     @click.group(cls=RootCommand)
     def root() -> None:
@@ -25,12 +25,12 @@ def run(fail: Callable[[], object], *arguments: str) -> Result:
     def noun() -> None:
         """Noun."""
 
-    @noun.command(epilog=examples("kafkalite noun verb", "kafkalite noun verb --loud"))
-    def verb() -> None:
+    @noun.command(epilog=examples("kafkalite noun subcommand", "kafkalite noun subcommand --loud"))
+    def subcommand() -> None:
         """Verb."""
         fail()
 
-    return CliRunner().invoke(root, arguments or ("noun", "verb"))
+    return CliRunner().invoke(root, arguments or ("noun", "subcommand"))
 
 
 def raising(error: BaseException) -> Callable[[], object]:
@@ -81,9 +81,9 @@ def test_done_is_status_0() -> None:
 
 
 def test_examples_stand_on_lines_of_their_own() -> None:
-    lines = [line.strip() for line in run(lambda: None, "noun", "verb", "--help").output.splitlines()]
+    lines = [line.strip() for line in run(lambda: None, "noun", "subcommand", "--help").output.splitlines()]
     start = lines.index("Examples:")
-    assert lines[start + 1 : start + 3] == ["$ kafkalite noun verb", "$ kafkalite noun verb --loud"]
+    assert lines[start + 1 : start + 3] == ["$ kafkalite noun subcommand", "$ kafkalite noun subcommand --loud"]
 
 
 @pytest.mark.parametrize("flag", ["-h", "--help"])
@@ -93,11 +93,11 @@ def test_help_lists_every_verb_with_its_sentence(flag: str) -> None:
     listed = [line.strip("│ ").split(maxsplit=1) for line in result.output.splitlines()]
     words = {line[0]: line[1] for line in listed if len(line) > 1}
     assert set(COMMANDS) <= set(words)
-    assert all(words[verb][0].isupper() for verb in COMMANDS)
+    assert all(words[subcommand][0].isupper() for subcommand in COMMANDS)
 
 
 def verbs(group: click.Group, *names: str) -> Iterator[tuple[tuple[str, ...], click.Command]]:
-    """Every verb below a group, with the words that name it."""
+    """Every subcommand below a group, with the words that name it."""
     context = click.Context(group)
     for name in group.list_commands(context):
         command = group.get_command(context, name)
@@ -125,14 +125,14 @@ def test_every_option_says_what_it_is_for(names: tuple[str, ...]) -> None:
 
 @for_each(ALL)
 def test_examples_are_commands_that_exist_with_their_options(names: tuple[str, ...]) -> None:
-    """The first words of an example are a verb, and its options are that verb's."""
+    """The first words of an example are a subcommand, and its options are that subcommand's."""
     for line in (ALL[names].epilog or "").splitlines():
         for part in line.removeprefix("$ ").split(" | "):
             words = shlex.split(part, comments=True)
             if words[:1] != ["kafkalite"]:
                 continue
-            verb = max((each for each in ALL if tuple(words[1 : len(each) + 1]) == each), key=len)
-            known = {flag for option in ALL[verb].params for flag in option.opts}
+            subcommand = max((each for each in ALL if tuple(words[1 : len(each) + 1]) == each), key=len)
+            known = {flag for option in ALL[subcommand].params for flag in option.opts}
             given = {word.partition("=")[0] for word in words if re.fullmatch(r"-[a-zA-Z]|--[a-z-]+(=.*)?", word)}
             assert given <= known
 

@@ -25,9 +25,11 @@ def temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return place
 
 
-@pytest.mark.parametrize("verb", ["produce", "append", "consume"])
-def test_line_is_that_of_kafkas_tool_and_nothing_is_left(run: Run, temporary: Path, verb: str) -> None:
-    result = run("bench", verb, "--num-records", 300, "--durability", "none", env={"KAFKALITE_STORE": "/nowhere/x"})
+@pytest.mark.parametrize("subcommand", ["produce", "append", "consume"])
+def test_line_is_that_of_kafkas_tool_and_nothing_is_left(run: Run, temporary: Path, subcommand: str) -> None:
+    result = run(
+        "bench", subcommand, "--num-records", 300, "--durability", "none", env={"KAFKALITE_STORE": "/nowhere/x"}
+    )
     assert result.exit_code == 0, result.output
     found = LINE.fullmatch(result.stdout)
     assert found
@@ -37,13 +39,13 @@ def test_line_is_that_of_kafkas_tool_and_nothing_is_left(run: Run, temporary: Pa
     assert list(temporary.iterdir()) == []
 
 
-@pytest.mark.parametrize(("verb", "partitions", "batches"), [("produce", 3, None), ("append", 1, 43)])
+@pytest.mark.parametrize(("subcommand", "partitions", "batches"), [("produce", 3, None), ("append", 1, 43)])
 def test_what_was_measured_is_in_the_store_that_was_named(
-    run: Run, path: Path, verb: str, partitions: int, batches: int | None
+    run: Run, path: Path, subcommand: str, partitions: int, batches: int | None
 ) -> None:
-    options: tuple[object, ...] = ("--batch", 7) if verb == "append" else ("-c", "linger.ms=1")
+    options: tuple[object, ...] = ("--batch", 7) if subcommand == "append" else ("-c", "linger.ms=1")
     options = (*options, "--num-records", 300, "--record-size", 33, "--partitions", partitions)
-    result = run("bench", verb, "-s", path, "--topic", "measured", "--durability", "interval", "--json", *options)
+    result = run("bench", subcommand, "-s", path, "--topic", "measured", "--durability", "interval", "--json", *options)
     found = json.loads(result.stdout)
     assert (found["records"], found["durability"], found["store"]) == (300, "interval", str(path))
     assert 0 < found["p50_latency_ms"] <= found["p99_latency_ms"] <= found["max_latency_ms"]

@@ -135,8 +135,11 @@ def test_seek_to_nowhere_is_refused_and_changes_nothing(run: Run, billed: Path, 
 
 def test_seek_and_delete_are_refused_while_there_are_members(run: Run, billed: Path) -> None:
     with kafkalite.connect(billed) as store, store.consumer_group("billing", ["orders"]):
-        for verb in (["seek", "-s", billed, "billing", "-o", "earliest"], ["delete", "-s", billed, "billing", "--yes"]):
-            done = run("group", *verb)
+        for subcommand in (
+            ["seek", "-s", billed, "billing", "-o", "earliest"],
+            ["delete", "-s", billed, "billing", "--yes"],
+        ):
+            done = run("group", *subcommand)
             assert (done.exit_code, "stop them" in done.stderr) == (1, True)
     assert offsets(run, billed) == [3, 0]
 

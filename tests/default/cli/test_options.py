@@ -1,4 +1,4 @@
-"""Which store a verb works on, and other options that verbs share."""
+"""Which store a subcommand works on, and other options that subcommands share."""
 
 from pathlib import Path
 
@@ -95,20 +95,20 @@ COMMANDS = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("verb", COMMANDS, ids=" ".join)
-def test_no_verb_creates_a_store_that_is_not_there(run: Run, tmp_path: Path, verb: tuple[str, ...]) -> None:
-    result = run(*verb, "--store", tmp_path / "absent.klite")
+@pytest.mark.parametrize("subcommand", COMMANDS, ids=" ".join)
+def test_no_verb_creates_a_store_that_is_not_there(run: Run, tmp_path: Path, subcommand: tuple[str, ...]) -> None:
+    result = run(*subcommand, "--store", tmp_path / "absent.klite")
     assert result.exit_code == 1
     assert result.stderr.startswith("kafkalite: there is no store at ")
     assert result.stderr.count("\n") == 1
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("verb", COMMANDS, ids=" ".join)
-def test_what_is_no_store_is_refused_and_untouched(run: Run, tmp_path: Path, verb: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("subcommand", COMMANDS, ids=" ".join)
+def test_what_is_no_store_is_refused_and_untouched(run: Run, tmp_path: Path, subcommand: tuple[str, ...]) -> None:
     path = tmp_path / "mine.txt"
     path.write_bytes(b"precious" * 2000)
-    result = run(*verb, "--store", path)
+    result = run(*subcommand, "--store", path)
     assert result.exit_code == 1
     assert "is not a kafkalite store" in result.stderr
     assert path.read_bytes() == b"precious" * 2000

@@ -94,7 +94,7 @@ def test_recovery_goes_on_from_a_checkpoint(
     take(store)
     store.alter(cleaner_min_live_ratio=0.0)  # so that the segment in which it ends stays
     life(store, "after")
-    cleaner_of(engine_of(store)).clean()  # frees segments before and behind the checkpoint, writes internal logs anew
+    cleaner_of(engine_of(store)).clean()  # frees segments before and behind the checkpoint, rewrites internal logs
     life(store, "last")
     expected = rows(store)
     for era in (1, 2):  # the same checkpoint serves again

@@ -33,9 +33,9 @@ VERBS: dict[str, tuple[Callable[[Path], Damage], bytes]] = {
 }
 
 
-@pytest.mark.parametrize("verb", VERBS)
-def test_a_verb_changes_what_it_says_and_is_undone(file: Path, verb: str) -> None:
-    harm, expected = VERBS[verb]
+@pytest.mark.parametrize("action", VERBS)
+def test_a_verb_changes_what_it_says_and_is_undone(file: Path, action: str) -> None:
+    harm, expected = VERBS[action]
     inode = file.stat().st_ino
     with harm(file):
         assert file.read_bytes() == expected

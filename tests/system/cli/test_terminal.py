@@ -78,9 +78,9 @@ def many(path: Path) -> Path:
     return path
 
 
-@pytest.mark.parametrize("verb", ["consume -s $S t", "consume -s $S t --json", "log dump $S --records"])
-def test_reader_that_goes_away_ends_it_quietly_with_141(many: Path, verb: str) -> None:
-    done = shell(f"kafkalite {verb} | head -1; exit ${{PIPESTATUS[0]}}", many)
+@pytest.mark.parametrize("subcommand", ["consume -s $S t", "consume -s $S t --json", "log dump $S --records"])
+def test_reader_that_goes_away_ends_it_quietly_with_141(many: Path, subcommand: str) -> None:
+    done = shell(f"kafkalite {subcommand} | head -1; exit ${{PIPESTATUS[0]}}", many)
     assert (done.returncode, done.stderr) == (141, b"")
     assert done.stdout.count(b"\n") == 1
 

@@ -384,13 +384,13 @@ class Round:
             taken = member.take(find, [(one, 0) for one in topics], *sizes).taken
             fetches, idle = fetches - 1, 0 if taken else idle + 1
             for place, one in taken.items():
-                verb = AcknowledgeType.ACCEPT if self.pace.random() < 0.8 else AcknowledgeType.RELEASE
+                acknowledge_type = AcknowledgeType.ACCEPT if self.pace.random() < 0.8 else AcknowledgeType.RELEASE
                 for columns in (batches.decode(memoryview(raw))[1] for raw in one.batches):
                     for offset, value in zip(columns.offsets, columns.values, strict=True):
                         if value and any(run.first <= offset <= run.last for run in one.acquired):
                             assert self.state.outcomes[json.loads(value)["n"]]
                             assert value not in self.state.accepted
-                            self.state.accepted.update([value] if verb is AcknowledgeType.ACCEPT else [])
-                said = [Acknowledgement(run.first, run.last, verb) for run in one.acquired]
+                            self.state.accepted.update([value] if acknowledge_type is AcknowledgeType.ACCEPT else [])
+                said = [Acknowledgement(run.first, run.last, acknowledge_type) for run in one.acquired]
                 assert member.acknowledge(find, {place: said}) == {place: 0}
         member.end()

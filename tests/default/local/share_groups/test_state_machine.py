@@ -141,13 +141,15 @@ def in_state(state: State) -> SharePartition:
 
 
 @pytest.mark.parametrize("state", State)
-@pytest.mark.parametrize("verb", sorted(AcknowledgeType))
-def test_what_an_owner_says_follows_the_table_and_is_refused_otherwise(state: State, verb: AcknowledgeType) -> None:
+@pytest.mark.parametrize("acknowledge_type", sorted(AcknowledgeType))
+def test_what_an_owner_says_follows_the_table_and_is_refused_otherwise(
+    state: State, acknowledge_type: AcknowledgeType
+) -> None:
     partition = in_state(state)
-    outputs = step(partition, Acknowledge("a", [Acknowledgement(1, 1, verb)]), 5)
-    expected = TRANSITIONS.get((state, verb), state)
+    outputs = step(partition, Acknowledge("a", [Acknowledgement(1, 1, acknowledge_type)]), 5)
+    expected = TRANSITIONS.get((state, acknowledge_type), state)
     refusals = [one for one in outputs if isinstance(one, Refused)]
-    assert refusals == ([] if (state, verb) in TRANSITIONS else [Refused(1, 1, verb)])
+    assert refusals == ([] if (state, acknowledge_type) in TRANSITIONS else [Refused(1, 1, acknowledge_type)])
     assert next(span.state for span in partition.spans if span.first <= 1 <= span.last) is expected
 
 
@@ -155,8 +157,8 @@ def test_what_an_owner_says_follows_the_table_and_is_refused_otherwise(state: St
 def test_nobody_says_anything_about_what_another_holds(state: State) -> None:
     partition = in_state(state)
     before = partition.spans
-    for verb in AcknowledgeType:
-        refused = step(partition, Acknowledge("b", [Acknowledgement(0, 5, verb)]), 5)
+    for acknowledge_type in AcknowledgeType:
+        refused = step(partition, Acknowledge("b", [Acknowledgement(0, 5, acknowledge_type)]), 5)
         assert all(isinstance(one, Refused) for one in refused)
         covered = [number for one in refused for number in range(one.first, one.last + 1)]
         assert sorted(covered) == list(range(6)), "each offset is refused once, those beyond the window too"
@@ -165,7 +167,7 @@ def test_nobody_says_anything_about_what_another_holds(state: State) -> None:
 
 def test_every_row_of_the_table_is_reached() -> None:
     seen = set()
-    for (state, verb), target in TRANSITIONS.items():
+    for (state, acknowledge_type), target in TRANSITIONS.items():
         partition = in_state(state)
         events: dict[Trigger, tuple[Event, int]] = {
             Trigger.ACQUIRE: (Acquire("a", 1, 3), 5),
@@ -173,14 +175,17 @@ def test_every_row_of_the_table_is_reached() -> None:
             Trigger.ABANDON: (Gone(frozenset("a")), 5),
             Trigger.ARCHIVE: (Archive([(1, 1)]), 5),
         }
-        if verb is Trigger.EXHAUST:
+        if acknowledge_type is Trigger.EXHAUST:
             partition.max_delivery_count = 1
-        event, now_ms = events.get(verb, (Acknowledge("a", [Acknowledgement(1, 1, verb)]), 5))
-        if verb is Trigger.EXHAUST:
+        event, now_ms = events.get(acknowledge_type, (Acknowledge("a", [Acknowledgement(1, 1, acknowledge_type)]), 5))
+        if acknowledge_type is Trigger.EXHAUST:
             event = Tick()
         partition.step(event, now_ms)
-        assert next(span.state for span in partition.spans if span.first <= 1 <= span.last) is target, (state, verb)
-        seen.add((state, verb))
+        assert next(span.state for span in partition.spans if span.first <= 1 <= span.last) is target, (
+            state,
+            acknowledge_type,
+        )
+        seen.add((state, acknowledge_type))
     assert seen == set(TRANSITIONS)
 
 
@@ -325,21 +330,21 @@ class World:
         assert offset not in self.finished
         self.finished[offset] = how
 
-    def say(self, owner: str, offsets: list[int], verb: AcknowledgeType) -> None:
+    def say(self, owner: str, offsets: list[int], acknowledge_type: AcknowledgeType) -> None:
         """Say it of offsets, those that the owner has no more included: just these are refused."""
-        delay = self.random.choice([0, 0, 300]) if verb is AcknowledgeType.RELEASE else 0
-        said = [Acknowledgement(offset, offset, verb, delay) for offset in offsets]
+        delay = self.random.choice([0, 0, 300]) if acknowledge_type is AcknowledgeType.RELEASE else 0
+        said = [Acknowledgement(offset, offset, acknowledge_type, delay) for offset in offsets]
         valid = {offset for offset in offsets if self.hands[owner].get(offset, 0) > self.now_ms}
         outputs = self.step(Acknowledge(owner, said))
         refused = [n for one in outputs if isinstance(one, Refused) for n in range(one.first, one.last + 1)]
         assert sorted(refused) == sorted(set(offsets) - valid), "what is late is refused, and nothing else"
         for offset in valid:
             del self.hands[owner][offset]
-            if verb is AcknowledgeType.ACCEPT:
+            if acknowledge_type is AcknowledgeType.ACCEPT:
                 self.finish(offset, "accepted")
-            elif verb is AcknowledgeType.SKIP:
+            elif acknowledge_type is AcknowledgeType.SKIP:
                 self.finish(offset, "skipped")
-            elif verb is AcknowledgeType.RETURN:
+            elif acknowledge_type is AcknowledgeType.RETURN:
                 self.deliveries[offset] -= 1
 
     def act(self) -> None:
