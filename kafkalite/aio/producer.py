@@ -165,6 +165,8 @@ class Producer:
         self._waiters: dict[PendingBatch, list[_Waiter]] = {}
         self._for_room: set[asyncio.Future[None]] = set()
         self._for_many: dict[asyncio.Future[None], Delivery[Any]] = {}
+        self._lookup_lock = asyncio.Lock()
+        self._waiting_lookups = 0
 
     def __repr__(self) -> str:
         return f"<aio.Producer of {self._context.backend.location!r}{', closed' if self._is_closing else ''}>"
@@ -275,11 +277,31 @@ class Producer:
         deadline: Deadline | None = None
         while True:
             try:
-                return add() if self._context.can_read_now() else await self._context.look_up(add)
+                return add() if self._can_add_now() else await self._in_order(add)
             except _BufferFull:
                 deadline = deadline or Deadline(self.settings["max_block_ms"] / 1000)
             await self._room(deadline)
             self._use()
+
+    def _can_add_now(self) -> bool:
+        return not self._waiting_lookups and self._context.can_read_now()
+
+    async def _in_order(self, work: Callable[[], T]) -> T:
+        """Run a lookup after those that are already waiting, so that no record, flush or close overtakes a record."""
+        if self._context.is_remote:  # the lookup thread keeps the order
+            return await self._context.look_up(work)
+        self._waiting_lookups += 1
+        try:
+            async with self._lookup_lock:
+                await self._context.wait_until_readable()
+                return work()
+        finally:
+            self._waiting_lookups -= 1
+
+    async def _after_sends(self) -> None:
+        """Wait until the records that tasks have sent are in batches."""
+        if self._context.is_remote or (self._waiting_lookups and self._loop is asyncio.get_running_loop()):
+            await self._in_order(bool)
 
     async def _room(self, deadline: Deadline) -> None:
         """Wait until less than `buffer_memory` is uncommitted; raises `KafkaTimeoutError` at the deadline."""
@@ -478,8 +500,7 @@ class Producer:
             KafkaTimeoutError: Records are still pending after `timeout`. They may be committed later.
         """
         self._use()
-        if self._context.is_remote:  # as in `close`
-            await self._context.look_up(bool)
+        await self._after_sends()
         await self._context.threads.call(lambda: self._sync.flush(timeout))
 
     async def close(self) -> None:
@@ -501,8 +522,7 @@ class Producer:
         for transaction in list(self._made):
             await transaction.close()
         try:
-            if self._context.is_remote:  # records that tasks have sent may still be in that thread
-                await self._context.look_up(bool)
+            await self._after_sends()
             await self._context.threads.call(self._turns.settle)
         except KafkaTimeoutError:
             self._sync._mark_closed()

@@ -202,6 +202,26 @@ async def test_a_lock_that_another_has_does_not_hold_up_the_loop(path: Path) -> 
         assert (await send).offset in (0, 1)
 
 
+@pytest.mark.parametrize("ending", ["flush", "close", "close the store"])
+def test_nothing_overtakes_a_record_that_waits_for_the_index(path: Path, ending: str) -> None:
+    """The cleaner or a backup may hold the index at the moment of a `send`."""
+
+    async def run() -> None:
+        async with opened(path) as (store, topic):
+            producer = store.producer()
+            with held_elsewhere(engine_of(store._sync).index.reading):
+                first = asyncio.create_task(producer.send(topic, b"1"))
+                await turns(10)
+            second = asyncio.create_task(producer.send(topic, b"2"))
+            await asyncio.sleep(0)
+            await {"flush": producer.flush, "close": producer.close, "close the store": store.close}[ending]()
+            async with opened(path) as (_, reopened):
+                assert await values(reopened) == [b"1", b"2"]
+            assert [(await send).offset for send in (first, second)] == [0, 1]
+
+    asyncio.run(run())
+
+
 # Errors
 
 
