@@ -1,199 +1,277 @@
-"""GROUP BY with EMIT CHANGES: groups that are updated with each chunk of records.
+"""GROUP BY in a streaming query.
 
     SELECT item, avg(amount) AS mean FROM orders GROUP BY item HAVING count(*) > 1
 
-becomes three statements. DuckDB aggregates the chunk into the table `changed`:
+becomes two statements. The first reduces a chunk to *partial aggregates*:
 
-    SELECT item AS g0, sum(amount) AS p0, count(amount) AS p1, count(*) AS p2 FROM orders GROUP BY ALL
+    SELECT item, count(*), count(amount), sum(amount) FROM orders GROUP BY ALL
 
-An upsert merges that into the table `groups`, which has one row per group. The updated groups are the result:
+These are merged into the groups' state, and the second statement computes the rows of the groups that have changed:
 
-    SELECT g0 AS item, p0 / p1 AS mean FROM groups WHERE id IN (SELECT id FROM changed) AND p2 > 1
+    SELECT c0 AS item, c3 / c2 AS mean FROM "#groups" WHERE c1 > 1
 
-A group's id is the JSON of its values. Both tables are in a separate schema, because a topic may have any name.
+The state holds each value as text, so it stays valid when a column widens. Sums are added as exact decimals. Subtracting
+a row of a table therefore leaves no rounding error behind, however large its value was.
 """
 
-from collections.abc import Sequence
-from typing import Final
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
+from typing import Any, Final, NamedTuple
 
 import duckdb
+import msgspec
 import pyarrow as pa
 
-from kafkalite.errors import UnsupportedError
-from kafkalite.sql.statement import source_text
-from kafkalite.sql.syntax import Node, expression, normalized, parse, replace, text_of, walk
+from kafkalite.errors import QueryError
+from kafkalite.sql.plan import EXTREMES, Plan, is_aggregate
+from kafkalite.sql.state import GROUP, State
+from kafkalite.sql.syntax import Node, expression, normalized, parse, quoted, replace, text_of, walk
+from kafkalite.sql.window import START_COLUMN
 
-ADD: Final = "coalesce({0} + excluded.{0}, {0}, excluded.{0})"
-MERGES: Final = {
-    "count_star": ADD,
-    "count": ADD,
-    "sum": ADD,
-    "min": "least({0}, excluded.{0})",
-    "max": "greatest({0}, excluded.{0})",
-}
-"""How to merge the partial aggregates of two chunks."""
-Groups = dict[bytes | None, bytes | None]
-"""Serialized groups, by id."""
+EXACT: Final = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN, traps=[])
 FLOAT_TYPES: Final = ("DOUBLE", "FLOAT")
-MAX_EXACT_INTEGER: Final = 2**53
-"""Floating-point types represent integers exactly up to this value."""
-SUPPORTED: Final = "count, sum, min, max and avg"
+NULL_TYPE: Final = '"NULL"'
+NULL_KEYS: Final = r'[\["\\]*\[null\][\]"\\]*'
+"""The key of the null group is `[null]`. Text that looks like it, or like its JSON, is written as JSON too."""
+GROUPS_TABLE: Final = "#groups"
+TEXTS: Final = pa.list_(pa.string())
+
+Texts = list[Any]
+"""The group's values, its number of rows, and the other partial aggregates: each a `str`, or None for null."""
+
+_encode: Final = msgspec.json.Encoder().encode
 
 
-def is_aggregated(database: duckdb.DuckDBPyConnection, node: Node) -> bool:
-    """Return whether a SELECT has groups or aggregates."""
-    is_grouped = node["group_expressions"] or node["aggregate_handling"] != "STANDARD_HANDLING"
-    return bool(is_grouped) or any(part.get("function_name") in _aggregates(database) for part in walk(node))
+class Group(NamedTuple):
+    """The state of a group."""
 
-
-def _aggregates(database: duckdb.DuckDBPyConnection) -> set[str]:
-    functions = database.execute("SELECT function_name FROM duckdb_functions() WHERE function_type = 'aggregate'")
-    return {name for (name,) in functions.fetchall()}
+    key: bytes
+    """The key of the group's records."""
+    is_emitted: bool
+    """Whether its row is part of the result that was emitted."""
+    texts: Texts
 
 
 class Aggregation:
-    """The groups of a query, in two tables of its database."""
+    """The statements of a query with groups, for the current types of its columns.
 
-    def __init__(
-        self, database: duckdb.DuckDBPyConnection, node: Node, select: str, columns: Sequence[str], *, has_key: bool
-    ) -> None:
-        """`columns` are the topic's. `has_key` adds the group as the column `_key`, unless the result has one."""
-        self._database = database
-        self._select = select
-        self._aggregates = _aggregates(database)
-        self._partials: list[Node] = []
-        """The partial aggregates p0, p1 …"""
-        if any(item["class"] == "STAR" for item in node["select_list"]):
-            raise UnsupportedError("SELECT * with groups is not supported with EMIT CHANGES: name the columns")
-        names = database.sql(text_of(database, node)).columns  # this also validates the query
-        items = [item | {"alias": name} for item, name in zip(node["select_list"], names, strict=True)]
-        self._groups = self._group_expressions(node, items, columns)
+    Attributes:
+        result: The syntax tree of the SELECT over `GROUPS_TABLE`, whose column `#id` is the key of the state.
+        identity: Its select list, with null for each item that depends on an aggregate.
+        signature: Equal for two queries if they can use the same state.
+    """
+
+    def __init__(self, database: duckdb.DuckDBPyConnection, plan: Plan, node: Node, names: Sequence[str]) -> None:
+        """`node` is the valid query with qualified columns, and `names` are the columns of its result."""
+        self._database, self._plan = database, plan
+        aliases: dict[str, Node] = {}
+        items = []
+        for item, name in zip(node["select_list"], names, strict=True):
+            items.append(_inlined(item, aliases) | {"alias": name})
+            aliases[name.lower()] = items[-1]
+        self._groups = self._group_expressions(node, items, aliases)
+        self._aliases = aliases
+        having = _inlined(node["having"], aliases)
+        self._partials = self._partials_of([items, having])
+        self._source = node | {"where_clause": _inlined(node["where_clause"], aliases), "having": None}
+        self.signature = normalized([self._source[part] for part in ("from_table", "where_clause")])
+        self.signature += [normalized(self._groups), normalized(self._partials), plan.window, plan.select.is_final]
+        self._types = [str(kind) for kind in database.sql(self._partial_select([])).types]
+        self.width = len(self._groups)
+        self._partial = self._partial_query()
+        columns = ", ".join(f'{self._typed("texts", index)} AS "#{index}"' for index in range(len(self._types)))
+        groups = parse(database, f'SELECT 0 FROM (SELECT id AS "#id", {columns} FROM "{GROUPS_TABLE}")')
         select_list = [self._merged(item) | {"alias": item["alias"]} for item in items]
-        having = self._merged(node["having"]) if node["having"] else None
-        self._partial = self._partial_of(node)
-        self._types = self._create()
-        if has_key and "_key" not in names:
-            select_list.append(expression(database, self._key()) | {"alias": "_key"})
-        self.result = self._result_of(select_list, having)
-        """The SELECT of the groups that the last chunk has updated."""
+        self.result = groups | {"select_list": select_list, "where_clause": self._merged(having)}
+        null = expression(database, "NULL")
+        self.identity = groups | {
+            "select_list": [
+                null if any(map(is_aggregate, walk(item))) else merged
+                for item, merged in zip(items, select_list, strict=True)
+            ]
+        }
+        self.load({})
 
-    def _group_expressions(self, node: Node, items: Sequence[Node], columns: Sequence[str]) -> list[Node]:
-        """Return the grouping expressions. GROUP BY may also refer to select items by position or alias."""
+    # Rewriting the query
+
+    def _group_expressions(self, node: Node, items: Sequence[Node], aliases: Mapping[str, Node]) -> list[Node]:
+        """Return the distinct grouping expressions. The start of the window, if there is one, is the last."""
         if node["aggregate_handling"] != "STANDARD_HANDLING":
-            return [item for item in items if not any(map(self._is_aggregate, walk(item)))]
-        known = {name.lower() for name in columns}
-        aliases = {item["alias"].lower(): item for item in items}
-        expressions = []
-        for group in node["group_expressions"]:
-            name = group["column_names"][-1].lower() if group["class"] == "COLUMN_REF" else ""
-            if group["class"] == "CONSTANT" and group["literal"]["kind"] == "INTEGER":
-                expressions.append(items[int(group["literal"]["text"]) - 1])
-            else:
-                expressions.append(group if name in known else aliases.get(name, group))
-        return expressions
+            groups = [item for item in items if _columns_of(item) and not any(map(is_aggregate, walk(item)))]
+        else:
+            groups = [
+                items[int(group["literal"]["text"]) - 1]
+                if group["class"] == "CONSTANT" and group["literal"]["kind"] == "INTEGER"
+                else _inlined(group, aliases)
+                for group in node["group_expressions"]
+            ]
+        if self._plan.window is not None:
+            groups = [group for group in groups if _columns_of(group) != {START_COLUMN}]
+            groups.append(expression(self._database, quoted(START_COLUMN)))
+        return list({_signature(group): group for group in groups}.values())
 
-    def _is_aggregate(self, part: Node) -> bool:
-        return part.get("function_name") in self._aggregates
+    def _partials_of(self, tree: Any) -> list[Node]:
+        """Return `count(*)`, and then the partial aggregates that these expressions need, in a canonical order."""
+        rows = expression(self._database, "count(*)")
+        needed = {_signature(one): one for part in walk(tree) if is_aggregate(part) for one in _partials(part)}
+        needed.pop(_signature(rows), None)
+        return [rows, *(needed[signature] for signature in sorted(needed))]
 
-    def _merged(self, tree: Node) -> Node:
-        """Rewrite an expression in terms of the columns g0, g1 … and p0, p1 … of the groups table."""
-        groups = [normalized(group) for group in self._groups]
+    def _merged(self, tree: Any) -> Any:
+        """Rewrite an expression in terms of the columns of the state."""
+        columns = {_signature(part): f'"#{index}"' for index, part in enumerate([*self._groups, *self._partials])}
 
         def change(part: Node) -> Node | None:
-            if normalized(part) in groups:
-                return expression(self._database, f"g{groups.index(normalized(part))}")
-            return self._column(part) if self._is_aggregate(part) else None
+            if is_aggregate(part):
+                names = [columns[_signature(partial)] for partial in _partials(part)]
+                text = names[0]
+                if len(names) == 2:
+                    total = names[1] if part["function_name"] == "sum" else f"{names[1]}::DOUBLE / {names[0]}"
+                    text = f"CASE WHEN {names[0]} > 0 THEN {total} END"
+                return expression(self._database, text)
+            if _signature(part) in columns and part["class"] != "CONSTANT":
+                return expression(self._database, columns[_signature(part)])
+            alias = self._aliases.get(part["column_names"][-1].lower()) if part["class"] == "COLUMN_REF" else None
+            if alias is not None and alias.get("column_names") != part["column_names"]:
+                return dict(self._merged(alias))  # in HAVING, an alias hides a column that is not a group
+            return None
 
-        rewritten: Node = replace(tree, change)
-        return rewritten
+        return replace(tree, change)
 
-    def _column(self, part: Node) -> Node:
-        """Rewrite an aggregate in terms of partial aggregates."""
-        name = part["function_name"]
-        is_plain = not part["distinct"] and not part["order_bys"]["orders"] and len(part["arguments"]) <= 1
-        if (name not in MERGES and name != "avg") or not is_plain:
-            text = source_text(part, self._select)
-            raise UnsupportedError(
-                f"{text!r} is not supported with EMIT CHANGES, only {SUPPORTED} of one value, without DISTINCT"
-            )
-        kinds = ("sum", "count") if name == "avg" else (name,)
-        return expression(self._database, " / ".join(f"p{self._partial_index(part, kind)}" for kind in kinds))
+    def _partial_select(self, more: Sequence[str]) -> str:
+        items = [part | {"alias": f"#{index}"} for index, part in enumerate([*self._groups, *self._partials])]
+        items += [expression(self._database, text) for text in more]
+        grouped = {"group_expressions": [], "group_sets": [], "aggregate_handling": "FORCE_AGGREGATES"}
+        return text_of(self._database, self._source | grouped | {"select_list": items})
 
-    def _partial_index(self, part: Node, name: str) -> int:
-        """Return the index of a partial aggregate, adding it if it is new."""
-        partial = part | {"function_name": name, "qualified_name": {"path": [name]}, "alias": ""}
-        known = [normalized(other) for other in self._partials]
-        if normalized(partial) not in known:
-            self._partials.append(partial)
-            return len(known)
-        return known.index(normalized(partial))
+    def _partial_query(self) -> str:
+        """Return the SELECT of a chunk's keys and texts: by group, or for a table by record, with its position."""
+        alias, more = quoted(self._plan.alias), []
+        if self._plan.source.is_compacted:
+            more = [f"{alias}._partition AS _partition", f"{alias}._offset AS _offset"]
+        positions = ", _partition, _offset" if more else ""
+        values = [_json_value(f'"#{index}"', kind) for index, kind in enumerate(self._types[: self.width])]
+        key = f"encode(json_array({', '.join(values)})::VARCHAR)"
+        texts = [
+            f'"#{index}"::VARCHAR' if kind not in FLOAT_TYPES or index >= self.width else f"({values[index]})->>'$'"
+            for index, kind in enumerate(self._types)
+        ]
+        if self.width == 1:
+            *table, name = self._groups[0].get("column_names") or [""]
+            single = '"#0"' if self._types[0] == "BLOB" else f"encode({texts[0]})"
+            if name == "_key":
+                more.append(f'min({quoted(table[0]) if table else alias}._key_bytes) AS "#key"')
+                single = '"#key"'
+            key = f"CASE WHEN NOT regexp_full_match({texts[0]}, '{NULL_KEYS}') THEN {single} ELSE {key} END"
+        return f'SELECT {key}, [{", ".join(texts)}]{positions} FROM ({self._partial_select(more)}) WHERE "#{self.width}" > 0'
 
-    def _partial_of(self, node: Node) -> str:
-        named = [group | {"alias": f"g{number}"} for number, group in enumerate(self._groups)]
-        named += [one | {"alias": f"p{number}"} for number, one in enumerate(self._partials)]
-        named.append(expression(self._database, "count(*)") | {"alias": "hits"})
-        whole = {"select_list": named, "group_expressions": [], "group_sets": [], "having": None}
-        partial = text_of(self._database, node | whole | {"aggregate_handling": "FORCE_AGGREGATES"})
-        types = self._database.sql(partial).types[: len(self._groups)]
-        parts = ", ".join(_id_part(f"g{number}", str(kind)) for number, kind in enumerate(types))
-        return f"SELECT json_array({parts})::VARCHAR AS id, * EXCLUDE hits FROM ({partial}) WHERE hits > 0"
+    def _typed(self, column: str, index: int) -> str:
+        return "NULL" if self._types[index] == NULL_TYPE else f"{column}[{index + 1}]::{self._types[index]}"
 
-    def _key(self) -> str:
-        """Return the SQL for a record key: the group's value, or its id if that is null or has several parts."""
-        if len(self._groups) != 1:
-            return "id"
-        value = "trim(id, '[]')" if self._types["g0"] in FLOAT_TYPES else "g0::VARCHAR"
-        return f"CASE WHEN g0 IS NULL THEN id ELSE {value} END"
+    def is_key(self, item: Node) -> bool:
+        """Return whether an item of `result` is the only grouping expression, which is also the records' key."""
+        return self.width == 1 and item.get("column_names") == ["#0"]
 
-    def _create(self) -> dict[str, str]:
-        """Create the table of groups. Return its columns and their types."""
-        relation = self._database.sql(self._partial)
-        types = dict(zip(relation.columns, map(str, relation.types), strict=True))
-        columns = ", ".join(f"{name} {kind}" for name, kind in types.items())
-        self._database.execute(
-            f"CREATE SCHEMA IF NOT EXISTS state; CREATE OR REPLACE TABLE state.groups ({columns}, PRIMARY KEY (id))"
+    # Running it
+
+    def partial_rows(self) -> list[Any]:
+        """Return the key and the texts of each group of the current chunk."""
+        rows = self._database.execute(self._partial).fetchall()
+        if self._plan.source.is_compacted:
+            for _, texts, *_ in rows:
+                if any(text is not None and not Decimal(text).is_finite() for text in texts[self.width :]):
+                    raise QueryError("a sum over a table cannot include infinity or NaN: use FILTER (isfinite(x))")
+        return rows
+
+    def id_of(self, texts: Texts) -> bytes:
+        """Return the key of a group's state."""
+        return GROUP + _encode(texts[: self.width])
+
+    def empty(self) -> Group:
+        """Return the only group of a query without GROUP BY, before it has rows."""
+        return Group(b"[]", False, ["0" if "count" in part["function_name"] else None for part in self._partials])
+
+    def merge(self, state: State, added: Iterable[Sequence[Any]], removed: Iterable[Texts]) -> dict[bytes, Group]:
+        """Return the groups that change when rows are added and removed. The state is not modified."""
+        groups: dict[bytes, Group] = {}
+        numbered = list(enumerate(self._partials, self.width))
+        sums = [index for index, part in numbered if part["function_name"] not in EXTREMES]
+        pairs: list[tuple[Texts, Texts]] = []
+        changes = [(b"", texts, EXACT.subtract) for texts in removed]
+        for key, texts, operation in changes + [(row[0], row[1], EXACT.add) for row in added]:
+            group_id = self.id_of(texts)
+            group = groups.get(group_id)
+            if group is None:
+                saved = state.get(group_id)
+                group = groups[group_id] = Group(saved[0], saved[1], list(saved[2])) if saved else None  # type: ignore[assignment]
+            if group is None:
+                groups[group_id] = Group(key, False, list(texts))
+                continue
+            totals = group.texts
+            for index in sums:
+                if texts[index] is not None:
+                    totals[index] = str(operation(Decimal(totals[index] or 0), Decimal(texts[index])))
+            pairs.append((totals, texts))
+        if pairs and len(sums) < len(numbered):
+            self._merge_extremes(pairs, {index: part for index, part in numbered if index not in sums})
+        return groups
+
+    def _merge_extremes(self, pairs: Sequence[tuple[Texts, Texts]], partials: Mapping[int, Node]) -> None:
+        """Update the first of each pair with the minimums and maximums of both. Only DuckDB can compare all types."""
+        old, new = (pa.array(texts, TEXTS) for texts in zip(*pairs, strict=True))
+        self._database.from_arrow(pa.table({"a": old, "b": new})).create_view("#pairs")
+        merged = ", ".join(
+            f"{'least' if part['function_name'] == 'min' else 'greatest'}"
+            f"({self._typed('a', index)}, {self._typed('b', index)})::VARCHAR"
+            for index, part in partials.items()
         )
-        return types
+        rows = self._database.execute(f'SELECT {merged} FROM "#pairs"').fetchall()
+        for (totals, _), row in zip(pairs, rows, strict=True):
+            for index, text in zip(partials, row, strict=True):
+                totals[index] = text
 
-    def _result_of(self, items: Sequence[Node], having: Node | None) -> str:
-        node = parse(self._database, "SELECT 0 FROM state.groups WHERE id IN (SELECT id FROM state.changed) AND true")
-        if having is not None:
-            node["where_clause"]["children"][-1] = having
-        return text_of(self._database, node | {"select_list": items})
+    def has_rows(self, group: Group) -> bool:
+        """Return whether a group exists. Without GROUP BY, it always does."""
+        return not self.width or group.texts[self.width] != "0"
 
-    def changed(self) -> Groups:
-        """Return the groups that the last chunk updated, in the format that `restore` takes."""
-        return self._serialized("state.groups SEMI JOIN state.changed USING (id)")
-
-    def all_groups(self) -> Groups:
-        """Return all groups, in the format that `restore` takes."""
-        return self._serialized("state.groups")
-
-    def _serialized(self, groups: str) -> Groups:
-        members = ", ".join(f"'{name}', {name}::VARCHAR" for name in self._types)
-        query = f"SELECT id, json_object({members})::VARCHAR FROM {groups}"
-        return {id_.encode(): text.encode() for id_, text in self._database.execute(query).fetchall()}
-
-    def restore(self, groups: Groups) -> None:
-        """Load saved groups: the last version of each that `changed` returned."""
-        texts = pa.array([text.decode() for text in groups.values() if text is not None], pa.string())
-        self._database.from_arrow(pa.table({"text": texts})).create_view("stored groups")
-        parts = ", ".join(f"(text->>'{name}')::{kind}" for name, kind in self._types.items())
-        self._database.execute(f'INSERT INTO state.groups SELECT {parts} FROM "stored groups"')
-
-    def update(self) -> None:
-        """Merge the chunk that is currently in the topic's table."""
-        merges = [MERGES[one["function_name"]].format(f"p{number}") for number, one in enumerate(self._partials)]
-        sets = ", ".join(f"p{number} = {merge}" for number, merge in enumerate(merges))
-        self._database.execute(f"CREATE OR REPLACE TABLE state.changed AS {self._partial}")
-        self._database.execute(
-            f"INSERT INTO state.groups FROM state.changed ON CONFLICT DO {f'UPDATE SET {sets}' if sets else 'NOTHING'}"
-        )
+    def load(self, groups: Mapping[bytes, Group]) -> None:
+        """Make these groups the content of `GROUPS_TABLE`."""
+        texts = pa.array([group.texts for group in groups.values()], TEXTS)
+        table = pa.table({"id": pa.array(list(groups), pa.binary()), "texts": texts})
+        self._database.from_arrow(table).create_view(GROUPS_TABLE)
 
 
-def _id_part(name: str, kind: str) -> str:
-    """Return the SQL for one value of a group id. 9.0 becomes 9, so ids survive when a column widens to float."""
+def _partials(aggregate: Node) -> list[Node]:
+    """Return the partial aggregates of an aggregate. A sum needs a count, because it is null without values."""
+    name = aggregate["function_name"]
+    names = ("count", "sum") if name in ("sum", "avg", "mean") else (name,)
+    return [aggregate | {"function_name": one, "qualified_name": {"path": [one]}} for one in names]
+
+
+def _signature(tree: Node) -> str:
+    return json.dumps(normalized(tree), sort_keys=True)
+
+
+def _columns_of(tree: Node) -> set[str]:
+    return {part["column_names"][-1] for part in walk(tree) if part["class"] == "COLUMN_REF"}
+
+
+def _inlined(tree: Any, aliases: Mapping[str, Node]) -> Any:
+    """Replace references to select items with their expressions. Columns are qualified, so they do not match."""
+
+    def change(part: Node) -> Node | None:
+        if part["class"] == "LAMBDA":  # its parameters look like aliases
+            return part
+        names = part.get("column_names", ())
+        return aliases.get(names[0].lower()) if len(names) == 1 else None
+
+    return replace(tree, change)
+
+
+def _json_value(name: str, kind: str) -> str:
+    """Return the SQL for a group's value in its key. 9.0 becomes 9, so keys survive when a column widens to float."""
     if kind not in FLOAT_TYPES:
-        return name
-    is_whole = f"{name} = trunc({name}) AND abs({name}) < {MAX_EXACT_INTEGER}"
-    return f"CASE WHEN {is_whole} THEN to_json({name}::BIGINT) ELSE to_json({name}) END"
+        return f"{name}::VARCHAR" if kind == "JSON" else name
+    is_whole = f"{name} = trunc({name}) AND abs({name}) < 1e38"
+    return f"CASE WHEN {is_whole} THEN to_json({name}::HUGEINT) ELSE to_json({name}) END"

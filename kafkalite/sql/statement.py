@@ -1,25 +1,49 @@
-"""Parses statements with `EMIT CHANGES`, which DuckDB does not know, and rejects what they cannot contain.
+"""Parses the statements that DuckDB does not know. Their syntax is ksqlDB's.
 
-[INSERT INTO topic] SELECT … FROM topic [[LEFT] JOIN compacted-topic ON …]
-    [WHERE …] [GROUP BY …] [HAVING …] EMIT CHANGES [LIMIT n]
+    query  =  SELECT … FROM topic [[LEFT] JOIN table ON …] [window] [WHERE …] [GROUP BY …] [HAVING …] EMIT CHANGES|FINAL
+    window =  WINDOW TUMBLING|HOPPING (SIZE n unit [, ADVANCE BY n unit] [, GRACE PERIOD n unit])
+
+    query [LIMIT n]
+    INSERT INTO topic [WITH (…)] query
+    CREATE [OR REPLACE] STREAM|TABLE [IF NOT EXISTS] topic [WITH (…)] AS query
+    CREATE [OR REPLACE] STREAM|TABLE [IF NOT EXISTS] topic (column type, …) [WITH (…)]
+    DROP STREAM|TABLE|QUERY [IF EXISTS] name [DELETE TOPIC]
+    SHOW QUERIES
+
+The SELECT itself stays text, without the window and EMIT: `plan` has DuckDB parse it.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Final, Literal, NamedTuple, NoReturn
 
 import duckdb
 
 from kafkalite.errors import QueryError, UnsupportedError
-from kafkalite.sql.syntax import Node, expression, parse, replace, walk, with_aliases
-
-MODIFIERS: Final = {"DISTINCT_MODIFIER": "DISTINCT", "ORDER_MODIFIER": "ORDER BY", "LIMIT_MODIFIER": "LIMIT"}
-CLASSES: Final = {"WINDOW": "a window function", "SUBQUERY": "a subquery"}
-JOINS: Final = {"INNER": "JOIN … ON", "LEFT": "LEFT JOIN … ON"}
-NOW: Final = ("now", "get_current_timestamp", "transaction_timestamp", "current_timestamp")
-
+from kafkalite.sql.window import DAY_MS, Window
 
 Parameters = Sequence[object] | Mapping[str, object]
 """The values for `?`, or for names such as `$item`."""
+
+OTHER_SYSTEMS: Final = "use Quix Streams or Flink, which both run against a served store"
+UNITS_MS: Final = {"MILLISECOND": 1, "SECOND": 1000, "MINUTE": 60_000, "HOUR": 3_600_000, "DAY": DAY_MS}
+MAX_DURATION_MS: Final = 36_500 * DAY_MS
+MAX_OVERLAP: Final = 10_000
+"""The maximum number of hopping windows that contain one record."""
+ALTERNATIVES: Final = {
+    "TERMINATE": "use DROP QUERY name",
+    "PAUSE": "stop the process that runs the query; it continues where it stopped",
+    "RESUME": "start `kafkalite sql STORE --run`",
+    "PRINT": "use SELECT * FROM topic EMIT CHANGES",
+    "UPDATE": "records are immutable; append a new record with the same key to a compacted topic",
+    "DELETE": "append a tombstone to a compacted topic, or use Topic.delete_records()",
+    "TRUNCATE": "use Topic.delete_records()",
+    "ALTER": "use CREATE OR REPLACE, or `kafkalite topic alter` for a topic's settings",
+    "SET": "there are no session settings; to skip existing records, add WHERE _timestamp > now()",
+    "COPY": "use QueryResult.to_parquet() or to_csv(), or `kafkalite sql --output`",
+    "SHOW STREAMS": "SHOW TABLES lists all topics",
+    "SHOW TOPICS": "SHOW TABLES lists all topics",
+}
+"""Statements that people know from other systems, and what to use instead."""
 
 
 class Token(NamedTuple):
@@ -27,6 +51,38 @@ class Token(NamedTuple):
 
     start: int
     text: str
+
+
+class Select(NamedTuple):
+    """A streaming SELECT. `text` is what DuckDB can parse."""
+
+    text: str
+    window: Window | None = None
+    is_final: bool = False
+    limit: int | None = None
+
+
+class Create(NamedTuple):
+    """INSERT INTO, or CREATE. The body is a query, or the text of a column list."""
+
+    kind: Literal["INSERT", "STREAM", "TABLE"]
+    name: str
+    options: dict[str, str]
+    body: Select | str
+    if_exists: Literal["fail", "replace", "keep"] = "fail"
+
+
+class Drop(NamedTuple):
+    """DROP. `kind` is STREAM, TABLE or QUERY."""
+
+    kind: str
+    name: str
+    may_be_missing: bool
+    deletes_topic: bool
+
+
+class ShowQueries(NamedTuple):
+    """SHOW QUERIES."""
 
 
 def tokenize(query: str) -> list[Token]:
@@ -44,103 +100,212 @@ def tokenize(query: str) -> list[Token]:
     ]
 
 
-class Statement(NamedTuple):
-    """A statement with EMIT CHANGES."""
-
-    select: str
-    """The text from SELECT to EMIT."""
-    target: str | None
-    """The topic after INSERT INTO."""
-    limit: int | None
+def unquoted(text: str) -> str:
+    """Return the content of a quoted identifier or a string literal, and any other token unchanged."""
+    quote = text[:1]
+    return text[1:-1].replace(quote * 2, quote) if quote in ("'", '"') and len(text) > 1 else text
 
 
-def parse_streaming(query: str) -> Statement | None:
-    """Split a statement with EMIT CHANGES; return None for any other. Raises `UnsupportedError`, `QueryError`."""
-    tokens = tokenize(query)
-    while tokens and tokens[-1].text == ";":
-        tokens.pop()
-    upper = [token.text.upper() for token in tokens]
-    limit = None
-    if upper[-4:-1] == ["EMIT", "CHANGES", "LIMIT"] and upper[-1].isdecimal():
-        limit = int(upper[-1])
-        del tokens[-2:], upper[-2:]
-    if upper[-2:] != ["EMIT", "CHANGES"]:
-        return None
-    if not upper[:-2]:
-        raise QueryError("there is no SELECT before EMIT CHANGES")
-    target, first = None, tokens[0].start
-    if upper[0] == "INSERT":
-        if upper[1] != "INTO" or upper[3:4] not in (["SELECT"], ["FROM"]):
-            raise UnsupportedError("with EMIT CHANGES, write INSERT INTO topic SELECT …, without a list of columns")
-        target, first = tokens[2].text.strip('"'), tokens[3].start
-    return Statement(query.encode()[first : tokens[-2].start].decode(), target, limit)
-
-
-def parse_select(database: duckdb.DuckDBPyConnection, select: str, parameters: Parameters) -> Node:
-    """Parse a SELECT that will run repeatedly. Its parameters and its start time become variables.
-
-    Raises:
-        UnsupportedError: A part of the query is not supported with EMIT CHANGES.
-    """
-    node = parse(database, select)
-    for part in _unsupported(node, select):
-        raise UnsupportedError(f"{part} is not supported with EMIT CHANGES")
-    node["select_list"] = with_aliases(database, node["select_list"])
-    by_name = parameters if isinstance(parameters, Mapping) else dict(enumerate(parameters, 1))
-    values = {f"parameter {name}": value for name, value in by_name.items()}
-    for name, value in values.items():
-        database.execute(f'SET VARIABLE "{name}" = ?', [value])
-    database.execute("SET VARIABLE now = now()")
-
-    def as_variable(part: Node) -> Node | None:
-        if part["class"] == "PARAMETER":
-            name = f"parameter {part['identifier']}"
-            if name not in values:
-                raise QueryError(f"there is no value for the parameter {part['identifier']}")
-            return expression(database, f"getvariable('{name}')")
-        is_now = part.get("function_name") in NOW or part.get("column_names") == ["current_timestamp"]
-        return expression(database, "getvariable('now')") | {"alias": part["alias"]} if is_now else None
-
-    rewritten: Node = replace(node, as_variable)
-    return rewritten
-
-
-def _unsupported(node: Node, select: str) -> Iterator[str]:
-    """Describe the unsupported parts of a SELECT."""
-    if node["type"] != "SELECT_NODE":
-        yield str(node.get("setop_type", node["type"]))
-    yield from (MODIFIERS.get(part["type"], part["type"]) for part in node["modifiers"])
-    if node["cte_map"]["map"]:
-        yield "WITH"
-    yield from _unsupported_source(node["from_table"], select)
-    yield from (name.upper() for name in ("sample", "qualify") if node[name])
-    if len(node["group_sets"]) > 1:
-        yield "GROUP BY with several groupings"
-    for part in walk(node):
-        if part["class"] in CLASSES:
-            yield f"{CLASSES[part['class']]}, {source_text(part, select)!r},"
-
-
-def _unsupported_source(source: Node, select: str) -> Iterator[str]:
-    """Describe the unsupported parts of a FROM clause."""
-    if source["type"] == "BASE_TABLE":
-        return
-    if source["type"] != "JOIN":
-        yield f"{source_text(source, select)!r} in place of a topic"
-    elif source["ref_type"] != "REGULAR" or source["join_type"] not in JOINS:
-        yield f"{source_text(source, select)!r} in place of {' or '.join(JOINS.values())}"
+def parse_statement(query: str) -> Select | Create | Drop | ShowQueries | None:
+    """Parse a statement, or return None if it is DuckDB's to parse. Raises `QueryError`, `UnsupportedError`."""
+    parser = _Parser(query)
+    for words, alternative in ALTERNATIVES.items():
+        if parser.accept(words):
+            raise UnsupportedError(f"{words} is not supported: {alternative}")
+    statement: Select | Create | Drop | ShowQueries
+    if parser.accept("SHOW QUERIES") or parser.accept("LIST QUERIES"):
+        parser.accept("EXTENDED")
+        statement = ShowQueries()
+    elif parser.accept("CREATE"):
+        statement = parser.create()
+    elif parser.accept("DROP"):
+        statement = parser.drop()
+    elif parser.accept("INSERT"):
+        statement = parser.insert()
+    elif parser.find("EMIT CHANGES", "EMIT FINAL", nested=True) is not None:
+        statement = parser.select()
+    elif parser.find("WINDOW TUMBLING (", "WINDOW HOPPING (", "WINDOW SESSION (", nested=True) is not None:
+        raise UnsupportedError(
+            "WINDOW needs EMIT CHANGES or EMIT FINAL: in a plain query, use GROUP BY time_bucket(INTERVAL 1 HOUR, "
+            "_timestamp)"
+        )
     else:
-        yield from _unsupported_source(source["left"], select)
-        if source["right"]["type"] != "BASE_TABLE":
-            yield f"{source_text(source['right'], select)!r} in place of a topic"
+        return None
+    parser.expect_end()
+    return statement
 
 
-def joins(source: Node) -> list[Node]:
-    """Return the joins of a supported FROM clause, in order."""
-    return [*joins(source["left"]), source] if source["type"] == "JOIN" else []
+class _Parser:
+    """A position in the tokens of a statement."""
 
+    def __init__(self, query: str) -> None:
+        self._tokens = tokenize(query)
+        self._data = query.encode()
+        while self._tokens and self._tokens[-1].text == ";":
+            self._data = self._data[: self._tokens.pop().start]
+        self._words = [token.text.upper() for token in self._tokens]
+        self._next = 0
 
-def source_text(part: Node, select: str) -> str:
-    """Return the text of a part of a SELECT."""
-    start = part["query_location"]
-    return select.encode()[start : start + part["query_location_length"]].decode(errors="replace")
+    def _is_at(self, index: int, words: str) -> bool:
+        wanted = words.split()
+        return self._words[index : index + len(wanted)] == wanted
+
+    def _offset(self, index: int) -> int:
+        return self._tokens[index].start if index < len(self._tokens) else len(self._data)
+
+    def _fail(self, expected: str) -> NoReturn:
+        found = repr(self._tokens[self._next].text) if self._next < len(self._tokens) else "the end of the statement"
+        raise QueryError(f"syntax error: expected {expected}, but found {found}")
+
+    def accept(self, words: str) -> bool:
+        """Skip these keywords if they come next, and return whether they did."""
+        is_next = self._is_at(self._next, words)
+        self._next += len(words.split()) * is_next
+        return is_next
+
+    def _expect(self, *choices: str) -> str:
+        return next((words for words in choices if self.accept(words)), None) or self._fail(" or ".join(choices))
+
+    def expect_end(self) -> None:
+        """Raise unless all tokens were consumed."""
+        if ";" in self._words:
+            raise QueryError("there are several statements: pass exactly one")
+        if self._next < len(self._tokens):
+            self._fail("the end of the statement")
+
+    def find(self, *choices: str, nested: bool = False) -> int | None:
+        """Return the index of the next of these phrases. Unless `nested`, those in parentheses do not count."""
+        depth = 0
+        for index in range(self._next, len(self._words)):
+            if (nested or not depth) and any(self._is_at(index, words) for words in choices):
+                return index
+            depth += {"(": 1, ")": -1}.get(self._words[index], 0)
+        return None
+
+    def _value(self, what: str) -> str:
+        text = self._tokens[self._next].text if self._next < len(self._tokens) else ""
+        if not (text[:1] in ("'", '"', "_") or text[:1].isalnum()):
+            self._fail(what)
+        self._next += 1
+        return unquoted(text)
+
+    def _name(self) -> str:
+        name = self._value("a name")
+        if self._words[self._next : self._next + 1] in (["-"], ["."]):
+            raise QueryError(f"the name that starts with {name!r} contains '-' or '.': put it in double quotes")
+        return name
+
+    def _options(self) -> dict[str, str]:
+        options: dict[str, str] = {}
+        if self.accept("WITH ("):
+            while True:
+                name = self._value("the name of an option").lower()
+                self._expect("=")
+                options[name] = self._value(f"a value for {name}")
+                if self._expect(",", ")") == ")":
+                    break
+        return options
+
+    def create(self) -> Create:
+        """Parse what follows CREATE."""
+        replaces = self.accept("OR REPLACE")
+        self.accept("SOURCE")
+        if not self._is_at(self._next, "STREAM") and not self._is_at(self._next, "TABLE"):
+            what = " ".join(["CREATE", *self._words[self._next : self._next + 1]])
+            raise UnsupportedError(f"{what} is not supported: use CREATE STREAM or CREATE TABLE name AS SELECT …")
+        kind: Literal["STREAM", "TABLE"] = "STREAM" if self._expect("STREAM", "TABLE") == "STREAM" else "TABLE"
+        keeps = self.accept("IF NOT EXISTS")
+        name = self._name()
+        body: Select | str
+        if self.accept("("):
+            end = self.find(")") or self._fail("a list of columns that ends with )")
+            body, self._next = self._data[self._offset(self._next) : self._offset(end)].decode(), end + 1
+            options = self._options()
+        else:
+            options = self._options()
+            if not self.accept("AS"):
+                self._fail("AS SELECT … or a list of columns (a topic can be queried without either)")
+            body = self.select()
+        return Create(kind, name, options, body, "replace" if replaces else "keep" if keeps else "fail")
+
+    def insert(self) -> Create:
+        """Parse what follows INSERT."""
+        self._expect("INTO")
+        name, options = self._name(), self._options()
+        if self.find("VALUES") is not None:
+            raise UnsupportedError("INSERT … VALUES is not supported: use Topic.append() or `kafkalite produce`")
+        if self.accept("("):
+            raise UnsupportedError("INSERT INTO with a list of columns is not supported: name the columns with AS")
+        if self.find("EMIT CHANGES", "EMIT FINAL") is None:
+            raise UnsupportedError(
+                "INSERT INTO topic SELECT … is supported if it ends in EMIT CHANGES (`kafkalite sql --once` stops it)"
+            )
+        return Create("INSERT", name, options, self.select())
+
+    def drop(self) -> Drop:
+        """Parse what follows DROP."""
+        kind = self._expect("STREAM", "TABLE", "QUERY")
+        may_be_missing = self.accept("IF EXISTS")
+        return Drop(kind, self._name(), may_be_missing, kind != "QUERY" and self.accept("DELETE TOPIC"))
+
+    def select(self) -> Select:
+        """Parse a query. After CREATE … AS, EMIT CHANGES is the default."""
+        if self.find("PARTITION BY") is not None:
+            raise UnsupportedError("PARTITION BY is not supported: select the new key AS _key")
+        within = self.find("WITHIN")
+        if within is not None and self.find("JOIN") is not None and not self._is_at(within, "WITHIN GROUP"):
+            raise UnsupportedError(f"a stream-stream join (JOIN … WITHIN) is not supported: {OTHER_SYSTEMS}")
+        emit = self.find("EMIT CHANGES", "EMIT FINAL")
+        if emit is None and self.find("EMIT CHANGES", "EMIT FINAL", nested=True) is not None:
+            raise UnsupportedError("EMIT in a subquery is not supported: create a stream from it, and query that")
+        if emit == self._next:
+            raise QueryError("there is no SELECT before EMIT")
+        end = len(self._tokens) if emit is None else emit
+        is_final = self._is_at(end, "EMIT FINAL")
+        text, window = self._data[self._offset(self._next) : self._offset(end)], None
+        clause = self.find("WINDOW TUMBLING", "WINDOW HOPPING", "WINDOW SESSION")
+        if clause is not None and clause < end:
+            before = self._data[self._offset(self._next) : self._offset(clause)]
+            self._next = clause + 1
+            window = self._window(is_final=is_final)
+            text = before + self._data[self._offset(self._next) : self._offset(end)]
+        elif is_final:
+            raise UnsupportedError("EMIT FINAL needs a WINDOW, which says when a row is final: or use EMIT CHANGES")
+        self._next = min(end + 2, len(self._tokens))
+        return Select(text.decode(), window, is_final, self._number() if self.accept("LIMIT") else None)
+
+    def _number(self) -> int:
+        text = "".join(self._words[self._next : self._next + 1])
+        if not text.isdecimal():
+            self._fail("a whole number")
+        self._next += 1
+        return int(text)
+
+    def _window(self, *, is_final: bool) -> Window:
+        kind = self._expect("TUMBLING", "HOPPING", "SESSION")
+        if kind == "SESSION":
+            raise UnsupportedError(f"session windows are not supported: {OTHER_SYSTEMS}")
+        self._expect("( SIZE")
+        size_ms = advance_ms = self._duration_ms()
+        if kind == "HOPPING":
+            self._expect(", ADVANCE BY")
+            advance_ms = self._duration_ms()
+        if self.accept(", RETENTION"):
+            raise UnsupportedError("RETENTION is not supported: set retention_ms on the target topic")
+        grace_ms = self._duration_ms() if self.accept(", GRACE PERIOD") else 0 if is_final else DAY_MS
+        self._expect(")")
+        if not 0 < advance_ms <= size_ms <= advance_ms * MAX_OVERLAP:
+            raise QueryError(
+                f"a window of {size_ms} ms that advances by {advance_ms} ms is not valid: SIZE must be positive, and "
+                f"1 to {MAX_OVERLAP} times ADVANCE BY"
+            )
+        return Window(size_ms, advance_ms, grace_ms)
+
+    def _duration_ms(self) -> int:
+        number = self._number()
+        for unit, unit_ms in UNITS_MS.items():
+            if self.accept(unit) or self.accept(f"{unit}S"):
+                if number * unit_ms > MAX_DURATION_MS:
+                    raise QueryError(f"{number} {unit}S is too long: the limit is {MAX_DURATION_MS // DAY_MS} DAYS")
+                return number * unit_ms
+        self._fail(", ".join(f"{unit}S" for unit in UNITS_MS))

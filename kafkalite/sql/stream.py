@@ -1,153 +1,131 @@
-"""A topic that a streaming query follows: a table that holds one chunk at a time."""
+"""A topic that a streaming query follows, and the query's positions in it."""
 
-import logging
+import time
+from collections import Counter
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from typing import Final
 
 from kafkalite import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.tables.chunk import Chunk, Follower, from_batches
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.model import REPARTITION_GAP
-from kafkalite.sql.stored import prune
-from kafkalite.sql.table import Condition, TopicTable
 from kafkalite.sql.topics import SourceTopic
 
-log: Final = logging.getLogger("kafkalite.sql")
-log.addHandler(logging.NullHandler())
-
 PROBE_OFFSETS: Final = 100
-"""How close to the end of a partition `lag` first searches for an unread record."""
+"""How close to the end of a partition `lags` first searches for an unread record."""
 
 
 class TopicStream:
-    """Reads a topic chunk by chunk, and tracks its positions. It has a table once its columns are known."""
+    """Reads a topic chunk by chunk. It never skips a record: if one was removed unread, it raises an error.
 
-    def __init__(self, topic: SourceTopic, *, has_value: bool, may_skip: bool) -> None:
-        """With `may_skip`, `seek` skips the records that the condition of the last scan excludes."""
-        self.topic = topic
-        self.chunk: Chunk | None = None
-        """The current contents of the table."""
+    Attributes:
+        positions: The next offset to process, by partition.
+        may_have_missed_tombstone: Whether the stream has passed offsets without a record while it was far enough behind
+            for compaction to have removed a tombstone there. The caller resets it.
+    """
+
+    def __init__(self, topic: SourceTopic) -> None:
+        self._topic, self._raw = topic, topic.raw
         self.positions: dict[int, int] = {}
-        """The next offset to read, by partition."""
-        self._raw = topic.raw
-        self._has_value = has_value
-        self._may_skip = may_skip
-        self._condition: Condition | None = None
-        self._table: TopicTable | None = None
+        self.may_have_missed_tombstone = False
+        self._tombstone_seconds: float = topic.raw.settings["delete_retention_ms"] / 1000
+        self._caught_up_at: float | None = None
         self._follower: Follower | None = None
-        self._unread: tuple[int, int] | None = None
-        """The partition and offset of the record that `lag` last found."""
-
-    def has_columns(self) -> bool:
-        """Return whether the columns are known, from the topic's type or from a record."""
-        return self.topic.declares_fields or any(offset_ranges(self._raw).values())
-
-    def wait_for_columns(self) -> None:
-        """Wait for the first record, unless the columns are known."""
-        if not self.has_columns():
-            with suppress(OffsetOutOfRangeError):  # it was removed immediately
-                next(self._raw.batches(until=None))
-
-    def table(self) -> TopicTable:
-        """Return the table that holds `chunk`. Every call returns the same object."""
-        if self._table is not None:
-            return self._table
-
-        def chunks(condition: Condition | None) -> list[Chunk]:
-            self._condition = condition
-            return [] if self.chunk is None else [self.chunk]
-
-        self._table = TopicTable(self.topic.layout(has_value=self._has_value), chunks)
-        return self._table
+        self._unread: dict[int, int] = {}
+        """The offset of a record that `lags` has found, by partition."""
 
     def seek(self, offsets: Mapping[int, int]) -> None:
-        """Continue at these offsets, and at the log start offset in all other partitions.
+        """Continue at these offsets, or without any at the log start offsets. Raises `OffsetOutOfRangeError`."""
+        positions = {}
+        for partition, available in offset_ranges(self._raw).items():
+            is_added = offsets and available.start < REPARTITION_GAP
+            positions[partition] = offsets.get(partition, 0 if is_added else available.start)
+            self._check(partition, available, positions[partition])
+        self.positions, self._follower = positions, None
 
-        An offset that retention has removed is reset to the log start offset, as in a consumer group by default.
-
-        Raises:
-            OffsetOutOfRangeError: An offset is from before a repartition, or beyond the end of its partition.
-        """
-        ranges = {
-            partition: range(self._checked(partition, available, offsets.get(partition)), available.stop)
-            for partition, available in offset_ranges(self._raw).items()
-        }
-        if self._condition is not None and self._may_skip:
-            ranges = prune(self._raw, ranges, self._condition)
-        self.positions = {partition: remaining.start for partition, remaining in ranges.items()}
-        self._follower = None
-
-    def _checked(self, partition: int, available: range, offset: int | None) -> int:
-        if offset is None:
-            return available.start
+    def _check(self, partition: int, available: range, offset: int) -> None:
+        where = f"topic {self._topic.name!r}, partition {partition}"
         if available.start - offset >= REPARTITION_GAP:
             raise OffsetOutOfRangeError(
-                f"offset {offset} of topic {self.topic.name!r}, partition {partition} is from before the topic was "
-                f"repartitioned, and its offsets now start at {available.start}: run the statement again"
+                f"offset {offset} of {where} is from before the topic was repartitioned, and its offsets now start at "
+                f"{available.start}: run the statement again"
+            )
+        if offset < available.start:
+            raise OffsetOutOfRangeError(
+                f"offsets {offset} to {available.start - 1} of {where} were removed before the query read them. To "
+                "continue without them, move the query's group with `kafkalite group seek`; or DROP the query"
             )
         if offset > available.stop and offset > (
             end := self._raw.end_offsets(isolation_level="read_uncommitted")[partition]
         ):
             raise OffsetOutOfRangeError(
-                f"the statement's offset {offset} is beyond topic {self.topic.name!r}, partition {partition}, which "
-                f"ends at {end}: set it with `kafkalite group reset`"
+                f"the query's offset {offset} is beyond {where}, which ends at {end}: move the query's group with "
+                "`kafkalite group seek`, or DROP the query"
             )
-        if offset < available.start:
-            log.warning(
-                "topic %r, partition %d: offsets %d to %d were removed before the statement read them",
-                self.topic.name, partition, offset, available.start - 1,
-            )  # fmt: skip
-        return max(offset, available.start)
 
-    def is_out_of_range(self) -> bool:
-        """Return whether a position is below its log start offset, after retention or a repartition."""
-        starts = self._raw.beginning_offsets()
-        return any(self.positions.get(partition, start) < start for partition, start in starts.items())
+    def poll(self) -> Chunk | None:
+        """Return the next chunk, or None if no record arrives soon. Call `advance` for what was processed."""
+        if self._follower is not None and self._raw.partition_count > len(self.positions):
+            self.seek(self.positions)
+        try:
+            self._follower = self._follower or Follower(self._raw, self.positions)
+            return self._follower.poll()
+        except OffsetOutOfRangeError:
+            self.seek(self.positions)  # raises, unless the removed offsets had no records
+            return None
 
     def catch_up(self) -> Iterator[Chunk]:
-        """Load each chunk up to the end of the topic into the table, and yield it."""
+        """Yield the chunks up to the end of the topic, and advance past each."""
         self.seek(self.positions)
         ranges = {partition: range(offset, MAX_OFFSET) for partition, offset in self.positions.items()}
-        return map(self._load, from_batches(read_ranges(self._raw, ranges)))
+        for chunk in from_batches(read_ranges(self._raw, ranges)):
+            yield chunk
+            self.advance(chunk)
+        self.lags()
 
-    def next_chunk(self) -> Chunk:
-        """Wait for the next chunk, and load it into the table."""
-        while True:
-            if self._follower is None:
-                self._follower = Follower(self._raw, self.positions)
-            elif self._raw.partition_count > len(self.positions) and not self.is_out_of_range():
-                self.seek(self.positions)  # partitions were added; after a repartition, the follower raises instead
-                continue
-            if (chunk := self._follower.poll()) is not None:
-                return self._load(chunk)
+    def advance(self, chunk: Chunk) -> None:
+        """Move the positions past these records."""
+        counts = Counter(chunk.partitions) if self._topic.is_compacted else {}
+        for partition, offset in dict(zip(chunk.partitions, chunk.columns.offsets, strict=True)).items():
+            self._move(partition, offset + 1, counts.get(partition, 0))
 
-    def _load(self, chunk: Chunk) -> Chunk:
-        self.chunk = chunk
-        last_offsets = dict(zip(chunk.partitions, chunk.columns.offsets, strict=True))
-        self.positions |= {partition: offset + 1 for partition, offset in last_offsets.items()}
-        return chunk
+    def _move(self, partition: int, offset: int, records: int) -> None:
+        if self._topic.is_compacted and offset - self.positions[partition] > records:
+            since = self._caught_up_at
+            self.may_have_missed_tombstone |= since is None or time.time() - since >= self._tombstone_seconds
+        self.positions[partition] = offset
 
-    def lag(self) -> int:
-        """Return the number of offsets before the last stable offsets that are unread, or 0 if none has a record.
+    def lags(self) -> dict[int, int]:
+        """Return the number of unread offsets of each partition that has an unread record.
 
-        The last offsets of a partition may belong to a transaction marker, or to aborted or compacted records.
+        The last offsets of a partition may belong to a transaction marker, or to aborted or compacted records. The
+        position moves past those.
         """
-        ranges = {
-            partition: range(max(offsets.start, self.positions.get(partition, 0)), offsets.stop)
-            for partition, offsets in offset_ranges(self._raw).items()
+        started_at, available = time.time(), offset_ranges(self._raw)
+        if len(available) > len(self.positions):
+            self.seek(self.positions)
+        ranges = {partition: range(self.positions[partition], offsets.stop) for partition, offsets in available.items()}
+        unknown = {
+            partition: offsets
+            for partition, offsets in ranges.items()
+            if offsets and self._unread.get(partition, -1) not in offsets
         }
-        return sum(map(len, ranges.values())) if self._has_record(ranges) else 0
+        for partition in self._without_records(unknown):
+            self._move(partition, ranges.pop(partition).stop, 0)
+        lags = {partition: len(offsets) for partition, offsets in ranges.items() if offsets}
+        if not lags:
+            self._caught_up_at = started_at
+        return lags
 
-    def _has_record(self, ranges: dict[int, range]) -> bool:
+    def _without_records(self, ranges: dict[int, range]) -> list[int]:
         """Search near the ends first: a record there answers all calls until the stream has read it."""
-        if self._unread is not None and self._unread[1] in ranges.get(self._unread[0], ()):
-            return True
-        tails = {partition: offsets[-PROBE_OFFSETS:] for partition, offsets in ranges.items()}
-        heads = {partition: offsets[:-PROBE_OFFSETS] for partition, offsets in ranges.items()}
         try:
-            batch = next(read_ranges(self._raw, tails), None) or next(read_ranges(self._raw, heads), None)
-        except (CorruptRecordError, OffsetOutOfRangeError):  # the next read reports it
-            return True
-        self._unread = None if batch is None else (batch.partition, batch.offsets[-1])
-        return batch is not None
+            for batch in read_ranges(self._raw, {number: part[-PROBE_OFFSETS:] for number, part in ranges.items()}):
+                self._unread[batch.partition] = batch.offsets[-1]
+            for partition, offsets in ranges.items():
+                if self._unread.get(partition, -1) not in offsets:
+                    first = next(read_ranges(self._raw, {partition: offsets[:-PROBE_OFFSETS]}), None)
+                    self._unread[partition] = -1 if first is None else first.offsets[-1]
+        except (CorruptRecordError, OffsetOutOfRangeError):  # `poll` reports it
+            return []
+        return [partition for partition, offsets in ranges.items() if self._unread[partition] not in offsets]

@@ -1,0 +1,219 @@
+"""What the store keeps about persistent queries. All of it is in topics and groups, so every backend can hold it.
+
+    the topic `_sql`            `query:NAME` is a `Definition`; `columns:TOPIC` is described in `formats.tables.declared`
+    the group `sql-NAME-ID`     the query's offsets
+    the topic `_sql-NAME-ID`    its `state`, and its `Checkpoint` as the last record of every commit
+    the transactional id        `sql-NAME`: whoever runs, replaces or drops the query fences the one before
+
+The ID is new with each creation, so a query never finds what a dropped query of the same name has left behind.
+"""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final, Literal, Self
+from weakref import WeakValueDictionary
+from zlib import crc32
+
+import msgspec
+
+from kafkalite import (
+    ClosedError,
+    KafkaTimeoutError,
+    ProducerFencedError,
+    Store,
+    TopicSettingsError,
+    Transaction,
+    TransactionStateError,
+    UnknownTopicError,
+)
+from kafkalite.formats.tables.declared import TOPIC
+from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
+from kafkalite.sql.statement import Select
+from kafkalite.sql.topics import RawTopic
+from kafkalite.sql.window import NO_TIME
+
+QUERY: Final = b"query:"
+COLUMNS: Final = b"columns:"
+CHECKPOINT: Final = b"checkpoint"
+MAX_NAME_CHARACTERS: Final = 200
+"""How much of a query's name is used in the names of its group and its topic, which are limited to 249 characters."""
+SETTLE_SECONDS: Final = 90.0
+"""How long to wait for an open transaction. Apache Kafka aborts that of a killed process after 60 seconds."""
+SETTLE_POLL_SECONDS: Final = 0.02
+
+
+class Definition(msgspec.Struct, frozen=True):
+    """A persistent query."""
+
+    name: str
+    id: str
+    kind: Literal["INSERT", "STREAM", "TABLE"]
+    sql: str
+    """The statement, as it was written."""
+    select: Select
+    parameters: dict[str, str]
+    """The SQL literal of each parameter."""
+    now: str
+    """The value of `now()`."""
+    sources: list[str]
+    """The topic that the query follows, and those that it joins."""
+    target: str
+    on_error: str
+    dead_letter: str | None
+    types: dict[str, dict[str, str]]
+    """The column types when the query was created, by topic."""
+    typed: list[str]
+    """The topics that can be decoded only with the application's serdes."""
+    clears_target: bool
+    """Whether the first run deletes the rows that a dropped query has left in the target."""
+    revision: int = 0
+    """How often the query was replaced."""
+
+    @property
+    def group_id(self) -> str:
+        """The consumer group that has the query's offsets."""
+        return f"sql-{self.name[:MAX_NAME_CHARACTERS]}-{self.id}"
+
+    @property
+    def state_topic(self) -> str:
+        """The topic that has the query's state."""
+        return f"_{self.group_id}"
+
+
+class Checkpoint(msgspec.Struct):
+    """The progress of a query, as of a commit."""
+
+    source_id: str
+    revision: int
+    types: dict[str, dict[str, str]]
+    positions: dict[int, int] = {}
+    stream_times_ms: dict[int, int] = {}
+    watermark_ms: int = NO_TIME
+    may_have_missed_tombstone: bool = False
+    counts: dict[str, int] = {}
+    error: str | None = None
+    """Why the last run stopped, if it failed."""
+
+
+def key_of(name: str) -> bytes:
+    """Return the key of a query's definition. Names ignore case."""
+    return QUERY + name.lower().encode()
+
+
+def open_or_create(store: Store, name: str, **settings: Any) -> RawTopic:
+    """Open a topic, and create it with these settings if it is missing."""
+    with suppress(UnknownTopicError):
+        return store.topic(name, create=False)
+    with suppress(TopicSettingsError):  # another process created it first
+        store.topic(name, **settings)
+    return store.topic(name, create=False)
+
+
+def catalog_topic(store: Store) -> RawTopic:
+    """Open the topic of definitions and columns, and create it if it is missing."""
+    return open_or_create(store, TOPIC, partitions=1, cleanup_policy="compact")
+
+
+def read_latest(store: Store, name: str) -> dict[bytes, bytes]:
+    """Return the last value of each key of a topic, including all transactions that have ended by now."""
+    try:
+        topic = store.topic(name, create=False)
+    except UnknownTopicError:
+        return {}
+    ends, deadline = topic.end_offsets(isolation_level="read_uncommitted"), time.monotonic() + SETTLE_SECONDS
+    while any(end < ends.get(partition, 0) for partition, end in topic.end_offsets().items()):
+        if time.monotonic() > deadline:
+            raise KafkaTimeoutError(f"topic {name!r} has had an open transaction for {SETTLE_SECONDS:g} s: try again")
+        time.sleep(SETTLE_POLL_SECONDS)
+    values: dict[Any, bytes] = {}
+    ranges = {number: range(offsets.start, MAX_OFFSET) for number, offsets in offset_ranges(topic).items() if offsets}
+    for batch in read_ranges(topic, ranges):
+        for key, value in zip(batch.keys, batch.values, strict=True):
+            if value is None:
+                values.pop(key, None)
+            else:
+                values[key] = value
+    return values
+
+
+class Catalog:
+    """The content of the topic `_sql` at one time.
+
+    Attributes:
+        queries: The definitions, by their names in lowercase.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._records = read_latest(store, TOPIC)
+        definitions = (value for key, value in self._records.items() if key.startswith(QUERY))
+        decoded = (msgspec.json.decode(value, type=Definition) for value in definitions)
+        self.queries = {one.name.lower(): one for one in decoded}
+
+    def columns(self, topic: RawTopic) -> dict[str, Any] | None:
+        """Return the entry for a topic's columns, unless it is for a deleted topic of the same name."""
+        entry: dict[str, Any] = msgspec.json.decode(self._records.get(COLUMNS + topic.name.encode(), b"{}"))
+        return entry if entry.get("topic_id") == topic.topic_id else None
+
+    def is_declared(self, topic: RawTopic) -> bool:
+        """Return whether a user has declared a topic's columns."""
+        return bool((self.columns(topic) or {}).get("fixed"))
+
+
+def columns_record(topic: RawTopic, types: dict[str, str], *, is_fixed: bool) -> dict[bytes, bytes | None]:
+    """Return the record that stores a topic's columns."""
+    entry = {"topic_id": topic.topic_id, "types": types, "fixed": is_fixed}
+    return {COLUMNS + topic.name.encode(): msgspec.json.encode(entry)}
+
+
+def last_checkpoint(store: Store, definition: Definition) -> Checkpoint | None:
+    """Return a query's checkpoint without reading its state, or None if it has never run."""
+    try:
+        records = list(store.topic(definition.state_topic, create=False).tail(1))
+    except UnknownTopicError:
+        return None
+    return msgspec.json.decode(records[0].value or b"", type=Checkpoint) if records else None
+
+
+class Claim:
+    """The exclusive right to run or change a query. Taking it fences the previous holder, in any process."""
+
+    def __init__(self, store: Store, name: str) -> None:
+        self._name = name
+        self._is_fenced = False
+        name = name.lower()
+        previous, _holders[id(store), name] = _holders.get((id(store), name)), self
+        if previous is not None:
+            previous._is_fenced = True  # noqa: SLF001
+            previous.close()  # a commit in progress is either aborted or complete when this returns
+        short = name if len(name) <= MAX_NAME_CHARACTERS else f"{name[:MAX_NAME_CHARACTERS]}-{crc32(name.encode()):x}"
+        self._producer = store.producer(transactional_id=f"sql-{short}")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @contextmanager
+    def transaction(self) -> Iterator[Transaction]:
+        """Open a transaction. Raises `ProducerFencedError` if the claim was taken over."""
+        try:
+            with self._producer.transaction() as transaction:
+                self._check_not_fenced()
+                yield transaction
+        except (ClosedError, TransactionStateError):
+            self._check_not_fenced()
+            raise
+
+    def _check_not_fenced(self) -> None:
+        if self._is_fenced:
+            raise ProducerFencedError(f"the query {self._name!r} was started again, replaced or dropped")
+
+    def close(self) -> None:
+        """Give up the claim."""
+        self._producer.close()
+
+
+_holders: Final[WeakValueDictionary[tuple[int, str], Claim]] = WeakValueDictionary()
+"""The latest claim of each query on each `Store`, whose producers share a transactional id without fencing each other."""

@@ -1,0 +1,368 @@
+"""CREATE, INSERT INTO, DROP and SHOW QUERIES: the statements that read or change the `catalog`."""
+
+import re
+import secrets
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from kafkalite import ConfigError, GroupNotFoundError, QueryError, Store, UnknownTopicError, UnsupportedError
+from kafkalite.formats.tables.layout import needs_serdes
+from kafkalite.formats.tables.readers import offset_ranges
+from kafkalite.sql import catalog
+from kafkalite.sql.catalog import COLUMNS, Catalog, Claim, Definition
+from kafkalite.sql.columns import declared_types
+from kafkalite.sql.database import Guard, connect
+from kafkalite.sql.persistent import COUNTS, Compiled, committed_offsets
+from kafkalite.sql.plan import Plan, as_literals, current_time
+from kafkalite.sql.statement import Create, Drop, Parameters, Select
+from kafkalite.sql.topics import AnyTopic, RawTopic, referenced_topics
+
+POLICIES: Final = ("raise", "skip", "dead_letter")
+QUERY_OPTIONS: Final = ("on_error", "dead_letter", "partitions")
+OPTION_ALTERNATIVES: Final = {
+    "timestamp": "create a stream that selects that column AS _timestamp",
+    "kafka_topic": "a stream or a table has the name of its topic",
+    "value_format": "queries write JSON, and find the format of registered schemas by themselves",
+    "key_format": "keys keep their bytes",
+}
+QUERY_ID: Final = re.compile(r"[A-Za-z0-9._-]+")
+DEAD_LETTER_HEADER_BYTES: Final = 8192
+"""The room for the headers that a dead letter has in addition to the record."""
+QUERY_COLUMNS: Final = {
+    **dict.fromkeys(("name", "status", "source", "target"), "VARCHAR"),
+    **dict.fromkeys(("lag", *COUNTS), "BIGINT"),
+    **dict.fromkeys(("error", "sql"), "VARCHAR"),
+}
+
+
+def show_queries(store: Store) -> list[dict[str, Any]]:
+    """Return a row with the `QUERY_COLUMNS` for each persistent query."""
+    rows = []
+    for _, definition in sorted(Catalog(store).queries.items()):
+        checkpoint = catalog.last_checkpoint(store, definition)
+        error = None if checkpoint is None else checkpoint.error
+        row: dict[str, Any] = {"name": definition.name, "status": "failed" if error else "ok" if checkpoint else "new"}
+        row |= {"source": definition.sources[0], "target": definition.target, "lag": lag_of(store, definition)}
+        row |= {name: 0 if checkpoint is None else checkpoint.counts.get(name, 0) for name in COUNTS}
+        rows.append(row | {"error": error, "sql": definition.sql})
+    return rows
+
+
+def lag_of(store: Store, definition: Definition) -> int | None:
+    """Return the number of offsets that a query has yet to read, or None if its source was deleted."""
+    try:
+        ranges = offset_ranges(store.topic(definition.sources[0], create=False))
+    except UnknownTopicError:
+        return None
+    lags = {one.partition: one.lag or 0 for one in committed_offsets(store, definition)}
+    return sum(lags.get(partition, len(offsets)) for partition, offsets in ranges.items())
+
+
+# CREATE … AS and INSERT INTO
+
+
+class Creation:
+    """A statement that defines a persistent query."""
+
+    def __init__(
+        self, store: Store, statement: Create, sql: str, parameters: Parameters, handles: Sequence[AnyTopic]
+    ) -> None:
+        """Check all that does not depend on other queries."""
+        assert isinstance(statement.body, Select)
+        if statement.body.limit is not None:
+            raise UnsupportedError("LIMIT is not supported in a persistent query: stop the query when its lag is 0")
+        self._store, self._statement, self._handles = store, statement, handles
+        options, is_insert = statement.options, statement.kind == "INSERT"
+        self._target = _topic_name(store, statement.name)
+        _check_options(options, (*QUERY_OPTIONS, *["query_id"] * is_insert), self._target)
+        literals, now = as_literals(parameters), current_time()
+        self._plan = plan = self._plan_of(statement.body, literals, now)
+        name = options.get("query_id", f"insert_{self._target}_from_{plan.source.name}") if is_insert else self._target
+        if "query_id" in options and not QUERY_ID.fullmatch(name):
+            raise ConfigError(f"query_id={name!r} is not valid: use a-z A-Z 0-9 . _ -")
+        on_error, dead_letter = _error_policy(options, name)
+        sources = list(dict.fromkeys(topic.name for topic in plan.topics.values()))
+        typed = [one.name for one in handles if one.name in sources and needs_serdes(one.key_serde, one.value_serde)]
+        self.definition = Definition(
+            name, secrets.token_hex(6), statement.kind, sql.strip(), statement.body, literals, now, sources,
+            self._target, on_error, dead_letter, {}, typed, clears_target=False,
+        )  # fmt: skip
+        self._check_kind()
+
+    def _plan_of(self, select: Select, literals: Mapping[str, str], now: str) -> Plan:
+        with connect() as database:
+            return Guard(database)(lambda: Plan(database, self._store, select, literals, now, self._handles))
+
+    def _check_kind(self) -> None:
+        plan, kind = self._plan, self._statement.kind
+        if kind == "STREAM" and plan.is_updating:
+            reason = "has groups" if plan.is_aggregated else f"reads the compacted topic {plan.source.name!r}"
+            raise UnsupportedError(f"the query {reason}, so later rows replace earlier ones: use CREATE TABLE")
+        if kind == "TABLE" and not plan.is_stateful:
+            raise UnsupportedError(
+                "the query has no groups and reads a stream, so its result is a stream: use CREATE STREAM. For the "
+                "latest row of each key, create a compacted topic and INSERT INTO it"
+            )
+        target = _existing(self._store, self._target)
+        is_compacted = None if target is None else "compact" in target.settings["cleanup_policy"]
+        if is_compacted is False and (plan.is_updating or kind == "TABLE"):
+            raise UnsupportedError(
+                f"later rows of this query replace earlier ones, but the topic {self._target!r} is not compacted: use "
+                f"another target, or `kafkalite topic alter` to set cleanup.policy=compact"
+            )
+        if is_compacted and kind == "STREAM":
+            raise UnsupportedError(f"the topic {self._target!r} is compacted, so it is a table: use INSERT INTO")
+
+    def execute(self) -> str:
+        """Store the definition, and return a message. Afterwards `definition` is the one that the store has."""
+        store, name = self._store, self.definition.name
+        store.producer().close()  # raises if the store is read-only
+        if (message := self._unchanged(Catalog(store))) is not None:
+            return message
+        self._checked(Catalog(store))  # an invalid statement must not disturb the running query
+        with Claim(store, name) as claim:
+            current = Catalog(store)
+            if (message := self._unchanged(current)) is not None:
+                return message
+            definition, compiled = self._checked(current)
+            target = self._create_topics(definition)
+            records: dict[bytes, bytes | None] = {catalog.key_of(name): msgspec.json.encode(definition)}
+            if definition.kind != "INSERT" and not current.is_declared(target):
+                records |= catalog.columns_record(target, compiled.target_columns(), is_fixed=False)
+            _write(store, claim, records)
+        self.definition = definition
+        if definition.revision:
+            return f"Replaced the query {name}. It continues at the same offsets."
+        message = f"Created the query {name}. Run it with `kafkalite sql STORE --run` or `kafkalite serve --sql`."
+        if not definition.clears_target and any(offset_ranges(target).values()):
+            message += f" The topic {target.name} keeps its earlier records, and the query starts from the beginning."
+        return message
+
+    def _unchanged(self, current: Catalog) -> str | None:
+        """Return a message if the store already has what the statement asks for. Raise if it has another query."""
+        new = self.definition
+        old = current.queries.get(new.name.lower())
+        if old is None:
+            return None
+        if self._statement.if_exists == "fail" and new.kind != "INSERT":
+            raise QueryError(f"the query {old.name!r} already exists: use CREATE OR REPLACE, IF NOT EXISTS, or DROP it")
+        is_same = self._is_same(old)
+        if new.kind == "INSERT" and not is_same:
+            raise QueryError(
+                f"the query {old.name!r} already exists with another text, and a new one would process all records "
+                f"again:\n    {old.sql}\nTo run both, name this one: INSERT INTO {self._statement.name} WITH (query_id "
+                f"= 'name') SELECT …. To start over, first run DROP QUERY \"{old.name}\""
+            )
+        has_same_options = (old.on_error, old.dead_letter) == (new.on_error, new.dead_letter)
+        if self._statement.if_exists == "keep" or (is_same and has_same_options):
+            self.definition = old
+            return f"The query {old.name} already exists."
+        return None
+
+    def _is_same(self, old: Definition) -> bool:
+        new = self.definition
+        if (old.kind, old.target, old.sources) != (new.kind, new.target, new.sources):
+            return False
+        return self._plan_of(old.select, old.parameters, new.now).is_same(self._plan)
+
+    def _checked(self, current: Catalog) -> tuple[Definition, Compiled]:
+        """Return the definition to store, and its compiled form. Raise if the query cannot run."""
+        store, new = self._store, self.definition
+        old = current.queries.get(new.name.lower())
+        _check_no_cycle(new, [one for one in current.queries.values() if one is not old])
+        checkpoint = None if old is None else catalog.last_checkpoint(store, old)
+        if old is None:
+            new = msgspec.structs.replace(new, clears_target=self._is_reusing_table(current))
+        else:
+            kept = {"name": old.name, "id": old.id, "now": old.now, "clears_target": old.clears_target}
+            new = msgspec.structs.replace(new, **kept, revision=old.revision + 1)
+        types = {} if old is None or checkpoint is None else old.types | checkpoint.types
+        compiled = Compiled(store, new, types, self._handles)
+        if old is not None and checkpoint is not None and checkpoint.counts.get("read") and not self._is_same(old):
+            self._check_state_fits(old, compiled, types)
+        return msgspec.structs.replace(new, types=compiled.pipeline.types), compiled
+
+    def _is_reusing_table(self, current: Catalog) -> bool:
+        """Return whether the target has rows of a dropped query. Raise if it has other records."""
+        target, kind = _existing(self._store, self._target), self._statement.kind
+        if kind == "INSERT" or target is None or not any(offset_ranges(target).values()):
+            return False
+        entry = current.columns(target)
+        if entry is None or entry["fixed"] or any(one.target == target.name for one in current.queries.values()):
+            raise QueryError(f"the topic {target.name!r} already has records: choose another name, or use INSERT INTO")
+        return kind == "TABLE"
+
+    def _check_state_fits(self, old: Definition, new: Compiled, types: dict[str, dict[str, str]]) -> None:
+        if old.sources[0] != self.definition.sources[0] or old.kind != self.definition.kind:
+            reason = "its source or its kind has changed"
+        else:
+            before = Compiled(self._store, old, types, self._handles)
+            groups = [one.pipeline.aggregation and one.pipeline.aggregation.signature for one in (before, new)]
+            if groups[0] != groups[1]:
+                reason = "only the select list and HAVING can change, and only if they use the same aggregates"
+            elif new.plan.source.is_compacted and not new.plan.is_aggregated:
+                reason = "the rows that it has written would no longer be those of the query"
+            else:
+                return
+        raise QueryError(
+            f"the state of the query {old.name!r} does not fit the new text: {reason}. DROP it and create it again, "
+            "which processes all records again"
+        )
+
+    def _create_topics(self, definition: Definition) -> RawTopic:
+        source = self._plan.source.raw
+        size = source.settings["max_message_bytes"]
+        settings: dict[str, Any] = {"partitions": _partitions(self._statement.options, source.partition_count)}
+        if self._plan.is_updating or (self._plan.is_aggregated and definition.kind != "STREAM"):
+            settings["cleanup_policy"] = "compact"
+        if definition.dead_letter is not None:
+            room = {"max_message_bytes": size + DEAD_LETTER_HEADER_BYTES}
+            catalog.open_or_create(self._store, definition.dead_letter, **room)
+        return catalog.open_or_create(self._store, definition.target, **settings, max_message_bytes=size)
+
+
+def _error_policy(options: Mapping[str, str], name: str) -> tuple[str, str | None]:
+    """Return `on_error` and the dead letter topic. A topic implies the policy, as for workers."""
+    topic = options.get("dead_letter")
+    on_error = options.get("on_error", "raise" if topic is None else "dead_letter").lower()
+    if on_error not in POLICIES:
+        raise ConfigError(f"on_error={on_error!r} is not valid: use one of {', '.join(POLICIES)}")
+    if topic is not None and on_error != "dead_letter":
+        raise ConfigError(f"on_error={on_error!r} sends nothing to dead_letter={topic!r}: omit one of them")
+    return on_error, (topic or f"{name[: catalog.MAX_NAME_CHARACTERS]}.dlq") if on_error == "dead_letter" else None
+
+
+def _check_options(options: Mapping[str, str], valid: Sequence[str], topic: str) -> None:
+    """Raise for an unknown option. One of ksqlDB's is accepted if it asks for what happens anyway."""
+    implied = {"kafka_topic": topic.upper(), "value_format": "JSON", "key_format": "KAFKA"}
+    for name, value in options.items():
+        if name not in valid and implied.get(name) != value.upper():
+            alternative = OPTION_ALTERNATIVES.get(name, f"the options are {', '.join(valid)}")
+            raise UnsupportedError(f"WITH ({name} = {value!r}) is not supported: {alternative}")
+
+
+def _partitions(options: Mapping[str, str], default: int) -> int:
+    text = options.get("partitions", str(default))
+    if not text.isdecimal():
+        raise ConfigError(f"partitions={text!r} is not valid: use a whole number")
+    return int(text)
+
+
+def _check_no_cycle(new: Definition, others: Sequence[Definition]) -> None:
+    if new.dead_letter == new.target:
+        raise ConfigError(f"dead_letter={new.dead_letter!r} is the query's target: use a different topic")
+    reached, size = {new.target, new.dead_letter}, 0
+    while size < len(reached):
+        size = len(reached)
+        reached |= {name for one in others if one.sources[0] in reached for name in (one.target, one.dead_letter)}
+    if new.sources[0] in reached:
+        raise ConfigError(f"the query would read its own results from {new.sources[0]!r}: write to another topic")
+
+
+def _topic_name(store: Store, name: str) -> str:
+    """Return the name of the existing topic that a statement refers to, or else the name as it is written."""
+    return next(iter(referenced_topics(store, [name])), name)
+
+
+def _existing(store: Store, name: str) -> RawTopic | None:
+    try:
+        return store.topic(name, create=False)
+    except UnknownTopicError:
+        return None
+
+
+def _write(store: Store, claim: Claim, records: Mapping[bytes, bytes | None]) -> None:
+    topic = catalog.catalog_topic(store)
+    with claim.transaction() as transaction:
+        transaction.send_many(topic, list(records.values()), keys=list(records))
+
+
+# Declared columns
+
+
+def declare(store: Store, statement: Create) -> str:
+    """Store the columns of a topic, and create the topic if it is missing. Return a message."""
+    assert isinstance(statement.body, str)
+    name, is_table = _topic_name(store, statement.name), statement.kind == "TABLE"
+    _check_options(statement.options, ["partitions"], name)
+    types = declared_types(statement.body)
+    partitions = _partitions(statement.options, 1)
+    topic = catalog.open_or_create(store, name, partitions=partitions, cleanup_policy="compact" if is_table else "delete")
+    if ("compact" in topic.settings["cleanup_policy"]) != is_table:
+        what = "not compacted, so it is a stream: use CREATE STREAM" if is_table else "compacted: use CREATE TABLE"
+        raise QueryError(f"the topic {name!r} is {what}")
+    current = Catalog(store)
+    record = catalog.columns_record(topic, types, is_fixed=True)
+    if current.is_declared(topic):
+        if statement.if_exists == "fail":
+            raise QueryError(f"the columns of {name!r} are already declared: use CREATE OR REPLACE, or IF NOT EXISTS")
+        if statement.if_exists == "keep":
+            return f"The columns of {name} are already declared."
+    _check_state_keeps_types(store, current, name, types)
+    catalog.catalog_topic(store).append_many(list(record.values()), keys=list(record))
+    return f"Declared the columns of {name}."
+
+
+def _check_state_keeps_types(store: Store, current: Catalog, topic: str, types: Mapping[str, str]) -> None:
+    """Raise if a query has aggregated a column of this topic with another type."""
+    declared = {name.lower(): kind for name, kind in types.items()}
+    for definition in current.queries.values():
+        checkpoint = catalog.last_checkpoint(store, definition) if topic in definition.sources else None
+        if checkpoint is None or len(catalog.read_latest(store, definition.state_topic)) == 1:
+            continue
+        words = set(re.findall(r"\w+", definition.select.text.lower()))
+        for name, kind in checkpoint.types.get(topic, {}).items():
+            if set(re.findall(r"\w+", name.lower())) <= words and declared.get(name.lower(), kind) != kind:
+                raise QueryError(
+                    f"the query {definition.name!r} has state in which the column {name!r} is {kind}: keep that type, "
+                    "or DROP the query first"
+                )
+
+
+# DROP
+
+
+def drop(store: Store, statement: Drop) -> str:
+    """Remove a query or, for a topic, its declared columns and the queries that write to it. Return a message."""
+    store.producer().close()  # raises if the store is read-only
+    current, name = Catalog(store), statement.name.lower()
+    topic = None if statement.kind == "QUERY" else _existing(store, _topic_name(store, statement.name))
+    dropped = [
+        one
+        for key, one in current.queries.items()
+        if key == name or (statement.kind != "QUERY" and one.target == (topic.name if topic else statement.name))
+    ]
+    is_declared = topic is not None and current.is_declared(topic)
+    if topic is not None and (statement.deletes_topic or is_declared):
+        for one in current.queries.values():
+            if topic.name in one.sources and one not in dropped:
+                raise QueryError(f'the query {one.name!r} reads {topic.name!r}: first run DROP QUERY "{one.name}"')
+    done = [f"Dropped the query {one.name}." for one in dropped if _drop_query(store, one.name)]
+    if topic is not None and (is_declared or (statement.deletes_topic and current.columns(topic))):
+        catalog.catalog_topic(store).append(None, key=COLUMNS + topic.name.encode())
+        done += [f"Dropped the columns of {topic.name}."] * is_declared
+    if topic is not None and statement.deletes_topic:
+        store.delete_topic(topic.name)
+        done.append(f"Deleted the topic {topic.name}.")
+    elif topic is not None and done:
+        done.append("The topic keeps its records.")
+    if not done and not statement.may_be_missing:
+        hint = "SHOW QUERIES lists the queries" if topic is None else "to delete the topic, add DELETE TOPIC"
+        raise QueryError(f"there is no query and no declaration named {statement.name!r}: {hint}")
+    return " ".join(done) or f"There is nothing named {statement.name} to drop."
+
+
+def _drop_query(store: Store, name: str) -> bool:
+    with Claim(store, name) as claim:
+        definition = Catalog(store).queries.get(name.lower())
+        if definition is None:
+            return False
+        _write(store, claim, {catalog.key_of(name): None})
+    with suppress(GroupNotFoundError):
+        store.delete_group(definition.group_id)
+    with suppress(UnknownTopicError):
+        store.delete_topic(definition.state_topic)
+    return True

@@ -1,0 +1,160 @@
+"""The topics of a streaming query, as views in its database.
+
+The source's view holds one chunk at a time. A joined topic's view holds the last record of each key, and is updated
+before each chunk, at a cost that depends on the number of changes and not on the size of the topic.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+import duckdb
+import pyarrow as pa
+
+from kafkalite import OffsetOutOfRangeError, QueryError, UnknownTopicError
+from kafkalite.formats.tables.chunk import Chunk, latest
+from kafkalite.formats.tables.readers import offset_ranges
+from kafkalite.sql.stream import TopicStream
+from kafkalite.sql.syntax import quoted
+from kafkalite.sql.topics import SourceTopic
+
+POSITION: Final = ("_partition", "_offset")
+
+
+def record_name(topic: str, chunk: Chunk, index: int) -> str:
+    """Return the words that identify a record in a message."""
+    return f"topic {topic!r}, partition {chunk.partitions[index]}, offset {chunk.columns.offsets[index]}"
+
+
+class Input:
+    """The columns of a topic, and the decoding of those that a query uses.
+
+    Attributes:
+        relation: The name of the view that has the undecorated Arrow columns.
+        is_provisional: Whether the topic had no record yet from which to infer columns.
+        placeholders: Columns that the query names, and that are null while the input is provisional.
+    """
+
+    def __init__(
+        self,
+        database: duckdb.DuckDBPyConnection,
+        topic: SourceTopic,
+        words: Collection[str],
+        known: Mapping[str, str] | None,
+        *,
+        has_star: bool,
+        is_pinned: bool,
+    ) -> None:
+        """`known` are the types of an earlier run. With `is_pinned`, a column of numbers never becomes text."""
+        self.topic = topic
+        self.relation = f"#{topic.name}"
+        self.is_provisional = known is None and not any(offset_ranges(topic.raw).values())
+        self.placeholders: list[str] = []
+        self.layout = topic.layout(words, known)
+        self._database, self._words = database, words
+        self._named = {word.lower() for word in words} | set(POSITION)
+        self._has_star, self._is_pinned = has_star, is_pinned
+        self._viewed: tuple[object, int] | None = None
+
+    @property
+    def columns(self) -> list[str]:
+        """The names of the columns."""
+        return [*self.layout.schema.names, *self.placeholders]
+
+    @property
+    def is_changed(self) -> bool:
+        """Whether the columns have changed since `create_view`."""
+        return self._viewed != (self.layout, self.layout.version)
+
+    def reset(self, known: Mapping[str, str] | None = None) -> None:
+        """Return to these column types, or infer them again."""
+        self.layout, self.is_provisional, self.placeholders = self.topic.layout(self._words, known), False, []
+
+    def decode(self, chunk: Chunk) -> tuple[pa.Table, dict[int, str]]:
+        """Return a chunk as a table in which unused columns are null, and why records do not fit, by index.
+
+        Raises:
+            QueryError: A record cannot be read, and the query does not use `_error`.
+        """
+        layout, version = self.layout, None
+        while version != layout.version:  # a new column may be one that the query uses
+            version = layout.version
+            names = [name for name in layout.schema.names if self._has_star or name.lower() in self._named]
+            batch, invalid, unreadable = layout.read(chunk, names, find_fields=self._has_star, pinned=self._is_pinned)
+        if unreadable and "_error" not in self._named and (self._is_pinned or not self._has_star):
+            index = min(unreadable)
+            raise QueryError(f"cannot read {record_name(self.topic.name, chunk, index)}: {unreadable[index]}")
+        used = dict(zip(names, batch.columns, strict=True))
+        arrays = [used[one.name] if one.name in used else pa.nulls(len(batch), one.type) for one in layout.schema]
+        return pa.table(arrays, schema=layout.schema), invalid | unreadable
+
+    def register(self, table: pa.Table) -> None:
+        """Make a table the content of `relation`."""
+        self._database.from_arrow(table).create_view(self.relation)
+
+    def create_view(self, relation: str, *more: str) -> None:
+        """Give the query the columns of a relation under the topic's name, followed by more select items."""
+        layout = self.layout
+        items = [
+            f"NULL AS {quoted(name)}" if name in layout.unknown else item
+            for name, item in zip(layout.schema.names, layout.projection(layout.schema.names), strict=True)
+        ]
+        items += [f"NULL AS {quoted(name)}" for name in self.placeholders]
+        view = f"SELECT {', '.join([*items, *more])} FROM {quoted(relation)}"
+        self._database.execute(f"CREATE OR REPLACE VIEW {quoted(self.topic.name)} AS {view}")
+        self._viewed = (layout, layout.version)
+
+
+class JoinedTable:
+    """The latest state of a compacted topic that a query joins."""
+
+    def __init__(self, database: duckdb.DuckDBPyConnection, columns: Input) -> None:
+        self.input = columns
+        self._database = database
+        self._stream = TopicStream(columns.topic)
+        self._table = f"#{columns.relation}"
+        self.warnings: list[str] = []
+        """Why a row does not fit its columns. The caller empties it."""
+
+    def create(self) -> None:
+        """Create the table and the view, without rows."""
+        self.input.register(self.input.layout.schema.empty_table())
+        rows = f'SELECT *, NULL::BLOB AS "#key" FROM {quoted(self.input.relation)}'
+        self._database.execute(f"CREATE OR REPLACE TABLE {quoted(self._table)} AS {rows}")
+        self.input.create_view(self._table)
+        self._stream.positions = {}
+
+    def update(self) -> bool:
+        """Apply the topic's new records, and return whether the columns have changed."""
+        if self.input.is_provisional and any(offset_ranges(self.input.topic.raw).values()):
+            self.input.reset()
+        is_changed = False
+        while self.input.is_changed or not self._applied():
+            is_changed |= self.input.is_changed
+            self.create()
+        return is_changed
+
+    def _applied(self) -> bool:
+        """Apply the new records. Return False if the table has to be loaded again."""
+        stream, table, topic = self._stream, quoted(self._table), self.input.topic
+        is_loading = not stream.positions
+        try:
+            for chunk in stream.catch_up():
+                keys = pa.table({"partition": chunk.partitions, "key": pa.array(chunk.columns.keys, pa.binary())})
+                self.input.register(keys)
+                changed = f"FROM {quoted(self.input.relation)}"
+                self._database.execute(f'DELETE FROM {table} WHERE (_partition, "#key") IN ({changed})')
+                for rows in latest([chunk]):
+                    decoded, invalid = self.input.decode(rows)
+                    if self.input.is_changed:
+                        return False
+                    self.warnings += [f"{record_name(topic.name, rows, at)}: {why}" for at, why in invalid.items()][:1]
+                    self.input.register(decoded.append_column("#key", pa.array(rows.columns.keys, pa.binary())))
+                    self._database.execute(f"INSERT INTO {table} {changed}")
+        except (OffsetOutOfRangeError, UnknownTopicError):  # retention or a repartition
+            starts = topic.raw.beginning_offsets()  # raises if the topic was deleted
+            if all(stream.positions.get(partition, -1) >= start for partition, start in starts.items()):
+                raise
+            return False
+        is_complete = is_loading or not stream.may_have_missed_tombstone
+        stream.may_have_missed_tombstone = False
+        return is_complete

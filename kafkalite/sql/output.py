@@ -1,0 +1,227 @@
+"""Where the changes of a streaming query go: to the caller as rows, or to a topic as records.
+
+`SELECT *` copies records unchanged. Otherwise a record's value is a JSON object of the columns, except those named
+after other parts of a record: `_key`, `_timestamp`, `_headers`, and `_value` for the entire value. A part that the query
+selects without converting it keeps its bytes.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, Protocol
+
+import duckdb
+
+from kafkalite import QueryError, UnsupportedError
+from kafkalite.formats.tables.chunk import Chunk
+from kafkalite.formats.tables.layout import METADATA_COLUMNS, to_bytes
+from kafkalite.sql.aggregation import Aggregation
+from kafkalite.sql.plan import Plan
+from kafkalite.sql.syntax import Node, expression, quoted, string_literal, text_of, walk
+
+NO_TIMESTAMP: Final = -1
+PARTS: Final = ("_value", "_key", "_timestamp", "_headers")
+"""The columns that are parts of a record, in the order of `RecordOutput`'s tuples."""
+PART_TYPES: Final = {"_headers": ("MAP",), "_timestamp": ("TIMESTAMP", "DATE")}
+"""The types that these parts require. A key or a value that is not a BLOB is cast to text."""
+JSON_MEMBERS: Final = {
+    "DOUBLE": "CASE WHEN isfinite({0}) THEN {0} END",  # JSON has no NaN
+    "FLOAT": "CASE WHEN isfinite({0}) THEN {0} END",
+    "BLOB": "base64({0})",
+    "TIMESTAMP": "strftime({0}, '%Y-%m-%dT%H:%M:%S.%f')",
+    "TIMESTAMP WITH TIME ZONE": "strftime({0}, '%Y-%m-%dT%H:%M:%S.%fZ')",
+}
+"""The SQL for a column as a member of a JSON object, in the form that a field of a dataclass can decode."""
+
+
+class Rows(NamedTuple):
+    """Rows that an output's query has returned. Each ends with the columns that identify it."""
+
+    rows: Sequence[Any]
+    keys: Sequence[bytes] | None
+    """The key of each row, if the result has keys."""
+    records: Callable[[], Chunk] | None = None
+    """Returns the record that each row comes from, unless the query has groups."""
+
+
+class Output(Protocol):
+    """Converts the result of a query to changes."""
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether the changes are written to a topic."""
+
+    def bind(self, database: duckdb.DuckDBPyConnection, node: Node, ids: list[Node], groups: Aggregation | None) -> str:
+        """Return the SQL to run for a result, with the select items `ids` last."""
+
+    def changes(self, rows: Rows) -> list[Any]:
+        """Return the changes that add or replace these rows. Raises `QueryError`."""
+
+    def retractions(self, keys: Sequence[bytes], identities: Callable[[], Sequence[Any]]) -> list[Any]:
+        """Return the changes that remove rows. `identities` returns the rows, with only their identifying columns."""
+
+
+class RowOutput:
+    """Changes as tuples of a row, its key, and whether it is deleted."""
+
+    is_stored = False
+
+    def __init__(self) -> None:
+        self._width = 0
+
+    def bind(self, database: duckdb.DuckDBPyConnection, node: Node, ids: list[Node], _: Aggregation | None) -> str:
+        """See `Output`."""
+        self._width = len(ids)
+        return text_of(database, node | {"select_list": node["select_list"] + ids})
+
+    def changes(self, rows: Rows) -> list[Any]:
+        """See `Output`."""
+        keys = rows.keys or [None] * len(rows.rows)
+        return [(row[: -self._width], key, False) for row, key in zip(rows.rows, keys, strict=True)]
+
+    def retractions(self, keys: Sequence[bytes], identities: Callable[[], Sequence[Any]]) -> list[Any]:
+        """See `Output`."""
+        return [(row, key, True) for row, key in zip(identities(), keys, strict=True)]
+
+
+class RecordOutput:
+    """Changes as tuples of a record's value, key, timestamp and headers.
+
+    Attributes:
+        members: The SQL type of each member of the JSON values.
+        is_copy: Whether the query is a plain `SELECT *`.
+    """
+
+    is_stored = True
+
+    def __init__(self, plan: Plan, *, needs_key: bool, max_bytes: int) -> None:
+        """`needs_key` and `max_bytes` are the limits of the target topic."""
+        self._plan, self._needs_key, self._max_bytes = plan, needs_key, max_bytes
+        first, *others = plan.node["select_list"]
+        changes = ("exclude_list", "replace_list", "rename_list", "qualified_exclude_list", "expr", "columns")
+        is_plain_star = first["class"] == "STAR" and not any(map(first.get, changes))
+        self.is_copy = is_plain_star and not others and len(plan.topics) == 1
+        self.members: dict[str, str] = {}
+        self._copied: set[str] = set()
+        """The parts that are those of the source record."""
+        self._header_bytes: Callable[[str], bytes] = str.encode
+
+    def bind(self, database: duckdb.DuckDBPyConnection, node: Node, ids: list[Node], groups: Aggregation | None) -> str:
+        """See `Output`. Raises `QueryError` or `UnsupportedError` if the columns do not make a record."""
+        if self.is_copy:
+            self._copied = set(PARTS)
+            return text_of(database, node | {"select_list": ids})
+        names = database.sql(text_of(database, node)).columns
+        parts = self._parts(database, node, names)
+        self._check_key(parts.get("_key"), groups)
+        self._copied = {name for name, part in parts.items() if groups is None and self._is_source_column(part, name)}
+        self._copied |= {"_timestamp"} - set(parts) if groups is None else set()
+        computed = {name: part for name, part in parts.items() if name not in self._copied}
+        table, *column = computed.get("_key", {}).get("column_names") or [""]
+        if column == ["_key"]:
+            computed["_key"] = expression(database, f"{quoted(table)}._key_bytes")
+        uses_headers = any("_headers" in part.get("column_names", ()) for part in walk(parts.get("_headers")))
+        self._header_bytes = to_bytes if uses_headers else str.encode
+        items = [*node["select_list"], *(part | {"alias": f"#{name}"} for name, part in computed.items()), *ids]
+        query = text_of(database, node | {"select_list": items})
+        types = [str(kind) for kind in database.sql(query).types]
+        columns = [f"c{number}" for number in range(len(types))]
+        members = {name: number for number, name in enumerate(names) if name.lower() not in METADATA_COLUMNS}
+        self.members = {name: types[number] for name, number in members.items()}
+        pairs = (
+            f"{string_literal(name)}, {JSON_MEMBERS.get(types[number], '{0}').format(columns[number])}"
+            for name, number in members.items()
+        )
+        selected = dict.fromkeys(PARTS, "NULL") | {"_value": f"encode(json_object({', '.join(pairs)})::VARCHAR)"}
+        selected |= {name: _part(name, columns[at], types[at]) for at, name in enumerate(computed, len(names))}
+        return f"SELECT {', '.join([*selected.values(), *columns[-len(ids) :]])} FROM ({query}) t({', '.join(columns)})"
+
+    def _parts(self, database: duckdb.DuckDBPyConnection, node: Node, names: Sequence[str]) -> dict[str, Node]:
+        """Return the expression of each part that the query selects. A named column takes precedence over a star."""
+        members = [name.lower() for name in names if name.lower() not in METADATA_COLUMNS]
+        if duplicate := next((name for name in members if members.count(name) > 1), None):
+            raise QueryError(f"two columns have the name {duplicate!r}: rename one with AS, or remove it")
+        by_star: dict[str, Node] = {}
+        named: dict[str, Node] = {}
+        for item in node["select_list"]:
+            if item["class"] != "STAR":
+                named[(item["alias"] or item["column_names"][-1]).lower()] = item
+                continue
+            if any(one["value"].lower() in METADATA_COLUMNS for one in item["rename_list"]):
+                raise UnsupportedError("RENAME to a part of the record is not supported: use EXCLUDE and AS")
+            named |= {one["key"].lower(): one["value"] for one in item["replace_list"]}
+            table = quoted(item["relation_name"].lower() or self._plan.alias.lower())
+            by_star = {name: expression(database, f"{table}.{name}") for name in PARTS if name in names} | by_star
+        if dropped := next((name for name in named if name in METADATA_COLUMNS and name not in PARTS), None):
+            raise QueryError(f"the target has its own {dropped}: to store the source's, rename it with AS")
+        if members and "_value" in named:
+            raise QueryError(f"_value is the entire value, so there is no room for {members[0]!r}: rename or remove one")
+        if members:
+            by_star.pop("_value", None)
+        return {name: part for name, part in (by_star | named).items() if name in PARTS}
+
+    def _is_source_column(self, part: Node, name: str) -> bool:
+        return [word.lower() for word in part.get("column_names", ())] in ([name], [self._plan.alias.lower(), name])
+
+    def _check_key(self, key: Node | None, groups: Aggregation | None) -> None:
+        """Raise if two rows of the result could get the same key, so that one would replace the other."""
+        if groups is not None:
+            if key is not None and not groups.is_key(key):
+                raise UnsupportedError(
+                    "the key of an aggregate's record is its whole group, including the window, so _key cannot be "
+                    "selected under that name: rename it, as in `_key AS id`"
+                )
+        elif self._plan.source.is_compacted:
+            if key is not None and not self._is_source_column(key, "_key"):
+                raise UnsupportedError(
+                    f"the rows of the compacted topic {self._plan.source.name!r} cannot get another _key, because two "
+                    "could get the same: GROUP BY the new key"
+                )
+        elif key is None and self._needs_key:
+            raise QueryError("the target is compacted, so its records need a key: select _key, or a column AS _key")
+
+    def changes(self, rows: Rows) -> list[Any]:
+        """See `Output`."""
+        if not rows.rows:
+            return []
+        parts: dict[str, Sequence[Any]] = {}
+        if not self.is_copy:
+            parts = dict(zip(PARTS, zip(*rows.rows, strict=True), strict=False))
+            parts["_timestamp"] = [NO_TIMESTAMP if time_ms is None else time_ms for time_ms in parts["_timestamp"]]
+            parts["_headers"] = [self._headers(headers) if headers else () for headers in parts["_headers"]]
+            if (earliest_ms := min(parts["_timestamp"])) < NO_TIMESTAMP:
+                raise QueryError(f"_timestamp is {-earliest_ms} ms before 1970, which a record cannot have")
+        if rows.records is not None and self._copied:
+            source = rows.records().columns
+            originals = zip(PARTS, (source.values, source.keys, source.timestamps_ms, source.headers), strict=True)
+            parts |= {name: column for name, column in originals if name in self._copied}
+        if rows.keys is not None:
+            parts["_key"] = rows.keys
+        self._check_limits(parts["_key"], parts["_value"])
+        return list(zip(*(parts[name] for name in PARTS), strict=True))
+
+    def _headers(self, headers: dict[Any, Any]) -> list[tuple[str, bytes | None]]:
+        return [
+            (str(name), value if isinstance(value, bytes | None) else self._header_bytes(str(value)))
+            for name, value in headers.items()
+        ]
+
+    def _check_limits(self, keys: Sequence[bytes | None], values: Sequence[bytes | None]) -> None:
+        if self._needs_key and None in keys:
+            raise QueryError("_key is null, but the target is compacted")
+        size = max(map(len, filter(None, values)), default=0)
+        if size > self._max_bytes:
+            raise QueryError(f"the result has {size} bytes, but the target has max_message_bytes={self._max_bytes}")
+
+    def retractions(self, keys: Sequence[bytes], _: Callable[[], Sequence[Any]]) -> list[Any]:
+        """See `Output`."""
+        return [(None, key, NO_TIMESTAMP, ()) for key in keys]
+
+
+def _part(name: str, column: str, kind: str) -> str:
+    """Return the SQL that converts a column to a part of a record."""
+    if name not in PART_TYPES:
+        return column if kind == "BLOB" else f"encode({column}::VARCHAR)"
+    if kind == '"NULL"':
+        return "NULL"
+    if not kind.startswith(PART_TYPES[name]):
+        raise QueryError(f"the column {name} becomes part of the record, but is {kind}: use {PART_TYPES[name][0]}")
+    return f"epoch_ms({column})" if name == "_timestamp" else column

@@ -1,0 +1,303 @@
+"""One run of a persistent query: it writes the changes to the target topic exactly once.
+
+Each chunk is one transaction, which commits the results, the dead letters, the changed state and the offsets. A query
+that was killed therefore continues where it stopped.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import groupby
+from typing import Any, Final, NoReturn, Self
+
+import msgspec
+
+from kafkalite import (
+    GroupMetadata,
+    GroupNotFoundError,
+    GroupPartition,
+    KafkaliteError,
+    OffsetOutOfRangeError,
+    ProducerFencedError,
+    QueryError,
+    Store,
+    TopicPartition,
+    Transaction,
+    UnknownTopicError,
+    UnsupportedError,
+)
+from kafkalite.formats.records.dead_letter import letter_headers
+from kafkalite.formats.tables.chunk import Chunk
+from kafkalite.model import REPEATS
+from kafkalite.sql import catalog
+from kafkalite.sql.catalog import CHECKPOINT, Catalog, Checkpoint, Claim, Definition
+from kafkalite.sql.changes import refuse_table
+from kafkalite.sql.columns import type_name
+from kafkalite.sql.database import Guard, connect
+from kafkalite.sql.output import NO_TIMESTAMP, RecordOutput
+from kafkalite.sql.pipeline import Pipeline, Step, Types, log
+from kafkalite.sql.plan import Plan
+from kafkalite.sql.topics import AnyTopic, RawTopic
+
+COUNTS: Final = ("read", "written", "late", "failed", "invalid")
+"""Records read, written, left out because they were late or failed, and read with a value that fits no column."""
+PROGRESS_COLUMNS: Final = ("read", "written", "lag", "late", "failed", "invalid")
+MAX_MESSAGE_CHARACTERS: Final = 1000
+"""The limit of an error's text in a dead letter or a checkpoint."""
+STATE_SETTINGS: Final = {"partitions": 1, "cleanup_policy": "compact", "delete_retention_ms": 3_600_000}
+
+
+class Compiled:
+    """A definition, bound to the columns of its topics."""
+
+    def __init__(self, store: Store, definition: Definition, types: Types, handles: Sequence[AnyTopic]) -> None:
+        """Raises `QueryError`, `UnsupportedError` or `UnknownTopicError`."""
+        if missing := set(definition.typed) - {topic.name for topic in handles}:
+            raise UnsupportedError(
+                f"the query {definition.name!r} was created with the serdes of {min(missing)!r}, and cannot decode "
+                "that topic without them: run it in Python, and pass the same handle in topics="
+            )
+        database = connect()
+        self.plan = plan = Guard(database)(
+            lambda: Plan(database, store, definition.select, definition.parameters, definition.now, handles)
+        )
+        self._store_catalog = Catalog(store)
+        settings = plan.source.raw.settings | {"cleanup_policy": "delete"}
+        with suppress(UnknownTopicError):
+            settings = dict(store.topic(definition.target, create=False).settings)
+        needs_key = "compact" in settings["cleanup_policy"]
+        self.output = RecordOutput(plan, needs_key=needs_key, max_bytes=settings["max_message_bytes"])
+        declared = {topic.name for topic in plan.topics.values() if self._store_catalog.is_declared(topic.raw)}
+        known = {name: columns for name, columns in types.items() if name not in declared}
+        self.pipeline = Pipeline(database, plan, self.output, known)
+
+    def target_columns(self) -> dict[str, str]:
+        """Return the types with which the target's records are to be read, where JSON alone does not tell them."""
+        if self.plan.is_copy:
+            return dict((self._store_catalog.columns(self.plan.source.raw) or {}).get("types", {}))
+        names = {name: type_name(kind) for name, kind in self.output.members.items()}
+        return {name: kind for name, kind in names.items() if kind is not None}
+
+
+def committed_offsets(store: Store, definition: Definition) -> list[GroupPartition]:
+    """Return the partitions of the source for which the query's group has an offset."""
+    try:
+        (group,) = store.groups(definition.group_id)
+    except GroupNotFoundError:
+        return []
+    return [one for one in group.partitions if one.topic == definition.sources[0] and one.committed is not None]
+
+
+class Run:
+    """Takes a query over from any earlier run, and continues it. A failure is recorded for SHOW QUERIES.
+
+    Attributes:
+        counts: The `COUNTS` of this run.
+    """
+
+    def __init__(self, store: Store, definition: Definition, handles: Sequence[AnyTopic]) -> None:
+        """Raises `ProducerFencedError` if the definition is no longer current."""
+        self._store, self._definition, self._handles = store, definition, handles
+        self.counts: Counter[str] = Counter()
+        self._claim = Claim(store, definition.name)
+        self._checkpoint: Checkpoint | None = None
+        self._state: RawTopic | None = None
+
+    def __enter__(self) -> Self:
+        try:
+            self._start()
+        except BaseException as error:
+            self.__exit__(type(error), error, None)
+            raise
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        with self._claim, suppress(KafkaliteError):
+            is_failure = isinstance(error, KafkaliteError) and not isinstance(error, ProducerFencedError)
+            message = str(error)[:MAX_MESSAGE_CHARACTERS]
+            if is_failure and self._state is not None and self._checkpoint and self._checkpoint.error != message:
+                failed = msgspec.structs.replace(self._checkpoint, error=message)
+                if catalog.last_checkpoint(self._store, self._definition) in (None, self._checkpoint):
+                    with self._claim.transaction() as transaction:
+                        transaction.send(self._state, msgspec.json.encode(failed), key=CHECKPOINT)
+
+    @property
+    def lag(self) -> int:
+        """The number of offsets that are left to read."""
+        return self._pipeline.lag
+
+    def _start(self) -> None:
+        store, definition = self._store, self._definition
+        current = Catalog(store)
+        if current.queries.get(definition.name.lower()) != definition:
+            raise ProducerFencedError(f"the query {definition.name!r} was replaced or dropped")
+        saved = catalog.read_latest(store, definition.state_topic)
+        committed = committed_offsets(store, definition)
+        if CHECKPOINT in saved:
+            checkpoint = msgspec.json.decode(saved.pop(CHECKPOINT), type=Checkpoint)
+        elif committed:
+            raise QueryError(
+                f"the state of the query {definition.name!r}, in the topic {definition.state_topic!r}, was deleted: "
+                "DROP the query, and create it again"
+            )
+        else:
+            checkpoint = Checkpoint("", definition.revision, definition.types)
+        self._checkpoint = checkpoint
+        self._state = catalog.open_or_create(store, definition.state_topic, **STATE_SETTINGS)
+        self._target = store.topic(definition.target, create=False)
+        self._dead_letters = definition.dead_letter and store.topic(definition.dead_letter, create=False)
+        self._compiled = Compiled(store, definition, definition.types | checkpoint.types, self._handles)
+        self._pipeline = pipeline = self._compiled.pipeline
+        entry = current.columns(self._target)
+        self._columns = entry["types"] if entry and not entry["fixed"] and definition.kind != "INSERT" else None
+        positions = self._positions(checkpoint, committed)
+        pipeline.start(positions, saved)
+        pipeline.stream.may_have_missed_tombstone = checkpoint.may_have_missed_tombstone
+        if pipeline.event_time is not None:
+            pipeline.event_time.watermark_ms = checkpoint.watermark_ms
+            pipeline.event_time.stream_times_ms = checkpoint.stream_times_ms if positions == checkpoint.positions else {}
+        if definition.clears_target and not checkpoint.positions:
+            keys = list(catalog.read_latest(store, definition.target))
+            self._process([Step(self._compiled.output.retractions(keys, list))])
+        if checkpoint.revision != definition.revision:
+            self._process(pipeline.refresh(), is_atomic=True)
+        self._process(pipeline.steps(waits=False))
+
+    def _positions(self, checkpoint: Checkpoint, committed: Sequence[GroupPartition]) -> dict[int, int]:
+        """Return where to continue. The group's offsets count, because a repartition or a user can move them."""
+        plan, name = self._compiled.plan, self._definition.name
+        if any(one.metadata == REPEATS for one in committed):
+            raise OffsetOutOfRangeError(
+                f"topic {plan.source.name!r} was repartitioned while the query {name!r} was behind, so it would process "
+                "some records twice. To start over, DROP the query. To accept the duplicates, commit the offsets of the "
+                f"group {self._definition.group_id!r} again with store.alter_offsets()"
+            )
+        is_same_topic = checkpoint.source_id in ("", plan.source.raw.topic_id)
+        if not committed and not is_same_topic and plan.source.is_compacted:
+            raise QueryError(f"the table {plan.source.name!r} was deleted and created again: DROP the query {name!r}")
+        before = checkpoint.positions if is_same_topic else {}
+        positions = before | {one.partition: one.committed or 0 for one in committed}
+        is_rewound = any(positions[partition] < offset for partition, offset in before.items())
+        if is_rewound and plan.is_aggregated and not plan.source.is_compacted:
+            raise OffsetOutOfRangeError(
+                f"the group {self._definition.group_id!r} was moved back, so the query {name!r} would count records "
+                f"twice: move it to the offsets {before} again, or DROP the query to start over"
+            )
+        return positions
+
+    def step(self) -> bool:
+        """Process and commit the next chunk, if one arrives soon. Return whether there was anything to commit.
+
+        Raises:
+            QueryError: A record fails, and `on_error` is `raise`. The records before it are committed.
+            ProducerFencedError: Another run has taken over, or the query was replaced or dropped.
+            OffsetOutOfRangeError: Records were removed unread, or the source was repartitioned.
+            UnknownTopicError: A topic was deleted or repartitioned.
+        """
+        return self._process(self._pipeline.steps())
+
+    def _process(self, steps: Iterable[Step], *, is_atomic: bool = False) -> bool:
+        """Commit the steps. Unless `is_atomic`, those before a failing record are committed too."""
+        definition, counts = self._definition, Counter[str]()
+        records: list[Any] = []
+        letters: list[Any] = []
+        for step in steps:
+            if step.error is not None and definition.on_error == "raise":
+                if step.records is not None and counts["read"] and not is_atomic:
+                    self._commit(records, letters, counts)
+                raise QueryError(
+                    f"the query {definition.name!r} has stopped at {step.error}\nCorrect the query, for example with "
+                    "TRY_CAST, or set WITH (on_error = 'skip') or 'dead_letter'"
+                )
+            if step.error is not None:
+                self._warn_once("failed", counts, f"left out {step.error}")
+                letters += self._letters(step.records, step.error)
+            if step.invalid:
+                self._warn_once("invalid", counts, f"read null for a value that does not fit: {step.invalid[0]}")
+            records += step.changes
+            read = 0 if step.records is None else len(step.records.partitions)
+            failed = int(step.error is not None)
+            counts.update(read=read, written=len(step.changes), late=step.late, failed=failed, invalid=len(step.invalid))
+        return self._commit(records, letters, counts)
+
+    def _warn_once(self, count: str, pending: Counter[str], message: str) -> None:
+        if not self.counts[count] and not pending[count]:
+            log.warning("the query %r %s (SHOW QUERIES counts further ones as %r)", self._definition.name, message, count)
+
+    def _letters(self, chunk: Chunk | None, error: QueryError) -> list[Any]:
+        """Return the dead letter for a record, if the query has a topic for them."""
+        if chunk is None or not self._dead_letters:
+            return []
+        (offset,), (timestamp_ms,), (key,), (value,), (headers,) = chunk.columns
+        source, message = (self._definition.sources[0], chunk.partitions[0]), str(error)[:MAX_MESSAGE_CHARACTERS]
+        added = letter_headers(source, offset, self._definition.group_id, 1, message)
+        return [(value, key, timestamp_ms, [*headers, *added])]
+
+    def _commit(self, records: Sequence[Any], letters: Sequence[Any], counts: Counter[str]) -> bool:
+        """Atomically commit records with the state and the positions, unless nothing has changed."""
+        assert self._checkpoint is not None
+        assert self._state is not None
+        definition, pipeline, source = self._definition, self._pipeline, self._compiled.plan.source.raw
+        stream, event_time = pipeline.stream, pipeline.event_time
+        checkpoint = Checkpoint(
+            source.topic_id,
+            definition.revision,
+            pipeline.types,
+            dict(stream.positions),
+            may_have_missed_tombstone=stream.may_have_missed_tombstone,
+            counts=dict(Counter(self._checkpoint.counts) + counts),
+            error=None if counts["read"] or not pipeline.lag else self._checkpoint.error,
+        )
+        if event_time is not None:
+            checkpoint.stream_times_ms, checkpoint.watermark_ms = dict(event_time.stream_times_ms), event_time.watermark_ms
+        if checkpoint == self._checkpoint:
+            return False
+        changes = pipeline.state.take_changes() | {CHECKPOINT: msgspec.json.encode(checkpoint)}
+        columns = None if self._columns is None else self._compiled.target_columns()
+        with self._claim.transaction() as transaction:
+            _send(transaction, self._target, records)
+            if self._dead_letters:
+                _send(transaction, self._dead_letters, letters)
+            if columns is not None and columns != self._columns:
+                ((key, value),) = catalog.columns_record(self._target, columns, is_fixed=False).items()
+                transaction.send(catalog.catalog_topic(self._store), value, key=key)
+            transaction.send_many(self._state, list(changes.values()), keys=list(changes))
+            offsets = {TopicPartition(source.name, number): offset for number, offset in stream.positions.items()}
+            transaction.send_offsets(offsets, GroupMetadata(definition.group_id))
+            _ = source.partition_count  # raises if the name in the offsets now belongs to another topic
+        self._checkpoint, self._columns = checkpoint, columns
+        self.counts += counts
+        return True
+
+
+def _send(transaction: Transaction, topic: RawTopic, records: Sequence[Any]) -> None:
+    """Send records in order. Those without a timestamp get the current time."""
+    for is_missing, run in groupby(records, lambda record: record[2] <= NO_TIMESTAMP):
+        values, keys, timestamps_ms, headers = zip(*run, strict=True)
+        transaction.send_many(
+            topic, values, keys=keys, timestamps_ms=None if is_missing else timestamps_ms, headers=headers
+        )
+
+
+class Insertion:
+    """The result of INSERT INTO: iterating over it runs the query, and its rows are the progress."""
+
+    is_endless = True
+    may_retract = False
+    columns = PROGRESS_COLUMNS
+    warnings = ()
+
+    def __init__(self, store: Store, definition: Definition, handles: Sequence[AnyTopic]) -> None:
+        self._store, self._definition, self._handles = store, definition, handles
+
+    def rows(self) -> Iterator[tuple[int, ...]]:
+        """Yield the progress of this run, at its start and after each commit."""
+        with Run(self._store, self._definition, self._handles) as run:
+            while True:
+                yield tuple(run.lag if name == "lag" else run.counts[name] for name in PROGRESS_COLUMNS)
+                while not run.step():
+                    pass
+
+    def table(self, table_format: str) -> NoReturn:
+        """Raise `UnsupportedError`, because the result is unbounded."""
+        refuse_table(table_format)

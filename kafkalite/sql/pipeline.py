@@ -1,0 +1,439 @@
+"""Runs a streaming query: chunks of the source go in, and changes of the result come out.
+
+The SELECT runs once per chunk. Over a stream and without groups, its rows are the changes. Over a table, the state
+remembers which keys are part of the result, so that an update or a tombstone can take back the old row. `aggregation`
+and `window` explain the rest.
+
+A chunk changes the state only if all of it succeeds. If it fails, each half is tried, until the record that fails is
+found.
+"""
+
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final, NamedTuple, TypeVar
+
+import duckdb
+import pyarrow as pa
+
+from kafkalite import OffsetOutOfRangeError, QueryError, UnsupportedError
+from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk
+from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
+from kafkalite.model import REPARTITION_GAP
+from kafkalite.sql.aggregation import Aggregation, Group
+from kafkalite.sql.columns import check, explain
+from kafkalite.sql.database import Guard
+from kafkalite.sql.inputs import POSITION, Input, JoinedTable, record_name
+from kafkalite.sql.output import Output, Rows
+from kafkalite.sql.plan import Plan
+from kafkalite.sql.state import GROUP, ROW, State
+from kafkalite.sql.stored import prune
+from kafkalite.sql.stream import TopicStream
+from kafkalite.sql.syntax import Node, expression, parse, qualified, quoted, text_of, walk
+from kafkalite.sql.table import Condition, TopicTable
+from kafkalite.sql.window import START_COLUMN, TIME_COLUMN, EventTime
+
+T = TypeVar("T")
+
+log: Final = logging.getLogger("kafkalite.sql")
+log.addHandler(logging.NullHandler())
+
+Types = dict[str, dict[str, str]]
+"""The column types of a query, by topic."""
+DATA_ERRORS: Final = (duckdb.DataError, duckdb.InvalidInputException, duckdb.BinderException)
+"""The errors of DuckDB that a record can cause, unlike a lack of memory."""
+
+
+class Step(NamedTuple):
+    """The outcome of some records, or of closing windows."""
+
+    changes: Sequence[Any] = ()
+    records: Chunk | None = None
+    late: int = 0
+    invalid: Sequence[str] = ()
+    """A message for each record that has a value that does not fit its column."""
+    error: QueryError | None = None
+    """Why one record, or the row of one group, was left out."""
+
+
+class TableRow(NamedTuple):
+    """The state of a row of the source table that is part of the result."""
+
+    partition: int
+    offset: int
+    texts: Any
+    """Its partial aggregates, if the query has groups."""
+
+
+class Pipeline:
+    """A streaming query with its positions and its state.
+
+    Attributes:
+        columns: The names of the result's columns. Empty while they depend on a topic that has no records.
+        aggregation: The groups, once the query is bound to its columns.
+        lag: The number of unread offsets after the last call of `steps`.
+    """
+
+    def __init__(self, database: duckdb.DuckDBPyConnection, plan: Plan, output: Output, types: Types) -> None:
+        """`types` are those of an earlier run. Raises `QueryError` or `UnsupportedError`."""
+        self._database, self._plan, self._output = database, plan, output
+        self._guard = Guard(database)
+        self.stream, self.state = TopicStream(plan.source), State()
+        self.event_time = None if plan.window is None else EventTime(plan.window)
+        self.columns: tuple[str, ...] = ()
+        self.aggregation: Aggregation | None = None
+        self.lag = 0
+        needs_key_bytes = plan.is_aggregated or (output.is_stored and len(plan.topics) > 1)
+        words = plan.words | ({"_key_bytes"} if needs_key_bytes and "_key" in map(str.lower, plan.words) else set())
+        words |= {"_key"} if plan.source.is_compacted and not output.is_stored else set()
+        has_star = plan.has_star and not (output.is_stored and plan.is_copy)
+        self._inputs = {
+            topic.name: Input(database, topic, words, types.get(topic.name), has_star=has_star, is_pinned=output.is_stored)
+            for topic in plan.topics.values()
+        }
+        self._source, *others = self._inputs.values()
+        self._joined = [JoinedTable(database, one) for one in others]
+        self._windows: dict[int, list[bytes]] = {}
+        """The groups of each open window, by its start."""
+        self._query = ""
+        self._has_warned = False
+        self._guard(self._prepare)
+
+    @property
+    def types(self) -> Types:
+        """The column types, which a later run has to start with."""
+        return {name: one.layout.types() for name, one in self._inputs.items() if not one.is_provisional}
+
+    # Binding the query to the columns
+
+    def _prepare(self) -> None:
+        """Bind the query. A column that is missing may be one that the sample did not show."""
+        self._add_placeholders()
+        for is_last_try in (False, True):
+            for joined in self._joined:
+                joined.create()
+            try:
+                return self._bind()
+            except duckdb.BinderException as error:
+                if self._source.placeholders:  # nothing can be processed before the columns are known anyway
+                    self._query, self.columns = "", ()
+                    return None
+                if is_last_try:
+                    raise self._explained(error) from error
+            for one in self._inputs.values():
+                one.topic.scan_fields(one.layout)
+        return None
+
+    def _add_placeholders(self) -> None:
+        """Assume that each unknown name is a column of a topic that has no records yet."""
+        plan = self._plan
+        inputs = {alias.lower(): self._inputs[topic.name] for alias, topic in plan.topics.items()}
+        empty = [one for one in self._inputs.values() if one.is_provisional and not one.topic.declares_fields]
+        aliases = {
+            item["alias"].lower()
+            for item in plan.node["select_list"]
+            if all(part.get("column_names", [""])[0].lower() != item["alias"].lower() for part in walk(item))
+        }
+        for part in walk(plan.node) if empty else ():
+            first, *rest = part.get("column_names") or [START_COLUMN]
+            owners = [inputs[first.lower()]] if rest and first.lower() in inputs else list(inputs.values())
+            name = rest[0] if rest and first.lower() in inputs else first
+            taken = {column.lower() for one in owners for column in one.columns} | (set() if rest else aliases)
+            owner = next((one for one in owners if one in empty), None)
+            if owner is not None and name.lower() not in taken and name != START_COLUMN:
+                owner.placeholders.append(name)
+
+    def _bind(self) -> None:
+        database, plan, source = self._database, self._plan, self._source
+        self._register(source.layout.schema.empty_table(), [])
+        source.create_view(source.relation, *([] if plan.window is None else [plan.window.starts()]))
+        node = qualified(plan.node, {alias: self._inputs[topic.name].columns for alias, topic in plan.topics.items()})
+        check(plan.node, {name: one.layout for name, one in self._inputs.items()})
+        if plan.window is not None:
+            node = self._with_window(node, plan.window.columns())
+        names = database.sql(text_of(database, node)).columns
+        if plan.is_aggregated:
+            self.aggregation = Aggregation(database, plan, node, names)
+            node, ids = self.aggregation.result, ['"#id"']
+        else:
+            ids = [f"{quoted(plan.alias)}.{name}" for name in POSITION]
+            if self._joined:  # a join may change the order
+                node |= {"modifiers": parse(database, f"SELECT 0 ORDER BY {', '.join(ids)}")["modifiers"]}
+        self._query = self._output.bind(database, node, [expression(database, one) for one in ids], self.aggregation)
+        database.sql(self._query)
+        is_open = plan.has_star and any(one.is_provisional and not one.topic.declares_fields for one in self._inputs.values())
+        self.columns = () if is_open else tuple(names)
+
+    def _with_window(self, node: Node, columns: Mapping[str, str]) -> Node:
+        """Group by the window too. A stored row always says which window it belongs to."""
+        items, groups = node["select_list"], node["group_expressions"]
+        if self._output.is_stored and all(part.get("column_names") != [START_COLUMN] for part in walk(items)):
+            names = ("window_start", "window_end")
+            items = [*items, *(expression(self._database, columns[name]) | {"alias": name} for name in names)]
+        if node["aggregate_handling"] == "STANDARD_HANDLING":
+            groups = [*groups, expression(self._database, quoted(START_COLUMN))]
+            node = node | {"group_expressions": groups, "group_sets": [list(range(len(groups)))]}
+        return node | {"select_list": items}
+
+    def _register(self, table: pa.Table, times_ms: list[int]) -> None:
+        if self.event_time is not None:
+            table = table.append_column(TIME_COLUMN, pa.array(times_ms, pa.int64()))
+        self._source.register(table)
+
+    def _explained(self, error: Exception) -> QueryError:
+        message = str(error).partition("\n\nLINE ")[0]  # the line is from the rewritten query
+        return explain(QueryError(message), self._plan.words, {name: one.layout for name, one in self._inputs.items()})
+
+    # Starting
+
+    def start(self, positions: Mapping[int, int], saved: Mapping[bytes, bytes]) -> None:
+        """Continue with the positions and the state of an earlier run, if there was one."""
+        self.state.load(saved)
+        for group_id in self.state.keys(GROUP) if self.event_time is not None else ():
+            self._index_window(group_id, self.state.get(group_id)[2])
+        self.stream.seek(positions)
+        condition = self._guard(self._condition)
+        if condition is not None:
+            raw, positions = self._plan.source.raw, self.stream.positions
+            ends = offset_ranges(raw)
+            ranges = prune(raw, {number: range(start, ends[number].stop) for number, start in positions.items()}, condition)
+            self.stream.seek({number: max(positions[number], offsets.start) for number, offsets in ranges.items()})
+
+    def _condition(self) -> Condition | None:
+        """Return the part of WHERE that tells which records need not be read, such as `_timestamp > now()`."""
+        plan, source, found = self._plan, self._source, list[Condition | None]()
+        words = {word.lower() for word in plan.words}
+        is_folded = source.is_provisional or any(name.lower() in words for name in source.layout.unknown)
+        if is_folded or self._joined or plan.source.is_compacted or plan.window or not words & {"_timestamp", "_offset"}:
+            return None
+        table = TopicTable(source.layout, lambda condition: found.append(condition) or ())  # type: ignore[func-returns-value]
+        self._database.from_arrow(table).create_view(source.relation)
+        self._database.execute(text_of(self._database, plan.node)).fetchall()
+        return found[0] if found else None
+
+    # Processing
+
+    def steps(self, *, waits: bool = True) -> Iterator[Step]:
+        """Process the next chunk if one arrives soon and `waits` is true, and close the windows that are due.
+
+        The positions move past the records of a step when the caller asks for the next step.
+
+        Raises:
+            QueryError: The query cannot continue, whichever record comes next.
+            OffsetOutOfRangeError: Records or a tombstone were removed before the query read them.
+        """
+        chunk = self.stream.poll() if waits else None
+        if chunk is not None:
+            self._guard(self._update_inputs)
+            for step in self._divided(range(len(chunk.partitions)), lambda indexes: self._of_records(chunk, indexes)):
+                yield step
+                assert step.records is not None
+                self.stream.advance(step.records)
+        lags = self.stream.lags()
+        self.lag = sum(lags.values())
+        if not lags and self.stream.may_have_missed_tombstone:
+            self._check_tombstones()
+        aggregation = self.aggregation
+        if self.event_time is not None:
+            self.event_time.advance(lags)
+            yield from self._close_windows(self.event_time.watermark_ms)
+        elif not lags and aggregation is not None and not aggregation.width and self._query:
+            group_id = aggregation.id_of([])
+            if self.state.get(group_id) is None:  # a query without GROUP BY has a row even without records
+                yield from self._emit({group_id: aggregation.empty()})
+
+    def refresh(self) -> Iterator[Step]:
+        """Emit the row of every group again, because the select list or HAVING has changed."""
+        if self.aggregation is not None and self._plan.is_updating:
+            yield from self._emit({group_id: Group(*self.state.get(group_id)) for group_id in self.state.keys(GROUP)})
+
+    def _update_inputs(self) -> None:
+        if self._source.is_provisional:
+            self._source.reset()
+            self._prepare()
+        if [joined for joined in self._joined if joined.update()]:
+            try:
+                self._bind()
+            except duckdb.BinderException as error:
+                raise self._explained(error) from error
+        for joined in self._joined:
+            if joined.warnings:
+                log.warning("a joined row has a value that does not fit its column: %s", joined.warnings[0])
+                joined.warnings.clear()
+
+    def _divided(self, items: Sequence[T], attempt: Callable[[Sequence[T]], Step]) -> Iterator[Step]:
+        """Yield the step of all items or, if that has an error, the steps of each half."""
+        step = self._guard(lambda: attempt(items))
+        if step.error is None or len(items) == 1:
+            yield step
+        else:
+            yield from self._divided(items[: len(items) // 2], attempt)
+            yield from self._divided(items[len(items) // 2 :], attempt)
+
+    def _of_records(self, whole: Chunk, indexes: Sequence[int]) -> Step:
+        chunk = whole if len(indexes) == len(whole.partitions) else whole.pick(indexes)
+        types = self._source.layout.types()
+        try:
+            return self._apply(chunk)
+        except (*DATA_ERRORS, QueryError, UnsupportedError) as cause:
+            error = self._explained(cause)
+        if self._source.layout.types() != types:  # a record that is left out must not widen a column
+            self._source.reset(types)
+            self._bind()
+        name = record_name(self._plan.source.name, chunk, 0)
+        return Step(records=chunk, error=error if name in str(error) else QueryError(f"{name}: {error}"))
+
+    def _apply(self, chunk: Chunk) -> Step:
+        """Process records. If this raises, the state is unchanged."""
+        source = self._plan.source
+        current = self._latest_rows(chunk) if source.is_compacted else chunk
+        observed = None if self.event_time is None else self.event_time.observe(chunk)
+        table, invalid = self._source.decode(current)
+        if self._source.is_changed:
+            self._bind()
+        live = [value is not None for value in current.columns.values] if source.is_compacted else None
+        self._register(table if live is None else table.filter(pa.array(live)), observed.times_ms if observed else [])
+        if source.is_compacted:
+            changes = self._table_changes(current, table)
+        elif self.aggregation is not None:
+            changes = self._group_changes(self.aggregation.merge(self.state, self.aggregation.partial_rows(), ()))
+        else:
+            rows = self._database.execute(self._query).fetchall()
+            changes = self._output.changes(Rows(rows, None, lambda: chunk.pick(_indexes(chunk, rows))))
+        if self.event_time is not None and observed is not None:
+            self.event_time.stream_times_ms = observed.stream_times_ms
+            if observed.future and not self._has_warned:
+                self._has_warned = True
+                name = record_name(source.name, chunk, observed.future[0])
+                log.warning("%s is far in the future: it counts in its window, but closes no other window", name)
+        messages = [f"{record_name(source.name, current, index)}: {why}" for index, why in sorted(invalid.items())]
+        return Step(changes, chunk, observed.late if observed else 0, messages)
+
+    # A table as the source
+
+    def _latest_rows(self, chunk: Chunk) -> Chunk:
+        """Return the last record of each key. Raises `QueryError` if a record does not identify a row."""
+        last: dict[bytes, int] = {}
+        partitions, offsets = chunk.partitions, chunk.columns.offsets
+        for index, key in enumerate(chunk.columns.keys):
+            if key is None:
+                raise QueryError("a record of a table needs a key")
+            before = last.pop(key, None)
+            old = self.state.get(ROW + key) if before is None else (partitions[before], offsets[before])
+            if old is not None and old[0] != partitions[index] and offsets[index] - old[1] < REPARTITION_GAP:
+                raise QueryError(
+                    f"the key {key!r} is also in partition {old[0]}, so the table has two rows for it: use "
+                    "`kafkalite topic repartition` to move each key to one partition"
+                )
+            last[key] = index
+        return chunk if len(last) == len(partitions) else chunk.pick(list(last.values()))
+
+    def _table_changes(self, chunk: Chunk, table: pa.Table) -> list[Any]:
+        """Replace the old rows of a chunk's keys with the new ones that the query selects."""
+        keys: Sequence[Any] = chunk.columns.keys
+        old = [self.state.get(ROW + key) for key in keys]
+        aggregation = self.aggregation
+        rows = self._database.execute(self._query).fetchall() if aggregation is None else aggregation.partial_rows()
+        indexes = _indexes(chunk, rows)
+        new = {
+            index: TableRow(row[-2], row[-1], None if aggregation is None else row[1])
+            for index, row in zip(indexes, rows, strict=True)
+        }
+        if aggregation is not None:
+            changes = self._group_changes(aggregation.merge(self.state, rows, [row[2] for row in old if row]))
+        else:
+            gone = [index for index, row in enumerate(old) if row is not None and index not in new]
+
+            def identities() -> list[tuple[Any, ...]]:
+                values = table["_key"].take(pa.array(gone, pa.int64())).to_pylist()
+                return [tuple(value if name in self._key_columns() else None for name in self.columns) for value in values]
+
+            changes = self._output.changes(Rows(rows, [keys[at] for at in indexes], lambda: chunk.pick(indexes)))
+            changes += self._output.retractions([keys[index] for index in gone], identities)
+        for index, key in enumerate(keys):
+            self.state.put(ROW + key, new.get(index))
+        return changes
+
+    def _key_columns(self) -> Collection[str]:
+        items = self._plan.node["select_list"]
+        return {"_key", *(item["alias"] for item in items if item.get("column_names", [""])[-1].lower() == "_key")}
+
+    def _check_tombstones(self) -> None:
+        """Raise if a row of the result no longer has any record: compaction has removed its unread tombstone."""
+        source = self._plan.source
+        missing = {key[len(ROW) :] for key in self.state.keys(ROW)}
+        ranges = {number: range(offsets.start, MAX_OFFSET) for number, offsets in offset_ranges(source.raw).items()}
+        for batch in read_ranges(source.raw, ranges if missing else {}):
+            missing.difference_update(batch.keys)
+        starts = source.raw.beginning_offsets() if "delete" in source.raw.settings["cleanup_policy"] else {}
+        for key in missing:
+            partition, offset, _ = self.state.get(ROW + key)
+            if offset >= starts.get(partition, 0):  # otherwise retention has removed it, which deletes no row
+                raise OffsetOutOfRangeError(
+                    f"the query has missed a tombstone: the key {key!r} of topic {source.name!r}, partition "
+                    f"{partition}, offset {offset} was deleted and compacted while the query was behind. DROP the "
+                    "query and create it again, and raise the topic's delete_retention_ms"
+                )
+        self.stream.may_have_missed_tombstone = False
+
+    # Groups
+
+    def _group_changes(self, groups: Mapping[bytes, Group], *, is_closing: bool = False) -> list[Any]:
+        """Return the changes for the new versions of these groups, and then put them into the state."""
+        aggregation, database = self.aggregation, self._database
+        assert aggregation is not None
+        live = {group_id: group for group_id, group in groups.items() if aggregation.has_rows(group)}
+        rows = []
+        if live and (is_closing or self._plan.is_updating):
+            aggregation.load(live)
+            rows = database.execute(self._query).fetchall()
+        selected = {row[-1] for row in rows}
+        gone = {group_id: group for group_id, group in groups.items() if group.is_emitted and group_id not in selected}
+
+        def identities() -> list[Any]:
+            aggregation.load(gone)
+            return database.execute(text_of(database, aggregation.identity)).fetchall() if gone else []
+
+        changes = self._output.changes(Rows(rows, [groups[row[-1]].key for row in rows]))
+        changes += self._output.retractions([group.key for group in gone.values()], identities)
+        for group_id, (key, _, texts) in groups.items():
+            if self.event_time is not None and self.state.get(group_id) is None:
+                self._index_window(group_id, texts)
+            self.state.put(group_id, (key, group_id in selected, texts) if group_id in live else None)
+        return changes
+
+    def _index_window(self, group_id: bytes, texts: Sequence[Any]) -> None:
+        assert self.aggregation is not None
+        self._windows.setdefault(int(texts[self.aggregation.width - 1]), []).append(group_id)
+
+    def _emit(self, groups: Mapping[bytes, Group]) -> Iterator[Step]:
+        """Yield the rows of groups that no record has changed."""
+
+        def attempt(group_ids: Sequence[bytes]) -> Step:
+            try:
+                return Step(self._group_changes({one: groups[one] for one in group_ids}, is_closing=True))
+            except (*DATA_ERRORS, QueryError) as cause:
+                key = groups[group_ids[0]].key.decode(errors="backslashreplace")
+                return Step(error=QueryError(f"the row of the group {key}: {self._explained(cause)}"))
+
+        remaining = iter(groups)
+        while group_ids := list(islice(remaining, CHUNK_RECORDS)):
+            yield from self._divided(group_ids, attempt)
+
+    def _close_windows(self, watermark_ms: int) -> Iterator[Step]:
+        """Emit the final rows of the windows that the watermark has passed, and free their state."""
+        window = self._plan.window
+        assert window is not None
+        starts = sorted(start for start in self._windows if window.closing_time_ms(start) <= watermark_ms)
+        group_ids = [group_id for start in starts for group_id in self._windows.pop(start)]
+        if self._plan.select.is_final:
+            yield from self._emit({group_id: Group(*self.state.get(group_id)) for group_id in group_ids})
+        for group_id in group_ids:
+            self.state.put(group_id, None)
+
+
+def _indexes(chunk: Chunk, rows: Sequence[Any]) -> list[int]:
+    """Return the index of each row's record. A row ends with its partition and offset."""
+    positions = zip(chunk.partitions, chunk.columns.offsets, strict=True)
+    indexes = {position: index for index, position in enumerate(positions)}
+    return [indexes[row[-2:]] for row in rows]

@@ -1,0 +1,277 @@
+"""What a streaming SELECT does, as far as its syntax and its topics' cleanup policies tell. No columns are needed.
+
+The rule: applying the changes that a query has emitted gives the result of the plain query over the records that it has
+read. Whatever cannot keep that rule is refused here, before a record is read.
+"""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+import duckdb
+
+from kafkalite import QueryError, Store, UnknownTopicError, UnsupportedError
+from kafkalite.sql.database import connect
+from kafkalite.sql.statement import OTHER_SYSTEMS, Parameters, Select, tokenize, unquoted
+from kafkalite.sql.syntax import Node, expression, normalized, parse, replace, string_literal, walk, with_aliases
+from kafkalite.sql.topics import AnyTopic, SourceTopic, referenced_topics
+
+PLAIN: Final = "use it in a plain query, without EMIT, over the topic or the query's target"
+CHAIN: Final = "create a stream or a table from the inner query, and select from that"
+MODIFIERS: Final = {
+    "DISTINCT_MODIFIER": ("DISTINCT", "use GROUP BY"),
+    "ORDER_MODIFIER": ("ORDER BY", PLAIN),
+    "LIMIT_MODIFIER": ("LIMIT before EMIT", "write EMIT CHANGES LIMIT n"),
+}
+CLASSES: Final = {
+    "WINDOW": ("the window function", f"use GROUP BY or WINDOW TUMBLING, or {PLAIN}"),
+    "SUBQUERY": ("the subquery", f"join a compacted topic, or {CHAIN}"),
+}
+CLOCKS: Final = {
+    **dict.fromkeys(("now", "get_current_timestamp", "transaction_timestamp", "current_timestamp"), "TIMESTAMPTZ"),
+    **dict.fromkeys(("current_date", "today"), "DATE"),
+    **dict.fromkeys(("current_localtimestamp", "localtimestamp"), "TIMESTAMP"),
+    **dict.fromkeys(("current_time", "get_current_time"), "TIMETZ"),
+    **dict.fromkeys(("current_localtime", "localtime"), "TIMETZ::TIME"),
+}
+"""The functions that read the clock, and their types. In a streaming query they all return the time of its start."""
+CLOCK_KEYWORDS: Final = ("current_timestamp", "current_date", "current_time", "localtimestamp", "localtime")
+ADDITIVE: Final = ("count_star", "count", "sum", "avg", "mean")
+"""The aggregates from which a row can be subtracted."""
+EXTREMES: Final = ("min", "max")
+KSQL_FUNCTIONS: Final = {
+    "latest_by_offset": "insert the records into a compacted topic with the group AS _key, or use arg_max(x, _offset) "
+    "in a plain query",
+    "earliest_by_offset": "use arg_min(x, _offset) in a plain query",
+    "count_distinct": "use count(DISTINCT x) in a plain query",
+    "collect_list": "use list(x) in a plain query",
+    "collect_set": "use list(DISTINCT x) in a plain query",
+    "topk": "use max(x, k) in a plain query",
+    "extractjsonfield": "use x->>'name'",
+    "explode": "use unnest(x)",
+}
+
+
+class Functions(NamedTuple):
+    """The names of DuckDB's functions of some kinds."""
+
+    aggregates: frozenset[str]
+    volatile: frozenset[str]
+
+
+@cache
+def functions() -> Functions:
+    """Classify DuckDB's functions. A macro is of the kind of the functions that it calls."""
+    with connect() as database:
+        query = "SELECT function_name, function_type, stability, macro_definition FROM duckdb_functions()"
+        rows = database.execute(query).fetchall()
+    aggregates = {name for name, kind, *_ in rows if kind == "aggregate"}
+    volatile = {name for name, _, stability, _ in rows if stability == "VOLATILE"} - {"error"}
+    macros = [(name, text) for name, kind, _, text in rows if kind == "macro"]
+    volatile |= {name for name, text in macros if "current_timestamp" in text}
+    for _ in range(2):  # a macro may call a macro
+        aggregates |= {name for name, text in macros if aggregates & set(re.findall(r"(\w+)\(", text))}
+    return Functions(frozenset(aggregates), frozenset(volatile))
+
+
+def is_aggregate(part: Node) -> bool:
+    """Return whether an expression is a call of an aggregate function."""
+    return part["class"] == "FUNCTION" and part["function_name"] in functions().aggregates
+
+
+def as_literals(database: duckdb.DuckDBPyConnection, parameters: Parameters) -> dict[str, str]:
+    """Return the SQL for each parameter, by name or number, so that a query can be stored."""
+    by_name = parameters if isinstance(parameters, Mapping) else dict(enumerate(parameters, 1))
+    literals = {}
+    for name, value in by_name.items():
+        ((text, kind),) = database.execute("SELECT $1::VARCHAR, typeof($2)", [value, value]).fetchall()
+        cast = "" if kind == "VARCHAR" else f"::{kind}"
+        literals[str(name).lower()] = "NULL" if text is None else string_literal(text) + cast
+    return literals
+
+
+class Plan:
+    """A streaming SELECT that can keep the rule.
+
+    Attributes:
+        node: The syntax tree. Parameters, the clock and the columns of the window are replaced by their definitions.
+        source: The topic that the query follows. If it is compacted, it is a table, and records are updates.
+        topics: The source and the joined tables, by the query's names for them.
+        words: The query's tokens, which include the names of all columns that it uses.
+    """
+
+    def __init__(
+        self,
+        database: duckdb.DuckDBPyConnection,
+        store: Store,
+        select: Select,
+        literals: Mapping[str, str],
+        now: str,
+        handles: Sequence[AnyTopic],
+    ) -> None:
+        """Raises `UnsupportedError`, `QueryError` or `UnknownTopicError`."""
+        self.select, self.window = select, select.window
+        self.words = {unquoted(token.text) for token in tokenize(select.text)}
+        node = parse(database, select.text)
+        self._refuse(self._unsupported_syntax(node))
+        self.topics = {_alias(table): _open(store, table, handles) for table in _tables(node["from_table"])}
+        self.alias, self.source = next(iter(self.topics.items()))
+        is_grouped = node["group_sets"] or node["having"] or node["aggregate_handling"] != "STANDARD_HANDLING"
+        self.is_aggregated = bool(is_grouped) or any(map(is_aggregate, walk(node)))
+        self.has_star = any(_is_whole_row(part, self.topics) for part in walk(node))
+        self._refuse(self._unsupported_changes(node))
+        node["select_list"] = with_aliases(database, node["select_list"])
+        self.node: Node = replace(node, lambda part: self._defined(database, part, literals, now))
+
+    @property
+    def is_updating(self) -> bool:
+        """Whether rows of the result have a key, and a later row replaces an earlier one."""
+        return (self.is_aggregated and not self.select.is_final) or self.source.is_compacted
+
+    @property
+    def may_retract(self) -> bool:
+        """Whether a row can leave the result."""
+        return self.source.is_compacted or (self.is_updating and self.node["having"] is not None)
+
+    @property
+    def is_stateful(self) -> bool:
+        """Whether the result for a record depends on earlier records of the source."""
+        return self.is_aggregated or self.source.is_compacted
+
+    def is_same(self, other: "Plan") -> bool:
+        """Return whether two queries differ at most in spacing, comments, and the case of keywords and names."""
+        first, second = (
+            (
+                normalized(plan.node),
+                [item["alias"] for item in plan.node["select_list"] if item["alias"] in plan.words],
+                [(alias.lower(), topic.name) for alias, topic in plan.topics.items()],
+                plan.select._replace(text=""),
+            )
+            for plan in (self, other)
+        )
+        return first == second
+
+    def _defined(
+        self, database: duckdb.DuckDBPyConnection, part: Node, literals: Mapping[str, str], now: str
+    ) -> Node | None:
+        """Return the definition of a parameter, a reading of the clock or a column of the window, or else None."""
+        column = part["column_names"][0] if len(part.get("column_names", ())) == 1 else ""
+        clock = column.lower() if column.lower() in CLOCK_KEYWORDS else part.get("function_name")
+        if part["class"] == "PARAMETER":
+            text = literals.get(part["identifier"].lower())
+            if text is None:
+                raise QueryError(f"there is no value for the parameter {part['identifier']}")
+        elif clock in CLOCKS:
+            text = f"{string_literal(now)}::TIMESTAMPTZ::{CLOCKS[clock]}"
+        else:
+            text = None if self.window is None else self.window.columns().get(column.lower())
+        return None if text is None else expression(database, text) | {"alias": part["alias"] or column}
+
+    # What is refused
+
+    def _refuse(self, problems: Iterator[tuple[str, str]]) -> None:
+        for construct, alternative in problems:
+            raise UnsupportedError(f"{construct} is not supported in a streaming query: {alternative}")
+
+    def _text(self, part: Node) -> str:
+        start = part["query_location"]
+        return repr(self.select.text.encode()[start : start + part["query_location_length"]].decode(errors="replace"))
+
+    def _unsupported_syntax(self, node: Node) -> Iterator[tuple[str, str]]:
+        """Yield each construct that no streaming query can have, with an alternative."""
+        if node["type"] != "SELECT_NODE":
+            yield str(node.get("setop_type", "WITH")), "INSERT the result of each SELECT INTO the same topic"
+        yield from (MODIFIERS.get(part["type"], (part["type"], PLAIN)) for part in node["modifiers"])
+        if node["cte_map"]["map"]:
+            yield "WITH", CHAIN
+        yield from self._unsupported_source(node["from_table"])
+        yield from ((name.upper(), PLAIN) for name in ("sample", "qualify") if node[name])
+        if len(node["group_sets"]) > 1:
+            yield "GROUP BY with ROLLUP, CUBE or GROUPING SETS", "use one query for each grouping"
+        for part in walk(node):
+            name = part.get("function_name")
+            if part["class"] in CLASSES:
+                construct, alternative = CLASSES[part["class"]]
+                yield f"{construct} {self._text(part)}", alternative
+            elif name in KSQL_FUNCTIONS:
+                yield self._text(part), KSQL_FUNCTIONS[name]
+            elif name in functions().volatile or (name == "age" and len(part["arguments"]) == 1):
+                yield self._text(part), "its result changes between runs; use now(), _timestamp or hash(_offset)"
+
+    def _unsupported_source(self, source: Node) -> Iterator[tuple[str, str]]:
+        if source["type"] == "EMPTY":
+            yield "SELECT without FROM", "name the topic to follow"
+        elif source["type"] == "BASE_TABLE":
+            if source["sample"] or source["column_name_alias"] or source["at_clause"]:
+                yield self._text(source), "write only the topic and its alias"
+        elif source["type"] != "JOIN":
+            yield f"{self._text(source)} in place of a topic", f"{CHAIN}; for a list, use SELECT unnest(…)"
+        elif source["ref_type"] != "REGULAR" or source["join_type"] not in ("INNER", "LEFT"):
+            yield self._text(source), "use JOIN … ON or LEFT JOIN … ON"
+        elif source["right"]["type"] == "JOIN":
+            yield "a join in parentheses", "join one table after the other"
+        else:
+            yield from self._unsupported_source(source["left"])
+            yield from self._unsupported_source(source["right"])
+
+    def _unsupported_changes(self, node: Node) -> Iterator[tuple[str, str]]:
+        """Yield each construct whose result could not be kept up to date, with an alternative."""
+        source, *joined = self.topics.values()
+        table = f"the compacted topic {source.name!r}"
+        for topic in joined:
+            if not topic.is_compacted:
+                yield f"a stream-stream join (JOIN {topic.name})", f"join a compacted topic, or {OTHER_SYSTEMS}"
+            if source.is_compacted:
+                yield f"a join of two tables ({table} JOIN {topic.name})", f"{PLAIN}, or {OTHER_SYSTEMS}"
+        if self.window is not None and source.is_compacted:
+            yield f"WINDOW over {table}", "use GROUP BY time_bucket(INTERVAL 1 HOUR, _timestamp)"
+        if self.window is not None and not self.is_aggregated:
+            yield "WINDOW without an aggregate", "add one, such as count(*), or remove the window"
+        for part in walk(node) if self.is_stateful else ():
+            name = part.get("function_name")
+            if name in ("unnest", "unlist", "generate_subscripts", "regexp_split_to_table"):
+                yield f"{self._text(part)} with groups or over a table", "unnest a stream first, with CREATE STREAM"
+            elif self.is_aggregated and part["class"] == "STAR":
+                yield "SELECT * with groups", "name the columns"
+            elif self.is_aggregated and part["class"] == "COLLATE":
+                yield "COLLATE with groups", "use lower() or strip_accents()"
+            elif is_aggregate(part):
+                yield from self._unsupported_aggregate(part)
+
+    def _unsupported_aggregate(self, part: Node) -> Iterator[tuple[str, str]]:
+        name = part["function_name"]
+        if part["distinct"]:
+            yield self._text(part), "create a table that also groups by that value, and aggregate over the table"
+        elif name not in (*ADDITIVE, *EXTREMES) or part["order_bys"]["orders"] or len(part["arguments"]) > 1:
+            yield self._text(part), f"only count, sum, avg, min and max of one value are; {PLAIN}"
+        elif name in EXTREMES and self.source.is_compacted:
+            yield (
+                f"{self._text(part)} over the compacted topic {self.source.name!r}",
+                f"only count, sum and avg can take back a row; {PLAIN}",
+            )
+
+
+def _tables(source: Node) -> list[Node]:
+    """Return the tables of a supported FROM clause, in order."""
+    return [*_tables(source["left"]), source["right"]] if source["type"] == "JOIN" else [source]
+
+
+def _alias(table: Node) -> str:
+    return str(table["alias"] or table["table_name"])
+
+
+def _open(store: Store, table: Node, handles: Sequence[AnyTopic]) -> SourceTopic:
+    name = ".".join(table["qualified_name"]["path"])
+    matches = referenced_topics(store, [name])
+    if not matches:
+        raise UnknownTopicError(f"there is no topic {name!r}: SHOW TABLES lists the topics")
+    if table["schema_name"]:
+        raise QueryError(f'put the topic name in double quotes: "{name}"')
+    return SourceTopic(store, matches[0], handles)
+
+
+def _is_whole_row(part: Node, topics: Mapping[str, Any]) -> bool:
+    """Return whether an expression uses columns without naming them: `*`, `#2`, or a table as a struct."""
+    names = [name.lower() for name in part.get("column_names", ())]
+    return part["class"] in ("STAR", "POSITIONAL_REFERENCE") or any(names == [alias.lower()] for alias in topics)

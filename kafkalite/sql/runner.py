@@ -1,0 +1,198 @@
+"""Runs the persistent queries of a store as a service, each in its own thread."""
+
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final, Literal, Self
+
+from kafkalite import ClosedError, ConfigError, KafkaliteError, ProducerFencedError, Store, UnknownTopicError
+from kafkalite.formats.tables.declared import TOPIC
+from kafkalite.sql.catalog import Catalog, Definition, last_checkpoint
+from kafkalite.sql.commands import lag_of
+from kafkalite.sql.persistent import Run
+from kafkalite.sql.pipeline import log
+from kafkalite.sql.topics import AnyTopic
+
+POLL_SECONDS: Final = 0.1
+"""How often the runner checks for `stop`, and for new, replaced and dropped queries."""
+RETRY_SECONDS: Final = (0.0, 1.0, 5.0, 30.0)
+"""The pauses before a failed query is started again. The last one repeats."""
+TAKEOVER_SECONDS: Final = 10.0
+"""How long another runner may leave records unread before this one takes the query back."""
+
+
+class QueryRunner:
+    """Runs the persistent queries of a store, as a ksqlDB server does.
+
+    Call `run`, or use the runner as a context manager to run it in the background. It follows CREATE and DROP from any
+    process, and logs to `kafkalite.sql`. A query that fails does not affect the others, and is tried again.
+
+    If several runners use one store, the last one to start a query runs it, and the others take over if it stops.
+
+    Args:
+        store: A writable store, on any backend. It must stay open while the runner runs.
+        topics: Handles whose serdes the queries need, as passed to `Store.sql` when they were created.
+    """
+
+    def __init__(self, store: Store, *, topics: Sequence[AnyTopic] = ()) -> None:
+        self._store, self._handles = store, topics
+        self._is_stopped = False
+        self._thread: threading.Thread | None = None
+
+    def __enter__(self) -> Self:
+        self._store.producer().close()  # raises if the store is read-only
+        self._is_stopped = False
+        self._thread = threading.Thread(target=self._serve_in_background, name="kafkalite-sql-runner", daemon=True)
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+        if self._thread is not None:
+            self._thread.join()
+
+    def run(self, *, until: Literal["end"] | None = None) -> None:
+        """Run all queries until `stop` is called.
+
+        Args:
+            until: With "end", return when every query has caught up, including those that read another's results.
+
+        Raises:
+            KafkaliteError: The error of a query that failed, typically a `QueryError` that names a record. With
+                `until="end"`, it is raised after the other queries have caught up; otherwise only if all have failed.
+            ConfigError: `until` is invalid.
+        """
+        if until not in ("end", None):
+            raise ConfigError(f'until={until!r} is not valid: pass "end" or None')
+        self._store.producer().close()  # raises if the store is read-only
+        if until is None:
+            self._serve(raises=True)
+        else:
+            self._catch_up()
+
+    def stop(self) -> None:
+        """Make `run` return after the commits in progress. Any thread and a signal handler may call it."""
+        self._is_stopped = True
+
+    def _catch_up(self) -> None:
+        errors = []
+        for definition in _in_order(list(Catalog(self._store).queries.values())):
+            try:
+                with Run(self._store, definition, self._handles) as run:
+                    while run.lag and not self._is_stopped:
+                        run.step()
+            except KafkaliteError as error:
+                errors.append(error)
+                if len(errors) > 1:
+                    log.error("the query %r has failed: %s", definition.name, error)
+        if errors:
+            raise errors[0]
+
+    def _serve_in_background(self) -> None:
+        with suppress(ClosedError):
+            self._serve(raises=False)
+
+    def _serve(self, *, raises: bool) -> None:
+        workers: dict[str, _Worker] = {}
+        version: object = None
+        try:
+            while not self._is_stopped:
+                try:
+                    version = self._follow_catalog(workers, version)
+                except KafkaliteError as error:
+                    if not error.retriable:
+                        raise
+                    log.warning("cannot read the list of queries, and will try again: %s", error)
+                errors = [worker.error for worker in workers.values() if worker.error is not None]
+                if raises and errors and len(errors) == len(workers):
+                    raise errors[0]
+                time.sleep(POLL_SECONDS)
+        finally:
+            _stop(list(workers.values()))
+
+    def _follow_catalog(self, workers: "dict[str, _Worker]", before: object) -> object:
+        """Start and stop workers if the catalog has changed since the version `before`. Return its version."""
+        version: object = ()
+        with suppress(UnknownTopicError):
+            topic = self._store.topic(TOPIC, create=False)
+            version = topic.topic_id, topic.end_offsets()
+        if version != before:
+            queries = Catalog(self._store).queries
+            _stop([workers.pop(name) for name, worker in list(workers.items()) if queries.get(name) != worker.definition])
+            for name in queries.keys() - workers.keys():
+                workers[name] = _Worker(self._store, queries[name], self._handles)
+            if not queries:
+                log.info("there are no persistent queries yet: waiting for CREATE STREAM … AS or CREATE TABLE … AS")
+        return version
+
+
+class _Worker:
+    """A thread that runs one query, and starts it again after a failure."""
+
+    def __init__(self, store: Store, definition: Definition, handles: Sequence[AnyTopic]) -> None:
+        self._store, self.definition, self._handles = store, definition, handles
+        self.error: Exception | None = None
+        """The error that keeps the query from running, once a second attempt has confirmed it."""
+        self.stopping = threading.Event()
+        self._failures = 0
+        self.thread = threading.Thread(target=self._work, name=f"kafkalite-sql-{definition.name}", daemon=True)
+        self.thread.start()
+
+    def _work(self) -> None:
+        name, last_message = self.definition.name, ""
+        while not self.stopping.is_set():
+            try:
+                try:
+                    self._run()
+                except ProducerFencedError:
+                    self._stand_by()
+            except ClosedError:
+                return
+            except Exception as error:  # noqa: BLE001  (reported, and tried again)
+                is_ours = isinstance(error, KafkaliteError)
+                if self._failures and str(error) != last_message and not self.stopping.is_set():
+                    log.error("the query %r has failed: %s", name, error, exc_info=not is_ours)
+                    last_message = str(error)
+                self.error = error if self._failures and not getattr(error, "retriable", False) else None
+                self.stopping.wait(RETRY_SECONDS[min(self._failures, len(RETRY_SECONDS) - 1)])
+                self._failures += 1
+
+    def _run(self) -> None:
+        with Run(self._store, self.definition, self._handles) as run:
+            if not self._failures:
+                log.info("running the query %r", self.definition.name)
+            while not self.stopping.is_set():
+                run.step()
+                if run.counts["read"] or not run.lag:
+                    self._failures, self.error = 0, None
+        log.info("stopped the query %r", self.definition.name)
+
+    def _stand_by(self) -> None:
+        """Wait until the query has unread records and makes no progress."""
+        store, definition, before = self._store, self.definition, None
+        if Catalog(store).queries.get(definition.name.lower()) == definition:
+            log.info("another process has taken over the query %r: standing by", definition.name)
+        while True:
+            progress = [last_checkpoint(store, definition)] if lag_of(store, definition) else None
+            if (progress is not None and progress == before) or self.stopping.wait(TAKEOVER_SECONDS):
+                return
+            before = progress
+
+
+def _stop(workers: Sequence[_Worker]) -> None:
+    for worker in workers:
+        worker.stopping.set()
+    for worker in workers:
+        worker.thread.join()
+
+
+def _in_order(queries: list[Definition]) -> list[Definition]:
+    """Sort queries so that each comes after those that write to its topics, as far as joins allow."""
+    ordered = []
+    while queries:
+        written = {name for one in queries for name in (one.target, one.dead_letter)}
+        ready = [one for one in queries if written.isdisjoint(one.sources)]
+        ordered += ready or [one for one in queries if one.sources[0] not in written] or queries
+        queries = [one for one in queries if one not in ordered]
+    return ordered
