@@ -40,6 +40,11 @@ class QueryResult(AsyncIterator[sync.Row]):
         self._result = result
         self._rows: Iterator[sync.Row] = iter(())
 
+    @property
+    def warnings(self) -> list[str]:
+        """One line for each topic with invalid records that were read as NULL. Complete after the last row."""
+        return self._result.warnings
+
     async def __anext__(self) -> sync.Row:
         while True:
             for row in self._rows:
@@ -85,6 +90,12 @@ class QueryResult(AsyncIterator[sync.Row]):
             UnsupportedError: Polars is not installed, or the query has EMIT CHANGES.
         """
         return await outcome(OwnThread().begin(self._result.pl))
+
+
+def with_columns(result: sync.QueryResult) -> sync.QueryResult:
+    """Determine a result's column names. This may start the query, so it must not run on the event loop."""
+    _ = result.columns
+    return result
 
 
 def _next_rows(count: int, result: sync.QueryResult) -> list[sync.Row]:

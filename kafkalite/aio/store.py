@@ -20,7 +20,7 @@ from kafkalite.aio.consumer_group import Callback, ConsumerGroup
 from kafkalite.aio.context import Context
 from kafkalite.aio.iteration import RecordIterator, ThreadFeed
 from kafkalite.aio.producer import Producer
-from kafkalite.aio.query_result import QueryResult
+from kafkalite.aio.query_result import QueryResult, with_columns
 from kafkalite.aio.share_group import ShareGroup
 from kafkalite.aio.steps import nothing_yet
 from kafkalite.aio.threads import CHORES, Threads, call_in_loop, outcome
@@ -375,7 +375,7 @@ class Store:
         self._context.use()
         handles = [handle_of(one) for one in topics]
         feed = ThreadFeed(self._context, lambda: self._sync.sql(query, parameters, topics=handles))
-        return QueryResult(feed, await feed.take(lambda result: result))
+        return QueryResult(feed, await feed.take(with_columns))
 
     # Producers
 

@@ -1,12 +1,14 @@
 """`Topic.to_arrow`, built on the public API so that it works on every backend. Needs pyarrow (extra `sql`)."""
 
 from collections.abc import Iterable
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
 from kafkalite.formats.tables.chunk import Chunk, Follower, from_batches
-from kafkalite.formats.tables.layout import infer_layout
+from kafkalite.formats.tables.declared import read_declaration
+from kafkalite.formats.tables.layout import Layout, sample
 from kafkalite.formats.tables.readers import StoreReader
 from kafkalite.model import Position, Until
 
@@ -20,6 +22,11 @@ def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, unti
     _ = topic.partition_count  # raises if the name now belongs to another topic
     chunks: Iterable[Chunk]
     chunks = Follower(raw, start) if until is None else from_batches(raw.batches(start=start, until=until))
-    layout = infer_layout(store, raw, topic.key_serde, topic.value_serde)
-    names = layout.schema.names
-    return pa.RecordBatchReader.from_batches(layout.schema, (layout.batch(chunk, names) for chunk in chunks))
+    declaration = read_declaration(store, topic.name, topic.topic_id)
+    layout = Layout(store, topic.name, (topic.key_serde, topic.value_serde), declaration)
+    # A stream's schema cannot change, so the records that already exist are read twice.
+    for chunk in chain(sample(raw), from_batches(raw.batches(start=start, until="end" if until is None else until))):
+        layout.learn(chunk)
+    layout.freeze()
+    batches = (layout.read(chunk, layout.schema.names, find_fields=True).batch for chunk in chunks)
+    return pa.RecordBatchReader.from_batches(layout.schema, batches)

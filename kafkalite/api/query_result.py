@@ -62,6 +62,10 @@ class RowSource(Protocol):
     def is_endless(self) -> bool:
         """Whether the query waits for new records."""
 
+    @property
+    def warnings(self) -> Sequence[str]:
+        """Problems that did not stop the query."""
+
     def rows(self) -> Iterator[Sequence[Any]]:
         """Run the query, and yield its rows."""
 
@@ -75,15 +79,26 @@ class QueryResult(Iterator[Row]):
     Iteration raises `QueryError` if DuckDB cannot finish the query.
 
     Attributes:
-        columns: The column names. Empty for EMIT CHANGES on a topic that has neither records nor a value type.
         is_endless: Whether the query has EMIT CHANGES, and therefore waits for new records.
     """
 
     def __init__(self, source: RowSource) -> None:
         self.is_endless = source.is_endless
-        self.columns: tuple[str, ...] = tuple(source.columns)
         self._source = source
         self._rows = _named_rows(source)
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        """The column names. Empty for EMIT CHANGES on a topic that has neither records nor a value type.
+
+        For a query with `*`, the names depend on the records, so this starts the query and may raise `QueryError`.
+        """
+        return tuple(self._source.columns)
+
+    @property
+    def warnings(self) -> list[str]:
+        """One line for each topic with invalid records that were read as NULL. Complete after the last row."""
+        return list(self._source.warnings)
 
     def __next__(self) -> Row:
         return next(self._rows)

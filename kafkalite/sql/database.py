@@ -39,8 +39,8 @@ def connect() -> duckdb.DuckDBPyConnection:
 
 def add_table(database: duckdb.DuckDBPyConnection, name: str, table: TopicTable) -> None:
     """Register a topic's table under a name."""
-    columns = [duckdb.ColumnExpression(column) for column in table.columns]
-    database.from_arrow(table).project(*columns).create_view(name)
+    layout = table.layout
+    database.from_arrow(table).project(", ".join(layout.projection(layout.schema.names))).create_view(name)
 
 
 class Guard:

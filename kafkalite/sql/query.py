@@ -1,25 +1,29 @@
 """Prepares a query over topics. Each topic that it refers to becomes a table."""
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 import duckdb
 
 from kafkalite import QueryError, Store, UnsupportedError
-from kafkalite.formats.tables.layout import METADATA_COLUMNS
 from kafkalite.formats.tables.readers import offset_ranges
+from kafkalite.sql import columns
 from kafkalite.sql.changes import StreamingQuery
 from kafkalite.sql.database import Guard, add_table, connect
 from kafkalite.sql.statement import Parameters, parse_streaming, tokenize
 from kafkalite.sql.stored import StoredRecords
-from kafkalite.sql.table import ColumnTypeError, TopicTable
-from kafkalite.sql.topics import AnyTopic, SourceTopic, referenced_topics, with_hint
+from kafkalite.sql.syntax import Node, parse
+from kafkalite.sql.table import Condition, TopicTable
+from kafkalite.sql.topics import AnyTopic, SourceTopic, infer, referenced_topics, visible_topics, with_hint
 
 T = TypeVar("T")
 
 READ_ONLY_STATEMENTS: Final = ("SELECT", "EXPLAIN")
 FETCH_ROWS: Final = 1000
 """The number of rows to fetch from DuckDB at a time."""
+MAX_RESTARTS: Final = 2
+"""How often a query restarts for wider columns before it reads its topics once to find all of their types."""
 SHOW_TABLES: Final = "SELECT unnest(?::VARCHAR[]) AS name"
 """Replaces SHOW TABLES, because DuckDB has only the tables that a query refers to."""
 TABLE_METHODS: Final = {"arrow": "to_arrow_table", "pandas": "df", "polars": "pl"}
@@ -34,96 +38,183 @@ def run(
     if statement is not None:
         return StreamingQuery(store, statement, parameters, handles)
     if [token.text.upper() for token in tokenize(query) if token.text != ";"] == ["SHOW", "TABLES"]:
-        query, parameters = SHOW_TABLES, [store.topics()]
-    stored, empty_topics = StoredQuery(query, parameters), list[str]()
-    try:
-        stored.guard(lambda: _check_read_only(stored.database, query))
-        tokens = [token.text for token in tokenize(query)]
-        for name in referenced_topics(store, tokens):
-            topic = SourceTopic(store, name, handles)
-            records = StoredRecords(topic)
-            stored.tables[name] = TopicTable(topic.layout(has_value="_value" in query.lower()), records)
-            if not set(stored.tables[name].columns) - set(METADATA_COLUMNS) and not any(
-                offset_ranges(topic.raw).values()
-            ):
-                empty_topics.append(name)
-            occurs_once = sum(token.strip('"').lower() == name.lower() for token in tokens) == 1
-            stored.has_fixed_order = len(stored.tables) == 1 and occurs_once and not topic.is_compacted
-        stored.bind()
-    except QueryError as error:
-        raise with_hint(store, query, error, empty_topics) from error.__cause__
-    return stored
+        query, parameters = SHOW_TABLES, [visible_topics(store)]
+    return StoredQuery(store, query, parameters, handles)
+
+
+class _Source:
+    """A topic of a query: its records, its columns, and the table that the query is bound to."""
+
+    def __init__(self, topic: SourceTopic, usage: columns.Usage) -> None:
+        self.topic = topic
+        self._records = StoredRecords(topic)
+        self._has_star = usage.has_star
+        self._occurs_once = usage.tables.count(topic.name.lower()) == 1
+        self._is_verified = False
+        self.layout = topic.initial_layout(usage.names)
+        infer(self.layout, self._records.sample(), self._records())
+        self.table = self.new_table()
+
+    def new_table(self) -> TopicTable:
+        self.table = TopicTable(self.layout, self._records, find_fields=self._has_star)
+        return self.table
+
+    def verify(self, condition: Condition | None = None, *, all_fields: bool = False) -> None:
+        """Widen the columns that the query uses for all records that may satisfy a condition."""
+        all_fields = all_fields or self._has_star
+        if all_fields or (self.layout.named and not self._is_verified):
+            for chunk in self._records(condition, repeatable=True):
+                self.layout.learn(chunk, None if all_fields else self.layout.named)
+            self._is_verified |= condition is None
+
+    def verify_rest(self, *, is_complete: bool) -> None:
+        """Check the records that the result depends on, unless the scans already did.
+
+        DuckDB may omit a scan because of a column's type, as for `typeof(x)`.
+        """
+        scans = self.table.scans
+        if self._is_verified or any(scan.is_finished and scan.condition is None for scan in scans):
+            return
+        if not self._occurs_once or len(scans) != 1:
+            self.verify()
+        elif not is_complete and not scans[0].is_finished:
+            self.verify(scans[0].condition)
 
 
 class StoredQuery:
-    """A query over the existing records. It restarts when a column turns out to need a wider type."""
+    """A query over the existing records.
+
+    Column types start as a guess. Whenever a record contradicts them, the query is bound again and restarts. No row is
+    returned until the types hold for every record that the query reads.
+    """
 
     is_endless = False
 
-    def __init__(self, query: str, parameters: Parameters) -> None:
-        self._query, self._parameters = query, parameters
-        self.database = connect()
-        self._cursor = self.database.cursor()
-        self.guard = Guard(self.database, self._cursor)
-        self.tables: dict[str, TopicTable] = {}
-        self.columns: Sequence[str] = ()
+    def __init__(self, store: Store, query: str, parameters: Parameters, handles: Sequence[AnyTopic]) -> None:
+        self._store, self._query, self._parameters = store, query, parameters
+        self._database = connect()
+        self._cursor = self._database.cursor()
+        self._guard = Guard(self._database, self._cursor)
+        self._sources: dict[str, _Source] = {}
         self._relation: Any = None
-        self.has_fixed_order = False
-        """Whether a second run returns the same rows in the same order, as it does for one append-only topic."""
+        self._first_rows: list[Any] | None = None
+        try:
+            self._tree = self._guard(self._parse)
+        except QueryError as error:
+            raise with_hint(store, query, error, ()) from error.__cause__
+        tokens = [token.text for token in tokenize(query)]
+        self._usage = columns.usage(self._tree, tokens)
+        self._has_final_names = not self._usage.has_star
+        for name in referenced_topics(store, tokens):
+            if self._tree is None or name.lower() in self._usage.tables:
+                self._sources[name] = _Source(SourceTopic(store, name, handles), self._usage)
+        self._bind()
 
-    def bind(self) -> None:
-        """Have DuckDB check the query against the tables."""
-        self.guard.tables = list(self.tables.values())
+    def _parse(self) -> Node | None:
+        """Return the syntax tree. EXPLAIN has none."""
+        _check_read_only(self._database, self._query)
+        with suppress(QueryError):
+            return parse(self._database, self._query)
+        return None
+
+    @property
+    def columns(self) -> Sequence[str]:
+        """The column names. If they depend on the records, as for a star, this starts the query."""
+        if not self._has_final_names:
+            self._start()
+        return list(self._relation.columns)
+
+    @property
+    def warnings(self) -> list[str]:
+        """Descriptions of the invalid records that the query has read as nulls so far."""
+        return [warning for source in self._sources.values() if (warning := source.table.warning)]
+
+    def _bind(self) -> None:
+        """Have DuckDB check the query against the current columns."""
 
         def relation() -> Any:
-            for name, table in self.tables.items():
-                add_table(self.database, name, table)
-            return self.database.sql(self._query, params=self._parameters)
+            for name, source in self._sources.items():
+                add_table(self._database, name, source.table)
+            return self._database.sql(self._query, params=self._parameters)
 
-        self._relation = self.guard(relation)
-        self.columns = self._relation.columns
+        while True:
+            self._guard.tables = [source.new_table() for source in self._sources.values()]
+            layouts = {name: source.layout for name, source in self._sources.items()}
+            if self._tree is not None:
+                columns.check(self._tree, layouts, self._parameters)
+            try:
+                self._relation = self._guard(relation)
+            except QueryError as error:
+                self._recover(error)
+            else:
+                return
 
-    def _with_widening(self, call: Callable[[], T]) -> T:
+    def _is_stale(self) -> bool:
+        return any(source.table.is_stale for source in self._sources.values())
+
+    def _recover(self, error: QueryError) -> None:
+        """Raise an error, unless the columns were a wrong guess that may have caused it."""
+        if not self._is_stale() and str(error).startswith(columns.TYPE_ERRORS):
+            for source in self._sources.values():
+                source.verify(all_fields=True)
+        if not self._is_stale():
+            raise self._explained(error) from error.__cause__
+
+    def _explained(self, error: QueryError) -> QueryError:
+        sources = self._sources.items()
+        empty = [
+            name for name, one in sources if not one.layout.columns and not any(offset_ranges(one.topic.raw).values())
+        ]
+        error = columns.explain(error, self._usage.names, {name: source.layout for name, source in sources})
+        return with_hint(self._store, self._query, error, empty)
+
+    def _run(self, call: Callable[[], T], is_complete: Callable[[T], bool]) -> T:
+        """Repeat a call that runs the query until the columns hold for all of the result."""
+        restarts = 0
         while True:
             try:
-                return self.guard(call)
-            except ColumnTypeError:
-                self._widen()
+                result = self._guard(call)
+            except QueryError as error:
+                self._recover(error)
+            else:
+                for source in self._sources.values():
+                    if not self._is_stale():
+                        source.verify_rest(is_complete=is_complete(result))
+                if not self._is_stale():
+                    self._has_final_names = True
+                    return result
+            restarts += 1
+            for source in self._sources.values() if restarts > MAX_RESTARTS else ():
+                source.verify()
+            self._bind()
 
-    def _widen(self) -> None:
-        for table in self.tables.values():
-            table.widen()
-        self.bind()
+    def _start(self) -> list[Any]:
+        """Start the query, unless it has started, and return its first rows."""
+
+        def execute() -> list[Any]:
+            return self._cursor.execute(self._query, self._parameters).fetchmany(FETCH_ROWS + 1)
+
+        if self._first_rows is None:
+            self._first_rows = self._run(execute, lambda rows: len(rows) <= FETCH_ROWS)
+        return self._first_rows
 
     def rows(self) -> Iterator[tuple[Any, ...]]:
         """Run the query, and yield its rows."""
-        returned = 0
-
-        def execute() -> list[Any]:
-            self._cursor.execute(self._query, self._parameters)
-            for _ in range(returned // FETCH_ROWS):
-                self._cursor.fetchmany(FETCH_ROWS)
-            return self._cursor.fetchmany(FETCH_ROWS)
-
-        rows = self._with_widening(execute)
+        rows = self._start()
         while rows:
             yield from rows
-            returned += len(rows)
             try:
-                rows = self.guard(lambda: self._cursor.fetchmany(FETCH_ROWS))
-            except ColumnTypeError:
-                if not self.has_fixed_order:
-                    raise
-                self._widen()
-                rows = self._with_widening(execute)
+                rows = self._guard(lambda: self._cursor.fetchmany(FETCH_ROWS))
+            except QueryError as error:
+                raise self._explained(error) from error.__cause__
 
     def table(self, table_format: str) -> Any:
         """Run the query, and return an Arrow, pandas or Polars table."""
 
         def convert() -> Any:
-            return getattr(self._relation, TABLE_METHODS[table_format])()  # widening replaces the relation
+            return getattr(self._relation, TABLE_METHODS[table_format])()  # binding again replaces the relation
 
-        return self._with_widening(convert)
+        return self._run(convert, lambda _: True)
 
 
 def _check_read_only(database: duckdb.DuckDBPyConnection, query: str) -> None:

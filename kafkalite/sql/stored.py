@@ -1,12 +1,13 @@
 """Scans a topic for a query, skipping the partitions, offsets and timestamps that its condition excludes."""
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 from typing import Final
 
 from kafkalite.formats.tables.chunk import Chunk, from_batches, from_records, latest
-from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS
+from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, sample
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.sql.table import Condition
 from kafkalite.sql.topics import RawTopic, SourceTopic
@@ -20,19 +21,30 @@ class StoredRecords:
     def __init__(self, topic: SourceTopic) -> None:
         self._topic = topic
         self._ranges = offset_ranges(topic.raw)
+        self._state: list[Chunk] | None = None
 
-    def __call__(self, condition: Condition | None) -> Iterable[Chunk]:
-        """Read the records that may satisfy a condition."""
+    def __call__(self, condition: Condition | None = None, *, repeatable: bool = False) -> Iterator[Chunk]:
+        """Read the records that may satisfy a condition. With `repeatable`, later calls return the same records."""
         topic, ranges = self._topic, self._ranges
-        if topic.is_compacted and topic.has_key_index:
-            return from_records(topic.raw.items())
-        if condition is not None:
-            ranges = prune(topic.raw, ranges, condition)
         if not topic.is_compacted:
-            return from_batches(read_ranges(topic.raw, ranges))
+            ranges = ranges if condition is None else prune(topic.raw, ranges, condition)
+            yield from from_batches(read_ranges(topic.raw, ranges))
+            return
+        if self._state is None and (repeatable or not topic.has_key_index):
+            self._state = list(self._current_state())
+        yield from self._current_state() if self._state is None else self._state
+
+    def sample(self) -> Iterator[Chunk]:
+        """Read some records. Those of a compacted topic that were replaced must not affect its columns."""
+        return islice(self(), 1) if self._topic.is_compacted else sample(self._topic.raw)
+
+    def _current_state(self) -> Iterator[Chunk]:
+        raw = self._topic.raw
+        if self._topic.has_key_index:
+            return from_records(raw.items())
         # Read past the original end: compaction may remove a record as soon as its key has a later one.
-        unbounded = {partition: range(offsets.start, MAX_OFFSET) for partition, offsets in ranges.items() if offsets}
-        return latest(from_batches(read_ranges(topic.raw, unbounded)))
+        unbounded = {number: range(offsets.start, MAX_OFFSET) for number, offsets in self._ranges.items() if offsets}
+        return latest(from_batches(read_ranges(raw, unbounded)))
 
 
 def prune(topic: RawTopic, ranges: dict[int, range], condition: Condition) -> dict[int, range]:

@@ -1,8 +1,9 @@
 """A topic as a DuckDB table that decodes only what a query needs.
 
 DuckDB accepts a `pyarrow.dataset.Dataset` as a table. For each scan, it calls `scanner` with the columns that it needs
-and a filter, an Arrow expression that the scanner must apply exactly. In each chunk, the scanner first decodes the
-columns of the filter, and then the other columns of the matching rows.
+and a filter, an Arrow expression that the scanner must apply exactly. The scanner checks the types of
+all columns that the query names in every record that it reads, also in those that the filter drops. If a column has to
+widen, the scan stops, and the query is bound again to a new table.
 
 Arrow decides whether a condition can hold. A dataset fragment can carry a guarantee about its rows, such as `_offset <
 500`, and `get_fragments(condition)` omits the fragments whose guarantee contradicts the condition. The fragments here
@@ -10,6 +11,7 @@ consist only of guarantees; their files do not exist.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 import pyarrow as pa
@@ -18,11 +20,9 @@ from pyarrow.fs import LocalFileSystem
 
 from kafkalite.errors import QueryError
 from kafkalite.formats.tables.chunk import Chunk
-from kafkalite.formats.tables.fields import REAL
 from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, METADATA_COLUMNS, Layout
 
-INDEX_COLUMN: Final = ""
-"""The column with a row's index in its chunk. No field has this name."""
+SKIP_HINT: Final = "To skip such records, add WHERE _error IS NULL; their bytes are in _value_bytes"
 
 _FORMAT: Final = ds.IpcFileFormat()
 _FILE_SYSTEM: Final = LocalFileSystem()
@@ -30,66 +30,97 @@ _partition, _offset, _timestamp = map(ds.field, ("_partition", "_offset", "_time
 
 
 class ColumnTypeError(QueryError):
-    """A column needs a wider type than the sample showed. After `widen`, the query can restart."""
-
-    def __init__(self, names: Iterable[str]) -> None:
-        super().__init__(
-            f"{', '.join(sorted(names))} has a value whose type differs from the rows that were already returned: "
-            "add ORDER BY, or convert the result to a table"
-        )
+    """The columns changed after the query was bound. It must be bound again."""
 
 
 class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
-    """The records of a topic. `chunks` returns at least those that satisfy a condition."""
+    """The records of a topic, with the columns that the layout has now.
 
-    def __init__(self, layout: Layout, chunks: "Callable[[Condition | None], Iterable[Chunk]]") -> None:
-        self._layout = layout
+    `chunks` returns at least the records that satisfy a condition. With `find_fields`, the query uses all fields.
+    """
+
+    def __init__(
+        self, layout: Layout, chunks: "Callable[[Condition | None], Iterable[Chunk]]", *, find_fields: bool = False
+    ) -> None:
+        self.layout = layout
         self._chunks = chunks
+        self._find_fields = find_fields
+        self._version = layout.version
+        self._schema = layout.select(sorted(layout.schema.names, key=lambda name: name != "_offset"))
+        self._used = [*filter(layout.column, layout.schema.names)] if find_fields else layout.named
+        self.scans: list[Scan] = []
         self.error: Exception | None = None
         """The exception that ended a scan. DuckDB reports only its message."""
 
     @property
-    def float_fields(self) -> list[str]:
-        """The fields that have a floating-point type."""
-        return [name for name, kind in self._layout.fields.items() if kind is REAL]
-
-    def widen(self, float_fields: Iterable[str] = ()) -> None:
-        """Widen these fields to floats, and those that ended the last scan. Then register the table again."""
-        self._layout.widen({**dict.fromkeys(float_fields, REAL), **self._layout.learned})
-        self.error = None
-
-    @property
-    def columns(self) -> list[str]:
-        """The column names, in the order that users see."""
-        return list(self._layout.schema.names)
+    def is_stale(self) -> bool:
+        """Whether the layout has changed since this table was created."""
+        return self.layout.version != self._version
 
     @property
     def schema(self) -> pa.Schema:
         """The columns, `_offset` first: DuckDB counts rows with the first column, which should be cheap."""
-        return self._layout.select(sorted(self.columns, key=lambda name: name != "_offset"))
+        return self._schema
 
-    def scanner(self, columns: Sequence[str] | None = None, filter: Any = None) -> "_Scan":  # noqa: A002  (Arrow's)
+    def scanner(self, columns: Sequence[str] | None = None, filter: Any = None) -> "_Scanner":  # noqa: A002  (Arrow's)
         """Scan these columns of the rows that satisfy a condition."""
-        names = self.schema.names if columns is None else columns
-        condition = None if filter is None else Condition(filter, self.schema)
-        return _Scan(self._layout.select(names), self._batches(names, condition))
+        names = self._schema.names if columns is None else list(columns)
+        scan = Scan(None if filter is None else Condition(filter, self._schema))
+        self.scans.append(scan)
+        return _Scanner(pa.schema(map(self._schema.field, names)), self._batches(names, scan))
 
-    def _batches(self, names: Sequence[str], condition: "Condition | None") -> Iterator[pa.RecordBatch]:
+    def _batches(self, names: list[str], scan: "Scan") -> Iterator[pa.RecordBatch]:
         try:
-            for chunk in self._chunks(condition):
-                matching = chunk if condition is None else condition.select(self._layout, chunk)
-                batch = None if matching is None else self._layout.batch(matching, names)
-                if self._layout.learned:
-                    raise ColumnTypeError(self._layout.learned)
-                if batch is not None:
-                    yield batch
+            for chunk in self._chunks(scan.condition):
+                yield from self._read(chunk, names, scan).to_batches()
+            scan.is_finished = True
         except Exception as error:
             self.error = error
             raise
 
+    def _read(self, chunk: Chunk, names: list[str], scan: "Scan") -> pa.Table:
+        condition = scan.condition
+        tested = [] if condition is None else condition.names
+        needed = list(dict.fromkeys([*names, *tested, *self._used]))
+        batch, invalid, unreadable = self.layout.read(chunk, needed, find_fields=self._find_fields)
+        if self.is_stale:
+            raise ColumnTypeError(f"the columns of topic {self.layout.topic!r} changed")
+        rows = pa.Table.from_batches([batch])
+        if (invalid or unreadable) and "_error" not in needed:
+            problems = sorted(invalid.keys() | unreadable.keys())
+            if condition is not None and not any(map(self.layout.column, tested)) and "_value" not in tested:
+                problems = condition.matching(rows, problems)
+            for index in problems:
+                place = f"topic {self.layout.topic!r}, partition {chunk.partitions[index]}, "
+                place += f"offset {chunk.columns.offsets[index]}"
+                if index in unreadable:
+                    raise QueryError(f"{place}: {unreadable[index]}. {SKIP_HINT}")
+                scan.invalid_count += 1
+                scan.first_invalid = scan.first_invalid or f"{place}: {invalid[index]}"
+        return (rows if condition is None else condition.filter(rows)).select(names)
 
-class _Scan:
-    """The scanner object that DuckDB reads batches from."""
+    @property
+    def warning(self) -> str | None:
+        """A description of the invalid records that the scans turned into nulls, if there were any."""
+        scan = max(self.scans, key=lambda scan: scan.invalid_count, default=None)
+        if scan is None or not scan.invalid_count:
+            return None
+        records = "1 invalid record was" if scan.invalid_count == 1 else f"{scan.invalid_count} invalid records were"
+        return f"{records} read with NULL values; select _error for details. The first is in {scan.first_invalid}"
+
+
+@dataclass
+class Scan:
+    """The progress of one scan of a table."""
+
+    condition: "Condition | None"
+    is_finished: bool = False
+    invalid_count: int = 0
+    first_invalid: str = ""
+
+
+class _Scanner:
+    """The object that DuckDB reads batches from."""
 
     def __init__(self, schema: pa.Schema, batches: Iterator[pa.RecordBatch]) -> None:
         self._schema = schema
@@ -119,15 +150,14 @@ class Condition:
         rows = ds.FileSystemDataset([fragment], self._schema, _FORMAT, _FILE_SYSTEM)
         return any(True for _ in rows.get_fragments(self._expression))
 
-    def select(self, layout: Layout, chunk: Chunk) -> Chunk | None:
-        """Return the records of a chunk that satisfy the condition, or None if there are none."""
-        offsets, times = chunk.columns.offsets, chunk.columns.timestamps_ms
-        if not self.may_hold(None, min(offsets), max(offsets) + 1, min(times), max(times)):
-            return None
-        tested = pa.Table.from_batches([layout.batch(chunk, self.names)])
-        tested = tested.append_column(INDEX_COLUMN, pa.array(range(len(offsets)), pa.int32()))
-        indexes = tested.filter(self._expression)[INDEX_COLUMN].to_pylist()
-        return chunk if len(indexes) == len(offsets) else chunk.pick(indexes) if indexes else None
+    def filter(self, rows: pa.Table) -> pa.Table:
+        """Return the rows that satisfy the condition."""
+        return rows.filter(self._expression)
+
+    def matching(self, rows: pa.Table, indexes: Sequence[int]) -> list[int]:
+        """Return those of these row indexes that satisfy the condition."""
+        numbers = pa.array(indexes, pa.int32())
+        return list(self.filter(rows.take(numbers).append_column("", numbers))[""].to_pylist())
 
 
 def _uses_column(expression: Any, schema: pa.Schema, name: str) -> bool:

@@ -2,15 +2,17 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any, Final
 
 import duckdb
 
 from kafkalite import QueryError, Store, Topic, UnsupportedError
-from kafkalite.formats.serde.typed import TypedSerde
-from kafkalite.formats.tables.layout import Layout, infer_layout
+from kafkalite.formats.tables.chunk import Chunk, from_batches
+from kafkalite.formats.tables.declared import TOPIC, read_declaration
+from kafkalite.formats.tables.layout import Layout, sample
+from kafkalite.formats.tables.readers import offset_ranges, read_ranges
 
 AnyTopic = Topic[Any, Any]
 RawTopic = Topic[bytes, bytes | None]
@@ -30,17 +32,48 @@ class SourceTopic:
         settings = self._typed.settings  # raises if the caller's handle is for a deleted topic
         self.is_compacted: bool = "compact" in settings["cleanup_policy"]
         self.has_key_index = bool(settings.get("key_index"))
+        self._declaration = read_declaration(store, name, self.raw.topic_id)
 
     @property
     def declares_fields(self) -> bool:
-        """Whether the value type determines the columns, so that no record is needed to infer them."""
-        serde = self._typed.value_serde
-        return isinstance(serde, TypedSerde) and serde.tp is not Any
+        """Whether the value type or stored types give the columns, so that no record is needed to infer them."""
+        return self._declaration is not None or self.initial_layout(()).is_declared
 
-    def layout(self, *, has_value: bool) -> Layout:
-        """Infer the topic's columns. `has_value` adds the column `_value`."""
-        key, value = self._typed.key_serde, self._typed.value_serde
-        return infer_layout(self._store, self.raw, key, value, has_value=has_value, may_widen=True)
+    def initial_layout(self, words: Collection[str], known: Mapping[str, str] | None = None) -> Layout:
+        """Return the columns that are known without reading a record."""
+        serdes = self._typed.key_serde, self._typed.value_serde
+        return Layout(self._store, self.name, serdes, self._declaration, words, known)
+
+    def layout(self, words: Collection[str], known: Mapping[str, str] | None = None) -> Layout:
+        """Infer the columns for a query with these words. Those in `known`, from `Layout.types`, keep their types."""
+        layout = self.initial_layout(words, known)
+        infer(layout, sample(self.raw), self._chunks(), known or ())
+        return layout
+
+    def scan_fields(self, layout: Layout) -> None:
+        """Read the whole topic, to add the fields and types that the sample missed."""
+        for chunk in self._chunks():
+            layout.learn(chunk)
+
+    def _chunks(self) -> Iterator[Chunk]:
+        yield from from_batches(read_ranges(self.raw, offset_ranges(self.raw)))
+
+
+def infer(layout: Layout, sampled: Iterable[Chunk], chunks: Iterable[Chunk], known: Collection[str] = ()) -> None:
+    """Guess the columns from a sample. Then read `chunks` until every column that the query names has had a value.
+
+    DuckDB folds an expression over a column of type NULL to a constant, so that type must not be a guess.
+    """
+    for chunk in sampled:
+        layout.learn(chunk)
+    remaining = iter(chunks)
+    while (names := layout.unknown.intersection(layout.named).difference(known)) and (more := next(remaining, None)):
+        layout.learn(more, names)
+
+
+def visible_topics(store: Store) -> list[str]:
+    """Return the topics that SHOW TABLES lists: all except those that keep the state of queries."""
+    return [name for name in store.topics() if name != TOPIC and not name.startswith(f"{TOPIC}-")]
 
 
 def referenced_topics(store: Store, tokens: Iterable[str]) -> list[str]:

@@ -68,7 +68,8 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "pyarrow": {
         "formats.tables.layout": "converts records to Arrow (extra `sql`)",
-        "formats.tables.fields": "the types of its columns",
+        "formats.tables.kinds": "the types of its columns",
+        "formats.tables.declared": "the types that a user declares",
         "api.arrow": "`Topic.to_arrow`, imported when used",
         "api.topic": "the return type of `to_arrow`",
         "api.query_result": "the return type of `arrow`",

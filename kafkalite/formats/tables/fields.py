@@ -1,129 +1,207 @@
-"""The fields of a topic's values as columns, from the topic's type or from a sample of its JSON.
+"""The column types that a Python type, an Avro schema or a JSON Schema describes.
 
-Each field has one of a few kinds. Everything else, such as lists, objects and mixed types, is JSON text (`OTHER`). This
-module needs pyarrow (extra `sql`).
+Lists, maps and nested records are JSON. This module needs pyarrow (extra `sql`).
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from datetime import date, datetime
-from types import NoneType
-from typing import Annotated, Any, Final, NamedTuple
+from functools import reduce
+from typing import Any, Final, NamedTuple
 
-import msgspec
-import pyarrow as pa
 from msgspec import inspect
 
-MAX_FIELDS: Final = 1000
-"""The maximum number of field columns. Further fields can be read from `_value`."""
+from kafkalite.formats.tables import kinds
+from kafkalite.formats.tables.kinds import MAX_DIGITS, NESTED, NESTED_DECIMALS, UNKNOWN, Kind, join
+from kafkalite.formats.tables.registered import Schema
 
+DECIMAL_SCALE: Final = 9
+"""The starting scale for a Python `Decimal`, which declares none."""
 
-class Kind(NamedTuple):
-    """The type of a field: the Python type that msgspec validates, and the Arrow type."""
-
-    checked: Any
-    arrow: pa.DataType
-
-
-INTEGER: Final = Kind(Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)], pa.int64())
-REAL: Final = Kind(float, pa.float64())
-BOOL: Final = Kind(bool, pa.bool_())
-TEXT: Final = Kind(str, pa.string())
-TIME: Final = Kind(datetime, pa.timestamp("us", tz="UTC"))
-DATE: Final = Kind(date, pa.date32())
-OTHER: Final = Kind(Any, pa.json_())
-UNKNOWN: Final = Kind(NoneType, pa.null())
-"""A field that has always been null. `learn_wider` determines its kind when a value arrives."""
-
-_BY_CLASS: Final[Mapping[type, Kind]] = {int: INTEGER, float: REAL, bool: BOOL, str: TEXT}
+_BY_CLASS: Final[Mapping[type, Kind]] = {int: kinds.SMALL_INTEGER, str: kinds.TEXT, bool: kinds.BOOLEAN}
 _BY_TYPE: Final[Mapping[type, Kind]] = {
-    inspect.IntType: INTEGER,
-    inspect.FloatType: REAL,
-    inspect.BoolType: BOOL,
-    inspect.StrType: TEXT,
-    inspect.DecimalType: TEXT,
-    inspect.UUIDType: TEXT,
-    inspect.DateTimeType: TIME,
-    inspect.DateType: DATE,
+    inspect.AnyType: UNKNOWN,
+    inspect.RawType: UNKNOWN,
+    inspect.CustomType: UNKNOWN,
+    inspect.NoneType: UNKNOWN,
+    inspect.IntType: kinds.SMALL_INTEGER,
+    inspect.FloatType: kinds.ANY_DOUBLE,
+    inspect.BoolType: kinds.BOOLEAN,
+    inspect.StrType: kinds.TEXT,
+    inspect.TimeDeltaType: kinds.TEXT,
+    inspect.BytesType: kinds.BLOB,
+    inspect.ByteArrayType: kinds.BLOB,
+    inspect.MemoryViewType: kinds.BLOB,
+    inspect.DecimalType: kinds.decimal(MAX_DIGITS, DECIMAL_SCALE),
+    inspect.UUIDType: kinds.UUID_TEXT,
+    inspect.DateType: kinds.DATE,
+    inspect.TimeType: kinds.TIME,
+}
+_AVRO: Final[Mapping[str, Kind]] = {
+    "null": UNKNOWN,
+    "boolean": kinds.BOOLEAN,
+    **dict.fromkeys(("int", "long"), kinds.SMALL_INTEGER),
+    **dict.fromkeys(("float", "double"), kinds.DOUBLE),
+    **dict.fromkeys(("string", "enum"), kinds.TEXT),
+    **dict.fromkeys(("bytes", "fixed"), kinds.BLOB),
+    "string uuid": kinds.UUID_TEXT,
+    "int date": kinds.DATE,
+    **dict.fromkeys(("int time-millis", "long time-micros"), kinds.TIME),
+    **dict.fromkeys(("long timestamp-millis", "long timestamp-micros"), kinds.TIMESTAMPTZ),
+    **dict.fromkeys(("long local-timestamp-millis", "long local-timestamp-micros"), kinds.TIMESTAMP),
+}
+_JSON_SCHEMA: Final[Mapping[str, Kind]] = {
+    "boolean": kinds.BOOLEAN,
+    "integer": kinds.SMALL_INTEGER,
+    "number": kinds.DOUBLE,
+    "string": kinds.TEXT,
+    "string date-time": kinds.TIMESTAMPTZ,
+    "string date": kinds.DATE,
+    "string uuid": kinds.UUID_TEXT,
+    "string base64": kinds.BLOB,
+    "object": NESTED,
+    "array": NESTED,
 }
 
 
-def usable(fields: Mapping[str, Kind | None], taken: Iterable[str], unknown: Kind = OTHER) -> dict[str, Kind]:
-    """Return the fields that can be columns. Fields without a kind get `unknown`.
+class Description(NamedTuple):
+    """What a type or a schema says about keys or values."""
 
-    SQL names are case-insensitive, so of two fields that differ only in case, the first one is used.
-    """
-    names = set(taken)
-    columns: dict[str, Kind] = {}
-    for name, kind in fields.items():
-        if name and "\0" not in name and name.lower() not in names and len(columns) < MAX_FIELDS:
-            names.add(name.lower())
-            columns[name] = kind or unknown
-    return columns
+    whole: Kind
+    fields: dict[str, Kind]
+    """For a union, the fields of all its members."""
 
 
-# From a type
+def _described(whole: Kind, members: Iterable[tuple[str, Kind]]) -> Description:
+    fields: dict[str, Kind] = {}
+    for name, kind in members:
+        fields[name] = join(fields.get(name, UNKNOWN), kind)
+    return Description(whole, fields)
 
 
-def of_type(tp: Any) -> dict[str, Kind | None]:
-    """Return the fields of a dataclass, Struct or TypedDict, or of all classes of a union."""
-    fields: dict[str, Kind | None] = {}
-    for name, kind in _members(inspect.type_info(tp)):
-        _add(fields, name, kind)
-    return fields
+def _joined(parts: Iterable[Kind]) -> Kind:
+    return reduce(join, parts, UNKNOWN)
 
 
-def _members(info: inspect.Type) -> Iterator[tuple[str, Kind]]:
-    if isinstance(info, inspect.UnionType):
+# Python types
+
+
+def of_type(tp: Any) -> Description:
+    """Describe a type that msgspec supports."""
+    info = inspect.type_info(tp)
+    return _described(_type_kind(info), _type_fields(info))
+
+
+def _type_fields(info: inspect.Type) -> Iterator[tuple[str, Kind]]:
+    if isinstance(info, inspect.Metadata):
+        yield from _type_fields(info.type)
+    elif isinstance(info, inspect.UnionType):
         for part in info.types:
-            yield from _members(part)
+            yield from _type_fields(part)
     elif isinstance(info, inspect.StructType) and info.array_like:
         return
     elif isinstance(info, inspect.StructType | inspect.DataclassType | inspect.TypedDictType):
         if isinstance(info, inspect.StructType) and info.tag_field is not None:
             yield info.tag_field, _BY_CLASS[type(info.tag)]
-        yield from ((field.encode_name, _kind(field.type)) for field in info.fields)
+        yield from ((field.encode_name, _type_kind(field.type)) for field in info.fields)
 
 
-def _kind(info: inspect.Type) -> Kind:
-    if isinstance(info, inspect.UnionType):
-        kinds = {_kind(part) for part in info.types if not isinstance(part, inspect.NoneType)}
-        return kinds.pop() if len(kinds) == 1 else REAL if kinds == {INTEGER, REAL} else OTHER
-    return _BY_TYPE.get(type(info), OTHER)
+def _type_kind(info: inspect.Type) -> Kind:
+    match info:
+        case inspect.Metadata():
+            return _type_kind(info.type)
+        case inspect.UnionType():
+            return _joined(map(_type_kind, info.types))
+        case inspect.EnumType():
+            return _joined(_BY_CLASS.get(type(member.value), UNKNOWN) for member in info.cls)
+        case inspect.LiteralType():
+            return _joined(_BY_CLASS.get(type(value), UNKNOWN) for value in info.values)
+        case inspect.DateTimeType():
+            return kinds.TIMESTAMP if info.tz is False else kinds.TIMESTAMPTZ
+    return _BY_TYPE.get(type(info)) or (NESTED_DECIMALS if _type_has_decimal(info, set()) else NESTED)
 
 
-# From a sample
+def _type_has_decimal(info: Any, seen: set[int]) -> bool:
+    if id(info) in seen:  # a recursive type
+        return False
+    seen.add(id(info))
+    parts = info if isinstance(info, tuple) else ()
+    if isinstance(info, inspect.Type | inspect.Field):
+        parts = tuple(getattr(info, name) for name in info.__struct_fields__)
+    return isinstance(info, inspect.DecimalType) or any(_type_has_decimal(part, seen) for part in parts)
 
 
-def learn(fields: dict[str, Kind | None], json: bytes | None) -> None:
-    """Add the fields of a value, if it is a JSON object. A field that has always been null has no kind."""
-    try:
-        value = None if json is None else msgspec.json.decode(json)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+# Registered schemas
+
+
+def of_schema(schema: Schema) -> Description:
+    """Describe a registered schema."""
+    if schema.is_avro:
+        records = (part for part in _avro_branches(schema.root, schema.names) if part["type"] == "record")
+        members = ((one["name"], _avro_kind(one["type"], schema.names)) for part in records for one in part["fields"])
+        return _described(_avro_kind(schema.root, schema.names), members)
+    members = (
+        (name, _json_kind(member, document, schema.names))
+        for part, document in _json_branches(schema.root, schema.root, schema.names, set())
+        for name, member in part.get("properties", {}).items()
+    )
+    return _described(_json_kind(schema.root, schema.root, schema.names), members)
+
+
+def _avro_branches(schema: Any, names: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the branches of a union, or the schema itself, with names resolved."""
+    if isinstance(schema, list):
+        return [branch for part in schema for branch in _avro_branches(part, names)]
+    return [names.get(schema, {"type": schema}) if isinstance(schema, str) else schema]
+
+
+def _avro_kind(schema: Any, names: Mapping[str, Any]) -> Kind:
+    def kind(part: dict[str, Any]) -> Kind:
+        if part.get("logicalType") == "decimal":
+            is_supported = part["precision"] <= MAX_DIGITS
+            return kinds.decimal(part["precision"], part.get("scale", 0)) if is_supported else kinds.MIXED_NUMBERS
+        scalar = _AVRO.get(f"{part['type']} {part.get('logicalType')}") or _AVRO.get(part["type"])
+        return scalar or (NESTED_DECIMALS if _avro_has_decimal(part, names, set()) else NESTED)
+
+    return _joined(map(kind, _avro_branches(schema, names)))
+
+
+def _avro_has_decimal(schema: Any, names: Mapping[str, Any], seen: set[int]) -> bool:
+    for part in _avro_branches(schema, names):
+        if part.get("logicalType") == "decimal":
+            return True
+        if "name" not in part or id(part) not in seen:  # only a named type can be recursive
+            seen.add(id(part))
+            inner = [one["type"] for one in part.get("fields", ())] + [
+                part[k] for k in ("items", "values") if k in part
+            ]
+            if _avro_has_decimal(inner, names, seen):
+                return True
+    return False
+
+
+def _json_branches(
+    schema: Any, document: Any, documents: Mapping[str, Any], seen: set[int]
+) -> Iterator[tuple[dict[str, Any], Any]]:
+    """Yield a schema and those that it combines or refers to, each with the document that contains it."""
+    if not isinstance(schema, dict) or id(schema) in seen:
         return
-    for name, part in value.items() if isinstance(value, dict) else ():
-        if part is None:
-            fields.setdefault(name, None)
-        else:
-            _add(fields, name, _kind_of(part))
+    seen.add(id(schema))
+    yield schema, document
+    for keyword in ("oneOf", "anyOf", "allOf"):
+        for part in schema.get(keyword, ()):
+            yield from _json_branches(part, document, documents, seen)
+    if "$ref" in schema:
+        name, _, pointer = schema["$ref"].partition("#")
+        target = document = documents.get(name) if name else document
+        for step in pointer.split("/")[1:]:
+            target = target.get(step) if isinstance(target, dict) else None
+        yield from _json_branches(target, document, documents, seen)
 
 
-def learn_wider(fields: dict[str, Kind | None], name: str, kind: Kind, value: Any) -> None:
-    """Record a wider kind for a field, if this value needs one."""
-    known = fields.get(name) or kind
-    if known is UNKNOWN:
-        fields[name] = _kind_of(value)
-    elif known is INTEGER and isinstance(value, float):
-        fields[name] = REAL
-
-
-def _kind_of(value: Any) -> Kind:
-    return _BY_CLASS.get(type(value), OTHER) if _fits(value) else OTHER
-
-
-def _fits(value: Any) -> bool:
-    return type(value) is not int or -(2**63) <= value < 2**63
-
-
-def _add(fields: dict[str, Kind | None], name: str, kind: Kind) -> None:
-    known = fields.get(name) or kind
-    fields[name] = kind if known is kind else REAL if {known, kind} == {INTEGER, REAL} else OTHER
+def _json_kind(schema: Any, document: Any, documents: Mapping[str, Any]) -> Kind:
+    """Return the type that a schema names. If it names none, the values decide."""
+    found: list[Kind] = []
+    for part, _ in _json_branches(schema, document, documents, set()):
+        types, detail = part.get("type", []), part.get("format") or part.get("contentEncoding")
+        names = [types] if isinstance(types, str) else types
+        found += [_JSON_SCHEMA.get(f"{name} {detail}") or _JSON_SCHEMA.get(name, UNKNOWN) for name in names]
+    return _joined(found)

@@ -1,40 +1,47 @@
 r"""Records as Arrow: the columns of a topic, and its records as rows.
 
-    the fields of the values   see `fields`
-    _key                       text; an integer for `key=int`
+    the fields of the values   see `columns` and `kinds`
+    _key                       text, unless a type or a schema describes the keys
     _partition _offset _timestamp
     _headers                   a map of text; if a name repeats, the last value
-    _error                     why a value, or a field of it, cannot be read; otherwise null
+    _error                     why a key, a value or a field cannot be read; otherwise null
     _value                     the whole value as text, if values have no fields, or on request
+    _key_bytes _value_bytes    the raw bytes, on request
 
-In text that is not UTF-8, `\xNN` stands for a byte. A record that does not fit has nulls and an `_error`, so one
-malformed record does not fail a query. msgspec decodes only the requested fields.
+In the text of keys and headers, `\xNN` stands for a byte that is not UTF-8, and `\x5c` for a backslash that would
+otherwise start such an escape. Different bytes therefore have different text.
 
-This module needs pyarrow (extra `sql`).
+msgspec decodes only the requested fields of a chunk. If any value is not as expected, the chunk is decoded again, one
+value at a time, and the columns widen. This module needs pyarrow (extra `sql`).
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import re
+import threading
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
-from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-import msgspec
 import pyarrow as pa
 
-from kafkalite.errors import UnsupportedError
+from kafkalite.errors import QueryError
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde
-from kafkalite.formats.serde.spec import OptionalSerde
-from kafkalite.formats.serde.typed import TypedSerde
-from kafkalite.formats.tables import fields
-from kafkalite.formats.tables.chunk import Chunk
-from kafkalite.formats.tables.fields import INTEGER, OTHER, UNKNOWN, Kind
+from kafkalite.formats.serde.plain import IntSerde
+from kafkalite.formats.serde.typed import JSON, MSGPACK
+from kafkalite.formats.tables import fields, kinds
+from kafkalite.formats.tables.chunk import Chunk, from_batches
+from kafkalite.formats.tables.columns import Column, FastDecoder, assign_names, fold
+from kafkalite.formats.tables.declared import IDENTIFIER, Declaration, parse_type, starting_kind, unquoted
+from kafkalite.formats.tables.kinds import UNKNOWN, Kind, quoted
+from kafkalite.formats.tables.loading import Broken, Loader
 from kafkalite.formats.tables.readers import StoreReader, TopicReader, offset_ranges, read_ranges
-from kafkalite.formats.tables.registered import Schemas, is_registered
+from kafkalite.formats.tables.registered import Schema, Schemas
 
 SAMPLE_RECORDS: Final = 500
-"""The number of records at each end of a topic that its fields are inferred from, if it has no type."""
+"""The number of records at each end of a topic that give the first guess at its columns."""
+MAX_FIELDS: Final = 1000
+"""The maximum number of fields that become columns without being named in the query."""
 EARLIEST_MS: Final = int(datetime(1, 1, 2, tzinfo=UTC).timestamp()) * 1000
 LATEST_MS: Final = int(datetime(9999, 12, 31, tzinfo=UTC).timestamp()) * 1000
 """The limit of Python's dates. Later timestamps are clamped to it."""
@@ -47,217 +54,387 @@ METADATA_COLUMNS: Final[Mapping[str, pa.DataType]] = {
     "_headers": pa.map_(pa.string(), pa.string()),
     "_error": pa.string(),
     "_value": pa.string(),
+    "_key_bytes": pa.binary(),
+    "_value_bytes": pa.binary(),
 }
 """The columns that do not come from fields."""
+ON_REQUEST: Final = ("_value", "_key_bytes", "_value_bytes")
 
-ToJson = Callable[[bytes | None], bytes | None]
+_ESCAPE: Final = re.compile(rb"\\x(5c|[89a-f][0-9a-f])")
+_KEY_SERDES: Final[Mapping[str, Any]] = {"int": IntSerde(), "json": JSON, "msgpack": MSGPACK}
+_KEY_FORMAT: Final = " FROM "
+"""In `Layout.types`, this separates the key's type from its format, as in `BIGINT FROM int`."""
 
-_encode: Final = msgspec.json.Encoder(enc_hook=str).encode
-_decode: Final = msgspec.json.Decoder().decode
+
+class Decoded(NamedTuple):
+    """A chunk as Arrow, and the problems of its records by index."""
+
+    batch: pa.RecordBatch
+    invalid: dict[int, str]
+    """Malformed values, and fields that do not fit their column."""
+    unreadable: dict[int, str]
+    """Data that may be valid but cannot be decoded, such as a value with an unknown schema id."""
+
+
+class _Reading:
+    """The state of one attempt to decode a chunk."""
+
+    def __init__(self, chunk: Chunk, *, find_fields: bool, pinned: bool, kept: Collection[str] = ()) -> None:
+        self.chunk, self.find_fields, self.pinned = chunk, find_fields, pinned
+        self.kept = kept
+        """The fields whose types must not change."""
+        self.values: dict[Column, list[Any]] = {}
+        self.invalid: dict[int, str] = {}
+        self.unreadable: dict[int, str] = {}
+
+    def place(self, index: int) -> str:
+        return f"partition {self.chunk.partitions[index]}, offset {self.chunk.columns.offsets[index]}"
+
+    def report(self, index: int, part: str, broken: Broken) -> None:
+        problems = self.unreadable if broken.is_unreadable else self.invalid
+        problems.setdefault(index, f"the {part} cannot be decoded: {broken.message}")
 
 
 class Layout:
-    """The columns of a topic, for a pair of serdes."""
+    """The columns of a topic. They widen as records are read."""
 
     def __init__(
         self,
-        key: BatchSerde[Any],
-        value: BatchSerde[Any],
-        kinds: Mapping[str, Kind | None],
-        convert: ToJson | None = None,
-        *,
-        has_value: bool,
-        may_widen: bool = False,
+        store: StoreReader,
+        topic: str,
+        serdes: tuple[BatchSerde[Any], BatchSerde[Any]],
+        declaration: Declaration | None = None,
+        words: Collection[str] = (),
+        known: Mapping[str, str] | None = None,
     ) -> None:
-        """`convert` turns a value into JSON, unless it is JSON already. With `may_widen`, column types can change."""
-        self._key, self._value = _inner(key), _inner(value)
-        self._to_json = convert
-        self.fields = fields.usable(kinds, METADATA_COLUMNS, UNKNOWN if may_widen else OTHER)
-        types = {name: kind.arrow for name, kind in self.fields.items()} | dict(METADATA_COLUMNS)
-        for name, serde in (("_key", self._key), ("_value", self._value)):
-            types[name] = pa.int64() if isinstance(serde, IntSerde) else pa.string()
-        if self.fields and not has_value:
-            del types["_value"]
-        self.schema = pa.schema(types)
-        self._decoders: dict[tuple[str, ...], Callable[[bytes], Any]] = {}
-        self._may_widen = may_widen
-        self.learned: dict[str, Kind | None] = {}
-        """Fields that need a wider type than the sample showed, such as floats instead of integers."""
+        """Start with the columns that the key and value serdes, the stored types and `known` describe.
 
-    def widen(self, kinds: Mapping[str, Kind | None]) -> None:
-        """Change the types of these fields."""
-        for name, kind in kinds.items():
-            if kind is not None and self.fields.get(name) in (INTEGER, UNKNOWN):
-                self.fields[name] = kind
-                self.schema = self.schema.set(self.schema.get_field_index(name), pa.field(name, kind.arrow))
-        self._decoders.clear()
-        self.learned = {}
+        `words` are the names that a query uses. `known` is an earlier result of `types`.
+        """
+        self.topic = topic
+        self._words, self._folded_words = set(words), set(map(fold, words))
+        self._known = dict(known or {})
+        key_type, _, key_format = self._known.get("_key", "").partition(_KEY_FORMAT)
+        schemas = Schemas(store)
+        self._keys = Loader(_KEY_SERDES.get(key_format, serdes[0]), schemas, topic)
+        self._values = Loader(serdes[1], schemas)
+        if key_format and self._keys.format != key_format:
+            raise QueryError(f"the query reads the keys of {topic!r} with a custom serde: pass its handle in topics=")
+        self.key = Column("_key", starting_kind(key_type) if key_type else fields.of_type(self._keys.tp).whole, "_key")
+        self.columns: dict[str, Column] = {}
+        """The columns of the fields, by field name."""
+        self.is_declared = self._values.tp is not Any or self._values.format == "str"
+        """Whether the set of columns is given, so that other fields are ignored."""
+        self._is_fixed = self._is_frozen = False
+        self._start(None if self.is_declared else declaration)
+        self.omitted_field: str | None = None
+        """A field that has no column because there are `MAX_FIELDS` already."""
+        self.first_unreadable: str | None = None
+        self.version = 0
+        """Grows whenever a column is added or changes its type."""
+        self._seen: set[str] = set()  # the names of fields that occurred, with a column or without
+        self._described: set[tuple[bool, Schema]] = set()
+        self._decoders: dict[Any, FastDecoder] = {}
+        self._lock = threading.Lock()  # DuckDB may scan a topic twice at the same time
+        self._name_columns()
+
+    def _start(self, declaration: Declaration | None) -> None:
+        if declaration is not None and declaration.fixed:
+            self.is_declared = self._is_fixed = True
+            for name, text in declaration.types.items():
+                ignores_case = IDENTIFIER.fullmatch(name) is not None
+                self.columns[unquoted(name)] = Column(unquoted(name), parse_type(text), ignores_case=ignores_case)
+        described = fields.of_type(self._values.tp).fields
+        self.columns |= {name: Column(name, kind, evidence=["its Python type"]) for name, kind in described.items()}
+        stored = {} if declaration is None or declaration.fixed else declaration.types
+        for name, text in {**stored, **self._known}.items():
+            column = self.columns.get(name)
+            if name != "_key" and (column is None or column.kind.name != text):
+                self.columns[name] = Column(name, starting_kind(text))
+
+    # The columns
+
+    def _name_columns(self) -> None:
+        self._named = assign_names(self.columns.values(), METADATA_COLUMNS)
+        names = [column.name for column in self.columns.values()]
+        requested = self._folded_words if self.columns else {"_value", *self._folded_words}
+        self.schema = self.select(
+            names + [one for one in METADATA_COLUMNS if one not in ON_REQUEST or one in requested]
+        )
+
+    def column(self, name: str) -> Column | None:
+        """Return the column of a field or of the key by its SQL name."""
+        return self.key if fold(name) == "_key" else self._named.get(fold(name))
 
     def select(self, names: Iterable[str]) -> pa.Schema:
         """Return the schema of these columns."""
-        return pa.schema([self.schema.field(name) for name in names])
+        return pa.schema([(name, self._arrow_type(name)) for name in names])
 
-    def batch(self, chunk: Chunk, names: Sequence[str]) -> pa.RecordBatch:
-        """Convert these columns of a chunk to Arrow."""
-        wanted = tuple(self.fields) if "_error" in names else tuple(name for name in names if name in self.fields)
-        arrays = self._decoded(chunk.columns.values, wanted) if wanted else {}
-        columns = [arrays[name] if name in arrays else self._metadata_column(name, chunk) for name in names]
-        return pa.record_batch(columns, schema=self.select(names))
+    def _arrow_type(self, name: str) -> pa.DataType:
+        if (column := self.column(name)) is not None:
+            return self._shown_kind(column).arrow
+        return pa.int64() if name == "_value" and self._values.format == "int" else METADATA_COLUMNS[name]
 
-    def _metadata_column(self, name: str, chunk: Chunk) -> pa.Array:
-        columns = chunk.columns
-        match name:
-            case "_partition":
-                return pa.array(chunk.partitions, pa.int32())
-            case "_offset":
-                return pa.array(columns.offsets, pa.int64())
-            case "_timestamp":
-                return _times(columns.timestamps_ms)
-            case "_key":
-                return _scalars(self._key, columns.keys)
-            case "_value" if self._to_json is None or isinstance(self._value, IntSerde):
-                return _scalars(self._value, columns.values)
-            case "_value":
-                return pa.array([_text(self._json_or_raw(data)) for data in columns.values], pa.string())
-            case "_headers":
-                return pa.array([_header_map(headers) for headers in columns.headers], METADATA_COLUMNS["_headers"])
-        return pa.nulls(len(columns.values), pa.string())  # `_error`, where values have no fields
+    def _shown_kind(self, column: Column) -> Kind:
+        return kinds.TEXT if column is self.key and column.kind is UNKNOWN else column.kind
 
-    def _decoded(self, values: Sequence[bytes | None], names: tuple[str, ...]) -> dict[str, pa.Array]:
-        """Decode the columns of these fields, and `_error`."""
-        decode = self._decoders.get(names) or self._decoders.setdefault(names, self._decoder(names))
-        errors: list[str | None] = [None] * len(values)
-        jsons: Any = values if self._to_json is None else map(self._to_json, values)
-        try:
-            rows = list(map(decode, jsons))
-        except Exception:  # noqa: BLE001  (a null, a malformed value, or an error of a user's serde)
-            rows = [self._row(decode, names, data, errors, index) for index, data in enumerate(values)]
-        arrays = {"_error": pa.array(errors, pa.string())}
-        for number, name in enumerate(names):
-            column = list(map(attrgetter(f"c{number}"), rows))
-            if self.fields[name] is OTHER:
-                column = [None if part is None else _encode(part).decode() for part in column]
-            arrays[name] = pa.array(column, self.fields[name].arrow)
-        return arrays
+    def types(self) -> dict[str, str]:
+        """Return the SQL type of each field and of the key."""
+        key = self._shown_kind(self.key).name
+        if self._keys.format not in ("bytes", "str"):
+            key += _KEY_FORMAT + self._keys.format
+        return {name: column.kind.name for name, column in self.columns.items()} | {"_key": key}
 
-    def _json_or_raw(self, data: bytes | None) -> bytes | None:
-        """Return a value as JSON, or unchanged if it cannot be decoded."""
-        assert self._to_json is not None
-        try:
-            return self._to_json(data)
-        except Exception:  # noqa: BLE001  (an error of a user's serde)
-            return data
+    @property
+    def unknown(self) -> set[str]:
+        """The columns that have always been null."""
+        return {column.name for column in self.columns.values() if column.kind is UNKNOWN}
 
-    def _decoder(self, names: tuple[str, ...]) -> Callable[[bytes], Any]:
-        """Return a function that decodes JSON into an object whose attributes c0, c1 … are these fields."""
-        members = [(f"c{number}", self.fields[name].checked | None, None) for number, name in enumerate(names)]
-        renamed = {f"c{number}": name for number, name in enumerate(names)}
-        return msgspec.json.Decoder(msgspec.defstruct("Row", members, rename=renamed, gc=False)).decode
+    @property
+    def named(self) -> list[str]:
+        """The columns of fields and of the key that the query names."""
+        return [one.name for one in (*self.columns.values(), self.key) if fold(one.name) in self._folded_words]
 
-    def _row(
-        self,
-        decode: Callable[[bytes], Any],
-        names: tuple[str, ...],
-        data: bytes | None,
-        errors: list[str | None],
-        index: int,
-    ) -> Any:
-        """Decode one value. If it does not fit, keep the fields that do, and store the error in `errors[index]`."""
-        row = decode(b"{}")
-        value: Any = None
-        try:
-            json = data if self._to_json is None else self._to_json(data)
-            if json is None:
-                return row
-            value = _decode(json)
-            return decode(json)
-        except Exception as error:  # noqa: BLE001  (as above)
-            errors[index] = str(error)
-        for number, name in enumerate(names if isinstance(value, dict) else ()):
-            part, kind = value.get(name), self.fields[name]
+    def projection(self, names: Iterable[str]) -> list[str]:
+        """Return the SQL select items that give these Arrow columns their SQL types."""
+
+        def item(name: str) -> str:
+            column = self.column(name)
+            kind = kinds.TEXT if column is None else self._shown_kind(column)
+            if kind is UNKNOWN and fold(name) not in self._folded_words:
+                return f"CAST({quoted(name)} AS JSON) AS {quoted(name)}"
+            return f"CAST({quoted(name)} AS {kind.name}) AS {quoted(name)}" if kind.needs_cast else quoted(name)
+
+        return list(map(item, names))
+
+    def freeze(self) -> None:
+        """Keep the current columns. From now on, a value or a field that does not fit them sets `_error`."""
+        for column in (*self.columns.values(), self.key):
+            if column.kind is UNKNOWN:
+                column.kind = kinds.TEXT if column is self.key else kinds.ANY_JSON
+            elif column.kind is kinds.SMALL_INTEGER:
+                column.kind = kinds.BIGINT
+        self._is_fixed = self._is_frozen = True
+        self._name_columns()
+
+    # Reading
+
+    def learn(self, chunk: Chunk, names: Iterable[str] | None = None) -> None:
+        """Widen these columns as a chunk requires, except the known ones. With None, find and widen all columns."""
+        with self._changing():
+            reading = _Reading(chunk, find_fields=names is None, pinned=False, kept=self._known)
+            self._decode(reading, [*self._named, "_key"] if names is None else list(names))
+
+    def read(self, chunk: Chunk, names: Sequence[str], *, find_fields: bool = False, pinned: bool = False) -> Decoded:
+        """Convert these columns of a chunk to Arrow. Widens the layout first if necessary, which changes `version`.
+
+        With `find_fields`, every new field becomes a column; otherwise only those that the query names. With `pinned`,
+        a column does not become mixed: a value of another type is invalid, except in a text or JSON column.
+        """
+        reading = _Reading(chunk, find_fields=find_fields, pinned=pinned)
+        with self._changing():
+            self._decode(reading, [*self._named, "_key", "_error"] if "_error" in names else names)
+            arrays = {name: self._array(reading, name) for name in names if name != "_error"}
+            if "_error" in names:
+                errors, size = reading.invalid | reading.unreadable, len(chunk.partitions)
+                arrays["_error"] = pa.array(map(errors.get, range(size)), pa.string(), size=size)
+            batch = pa.record_batch([arrays[name] for name in names], schema=self.select(names))
+        return Decoded(batch, reading.invalid, reading.unreadable)
+
+    @contextmanager
+    def _changing(self) -> Iterator[None]:
+        """Hold the lock, and update the version and the schema if the columns change."""
+
+        def signature() -> list[Any]:
+            found = map(self._shown_kind, (self.key, *self.columns.values()))
+            return [self.omitted_field is None, *((kind.name, kind.family, kind.has_numbers) for kind in found)]
+
+        with self._lock:
+            before = signature()
             try:
-                setattr(row, f"c{number}", msgspec.convert(part, kind.checked | None))
-            except msgspec.ValidationError:
-                if self._may_widen:
-                    fields.learn_wider(self.learned, name, kind, part)
-        return row
+                yield
+            finally:
+                if signature() != before:
+                    self.version += 1
+                    self._name_columns()
+
+    def _decode(self, reading: _Reading, names: Sequence[str]) -> None:
+        """Decode the key and the fields among these columns into `reading`."""
+        wanted = list(dict.fromkeys(self._named[fold(name)] for name in names if fold(name) in self._named))
+        needs_fields = wanted or (not self.is_declared and (reading.find_fields or "_error" in names))
+        if needs_fields and not self._decode_fast(reading, wanted):
+            self._decode_slowly(reading, wanted)
+        if "_key" in names:
+            self._decode_keys(reading)
+        if reading.unreadable and self.first_unreadable is None:
+            index, message = next(iter(reading.unreadable.items()))
+            self.first_unreadable = f"{reading.place(index)}: {message}"
+
+    def _decode_fast(self, reading: _Reading, wanted: Sequence[Column]) -> bool:
+        """Decode these fields if all values are JSON objects that the layout already describes."""
+        if self._values.format not in ("bytes", "json"):
+            return False
+        by_field: dict[str, Kind] = {}
+        for column in wanted:
+            spellings = (
+                [name for name in self._seen if name.lower() == column.field.lower()] if column.ignores_case else []
+            )
+            if len(spellings) > 1:
+                return False
+            by_field[spellings[0] if spellings else column.field] = column.kind
+        sees_all = any(one.ignores_case for one in wanted) or (reading.find_fields and not self.is_declared)
+        key = (tuple(by_field), *(kind.checked for kind in by_field.values()), sees_all, len(self._seen))
+        if key not in self._decoders:
+            variants = {case(name) for name in by_field for case in (str.lower, str.upper, str.capitalize)}
+            absent = set() if self.is_declared else (self._words | variants) - set(self.columns) - self._seen
+            self._decoders[key] = FastDecoder(by_field, sorted(absent), sorted(self._seen) if sees_all else None)
+        decoded = self._decoders[key](reading.chunk.columns.values)
+        if decoded is None:
+            return False
+        for column, values in zip(wanted, decoded, strict=True):
+            reading.values[column] = values if column.kind.checked else self._convert(reading, column, values)
+        return True
+
+    def _decode_slowly(self, reading: _Reading, wanted: Sequence[Column]) -> None:
+        """Decode each value completely, and add columns for new fields."""
+        count = len(self.columns)
+        loaded = self._values.load(reading.chunk.columns.values, lambda *found: self._describe(reading, *found))
+        rows = [value if type(value) is dict else {} for value in loaded]
+        for index, row in enumerate(rows):
+            if not self._seen.issuperset(row):
+                for name in row:
+                    self._add(reading, name, index)
+        for index, value in enumerate(loaded):
+            if type(value) is Broken and (value.is_unreadable or self.columns):
+                reading.report(index, "value", value)
+            elif value is not None and type(value) is not dict and self.columns:
+                reading.report(index, "value", Broken("it is not an object, so it has no fields"))
+        for column in [*wanted, *list(self.columns.values())[count:]]:
+            get = kinds.get_ignoring_case if column.ignores_case else dict.get
+            reading.values[column] = self._convert(reading, column, [get(row, column.field) for row in rows])
+        if len(self.columns) > count:
+            self._name_columns()
+
+    def _add(self, reading: _Reading, name: str, index: int, *, is_described: bool = False) -> Column | None:
+        """Return the column of a field that occurs in a record, adding it if the query can use it."""
+        if name not in self.columns and not self.is_declared:
+            is_named = fold(name) in self._folded_words
+            if not (is_named or is_described or reading.find_fields):
+                return None
+            if self._is_frozen or (not is_named and len(self.columns) >= MAX_FIELDS):
+                self.omitted_field = name
+                reading.invalid.setdefault(index, f"the field {name!r} has no column")
+                return None
+            self.columns[name] = Column(name)
+        if len(self._seen) < 2 * MAX_FIELDS:
+            self._seen.add(name)
+        return self.columns.get(name)
+
+    def _describe(self, reading: _Reading, schema: Schema, index: int, *, is_key: bool = False) -> None:
+        """Widen the columns as a registered schema requires, the first time that a record has it."""
+        if (is_key, schema) in self._described or self._is_frozen:
+            return
+        description = fields.of_schema(schema)
+        described = {"_key": description.whole} if is_key else {} if self._is_fixed else description.fields
+        for name, kind in described.items():
+            column = self.key if is_key else self._add(reading, name, index, is_described=True)
+            if column is not None and name not in reading.kept:
+                reason = f"the schema of {reading.place(index)} has {kind.name}"
+                column.widen(kinds.join(column.kind, kind), reason, pinned=reading.pinned)
+        self._described.add((is_key, schema))
+
+    def _convert(self, reading: _Reading, column: Column, values: Sequence[Any]) -> list[Any]:
+        is_fixed = self._is_frozen if column is self.key else self._is_fixed
+        widens = not is_fixed and column.field not in reading.kept
+        converted, misfits = column.convert(values, reading.place, widens=widens, pinned=reading.pinned)
+        reading.invalid = misfits | reading.invalid
+        return converted
+
+    def _decode_keys(self, reading: _Reading) -> None:
+        keys, is_plain = reading.chunk.columns.keys, self._keys.format in ("bytes", "str")
+        if is_plain and self.key.kind is kinds.TEXT and (array := _plain_text(keys)) is not None:
+            reading.values[self.key] = array
+            return
+        loaded = self._keys.load(keys, lambda *found: self._describe(reading, *found, is_key=True))
+        for index, (data, key) in enumerate(zip(keys, loaded, strict=True)):
+            if is_plain and not self._keys.has_schema(data):
+                loaded[index] = to_text(data)
+            elif type(key) is Broken:
+                reading.report(index, "key", key)
+                loaded[index] = None
+        reading.values[self.key] = self._convert(reading, self.key, loaded)
+
+    def _array(self, reading: _Reading, name: str) -> pa.Array:
+        chunk, arrow = reading.chunk, self._arrow_type(name)
+        if (column := self.column(name)) is not None:
+            values = reading.values[column]
+            return values if isinstance(values, pa.Array) else pa.array(values, arrow)
+        match name:
+            case "_timestamp":
+                return _times(chunk.columns.timestamps_ms)
+            case "_headers":
+                return pa.array([_header_map(headers) for headers in chunk.columns.headers], arrow)
+            case "_value":
+                return self._whole_values(reading)
+        stored = {"_offset": chunk.columns.offsets, "_key_bytes": chunk.columns.keys, "_partition": chunk.partitions}
+        return pa.array(stored.get(name, chunk.columns.values), arrow)
+
+    def _whole_values(self, reading: _Reading) -> pa.Array:
+        """Return `_value`: text as it is, and other formats as JSON."""
+        items, is_text = reading.chunk.columns.values, self._values.format in ("bytes", "str", "json")
+        if is_text and (array := _plain_text(items)) is not None:
+            return array
+        is_int, whole = self._values.format == "int", list[Any]()
+        for index, (data, value) in enumerate(zip(items, self._values.load(items), strict=True)):
+            is_encoded = not is_text or self._values.has_schema(data)
+            if is_encoded and type(value) is Broken:
+                reading.report(index, "value", value)
+            if is_int or data is None:
+                whole.append(value if type(value) is int else None)
+            elif is_encoded and type(value) is not Broken:
+                whole.append(None if value is None else kinds.encode_json(value).decode())
+            else:
+                whole.append(data.decode("utf-8", "backslashreplace"))
+        return pa.array(whole, self._arrow_type("_value"))
 
 
-def infer_layout(
-    store: StoreReader,
-    topic: TopicReader,
-    key: BatchSerde[Any],
-    value: BatchSerde[Any],
-    *,
-    has_value: bool = False,
-    may_widen: bool = False,
-) -> Layout:
-    """Return the layout of a topic for these serdes. Samples its records, unless the value type declares the fields."""
-    serde = _inner(value)
-    if isinstance(serde, IntSerde | StrSerde):
-        return Layout(key, value, {}, has_value=True)
-    convert = to_json(serde)
-    if isinstance(serde, TypedSerde) and serde.tp is not Any:
-        return Layout(key, value, fields.of_type(serde.tp), convert, has_value=has_value)
-    sample = _sample(topic)
-    if isinstance(serde, BytesSerde) and any(map(is_registered, sample)):
-        convert = Schemas(store).to_json
-    kinds: dict[str, Kind | None] = {}
-    for data in sample:
-        try:
-            fields.learn(kinds, data if convert is None else convert(data))
-        except UnsupportedError:  # an extra is missing
-            raise
-        except Exception:  # noqa: BLE001, S112  (an error of a user's serde, which `_error` will report)
-            continue
-    return Layout(key, value, kinds, convert, has_value=has_value, may_widen=may_widen)
-
-
-def _sample(topic: TopicReader) -> list[bytes | None]:
-    """Return the values of the first and last records of each partition."""
+def sample(topic: TopicReader) -> Iterator[Chunk]:
+    """Yield the first and last records of each partition."""
     ranges = offset_ranges(topic)
     count = SAMPLE_RECORDS // max(1, len(ranges)) + 1
-    heads = {partition: offsets[:count] for partition, offsets in ranges.items()}
-    tails = {partition: offsets[count:][-count:] for partition, offsets in ranges.items()}
-    return [value for part in (heads, tails) for batch in read_ranges(topic, part) for value in batch.values]
+    yield from from_batches(read_ranges(topic, {number: offsets[:count] for number, offsets in ranges.items()}))
+    yield from from_batches(
+        read_ranges(topic, {number: offsets[count:][-count:] for number, offsets in ranges.items()})
+    )
 
 
-def to_json(serde: BatchSerde[Any]) -> ToJson | None:
-    """Return a function that converts a value to JSON, or None if values need no conversion."""
-    if isinstance(serde, BytesSerde | StrSerde) or (isinstance(serde, TypedSerde) and serde.format == "json"):
+def to_text(data: bytes | None) -> str | None:
+    """Return the text form of a key or a header value."""
+    return None if data is None else _ESCAPE.sub(rb"\\x5cx\1", data).decode("utf-8", "backslashreplace")
+
+
+def to_bytes(text: str) -> bytes:
+    """Return the key or header value that has this text form."""
+    return _ESCAPE.sub(lambda match: bytes([int(match[1], 16)]), text.encode())
+
+
+def _plain_text(items: Sequence[bytes | None]) -> pa.Array | None:
+    """Return items as text, or None if one may need an escape or have a schema id."""
+    array = pa.array(items, pa.binary())
+    data = array.buffers()[2].to_pybytes()
+    if b"\0" in data or b"\\x" in data:
+        return None
+    try:
+        return array.cast(pa.string())
+    except pa.ArrowInvalid:
         return None
 
-    def converted(data: bytes | None) -> bytes | None:
-        value = None if data is None else serde.deserialize(data)
-        return None if value is None else _encode(value)
 
-    return converted
-
-
-def _inner(serde: BatchSerde[Any]) -> BatchSerde[Any]:
-    return serde.inner if isinstance(serde, OptionalSerde) else serde
-
-
-def _scalars(serde: BatchSerde[Any], items: Sequence[bytes | None]) -> pa.Array:
-    """Convert entire keys or values to integers or text."""
-    if isinstance(serde, IntSerde):
-        numbers = [int.from_bytes(data, "big", signed=True) if data and len(data) == 8 else None for data in items]
-        return pa.array(numbers, pa.int64())
-    try:
-        return pa.array(items, pa.binary()).cast(pa.string())
-    except pa.ArrowInvalid:
-        return pa.array([_text(data) for data in items], pa.string())
-
-
-def _text(data: bytes | None) -> str | None:
-    return None if data is None else data.decode("utf-8", "backslashreplace")
-
-
-def _header_map(headers: HeaderTuple) -> list[tuple[str, str | None]]:
-    return [(name, _text(value)) for name, value in dict(headers).items()]
+def _header_map(headers: HeaderTuple) -> Sequence[tuple[str, str | None]]:
+    return [(name, to_text(value)) for name, value in dict(headers).items()] if headers else ()
 
 
 def _times(timestamps_ms: Sequence[int]) -> pa.Array:
-    if max(timestamps_ms) > LATEST_MS or min(timestamps_ms) < EARLIEST_MS:
+    if timestamps_ms and (max(timestamps_ms) > LATEST_MS or min(timestamps_ms) < EARLIEST_MS):
         timestamps_ms = [min(max(stamp, EARLIEST_MS), LATEST_MS) for stamp in timestamps_ms]
     return pa.array(timestamps_ms, pa.timestamp("ms", tz="UTC")).cast(METADATA_COLUMNS["_timestamp"])

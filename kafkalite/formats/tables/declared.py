@@ -1,0 +1,218 @@
+"""Column types that are stored with a topic, and the SQL notation for types.
+
+The compacted topic `_sql` has one record for each topic with stored types. Records with other keys belong to queries.
+
+    key     columns:orders
+    value   {"topic_id": "…", "types": {"id": "BIGINT", "price": "DECIMAL(9,2)"}, "fixed": true}
+
+With `fixed`, the types are a user's declaration, and never change. A declared name matches a field ignoring case,
+unless it is in double quotes or is not a plain identifier. Without `fixed`, they are starting types that widen as
+needed. This module needs pyarrow (extra `sql`).
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+import pyarrow as pa
+
+from kafkalite.errors import QueryError, UnknownTopicError
+from kafkalite.formats.tables import kinds
+from kafkalite.formats.tables.kinds import MAX_DIGITS, Kind
+from kafkalite.formats.tables.readers import MAX_OFFSET, StoreReader, offset_ranges, read_ranges
+
+TOPIC: Final = "_sql"
+KEY_PREFIX: Final = b"columns:"
+IDENTIFIER: Final = re.compile(r"[^\W\d]\w*")
+
+_TOKEN: Final = re.compile(r'--.*|/\*(?s:.*?)\*/|("(?:[^"]|"")+"|`[^`]+`|\w+|\S)')
+_INTEGER_BITS: Final = {"TINYINT": 8, "SMALLINT": 16, "INTEGER": 32, "BIGINT": 64}
+_SCALARS: Final[Mapping[str, Kind]] = {
+    kind.name: kind
+    for kind in (
+        *(
+            kinds.integer(name, pa.type_for_alias(f"int{bits}"), -(2 ** (bits - 1)), 2 ** (bits - 1) - 1)
+            for name, bits in _INTEGER_BITS.items()
+        ),
+        *(
+            kinds.integer(f"U{name}", pa.type_for_alias(f"uint{bits}"), 0, 2**bits - 1)
+            for name, bits in _INTEGER_BITS.items()
+        ),
+        replace(kinds.ANY_DOUBLE, name="FLOAT", arrow=pa.float32()),
+        *(kinds.HUGEINT, kinds.ANY_DOUBLE, kinds.BOOLEAN, kinds.ANY_TEXT, kinds.ANY_JSON, kinds.BLOB, kinds.UUID_TEXT),
+        *(kinds.TIMESTAMP, kinds.TIMESTAMPTZ, kinds.DATE, kinds.TIME),
+    )
+}
+_SPELLINGS: Final = {
+    spelling: name
+    for name, spellings in {
+        "TINYINT": "INT1",
+        "SMALLINT": "INT2 SHORT",
+        "INTEGER": "INT INT4",
+        "BIGINT": "INT8 LONG",
+        "HUGEINT": "INT128",
+        "FLOAT": "REAL FLOAT4",
+        "DOUBLE": "FLOAT8",
+        "DECIMAL": "NUMERIC DEC",
+        "BOOLEAN": "BOOL",
+        "VARCHAR": "STRING TEXT CHAR",
+        "BLOB": "BYTES BYTEA BINARY VARBINARY",
+        "TIMESTAMP": "DATETIME TIMESTAMP_S TIMESTAMP_MS TIMESTAMP_US",
+    }.items()
+    for spelling in spellings.split()
+}
+_INFERRED: Final = {kind.name: kind for kind in (kinds.UNKNOWN, kinds.SMALL_INTEGER, kinds.DOUBLE, kinds.TEXT)}
+
+
+class Declaration(msgspec.Struct):
+    """The stored column types of a topic."""
+
+    topic_id: str
+    types: dict[str, str]
+    fixed: bool
+
+
+def read_declaration(store: StoreReader, name: str, topic_id: str) -> Declaration | None:
+    """Return the stored types of a topic, unless they were stored for an earlier topic with its name."""
+    try:
+        topic = store.topic(TOPIC, create=False)
+    except UnknownTopicError:
+        return None
+    # Read past the current end: compaction may remove a record as soon as its key has a later one.
+    ranges = {number: range(offsets.start, MAX_OFFSET) for number, offsets in offset_ranges(topic).items() if offsets}
+    key, latest = KEY_PREFIX + name.encode(), None
+    for batch in read_ranges(topic, ranges):
+        if key in batch.keys:
+            latest = dict(zip(batch.keys, batch.values, strict=True))[key]
+    declaration = None if latest is None else msgspec.json.decode(latest, type=Declaration)
+    return declaration if declaration is not None and declaration.topic_id == topic_id else None
+
+
+def parse_type(text: str) -> Kind:
+    """Parse a type in DuckDB's or ksqlDB's notation. Raises `QueryError`."""
+    parser = _Parser(text)
+    kind = parser.kind()
+    parser.expect("")
+    return kind
+
+
+def starting_kind(text: str) -> Kind:
+    """Parse the type of a column that can still widen."""
+    return _INFERRED.get(text) or parse_type(text)
+
+
+def parse_columns(text: str) -> dict[str, Kind]:
+    """Parse a list of names and types. A plain identifier that was in quotes keeps them. Raises `QueryError`."""
+    return _Parser(text).members("")
+
+
+def unquoted(name: str) -> str:
+    """Return the field name for a name from `parse_columns`."""
+    return name[1:-1] if name[:1] == name[-1:] == '"' and IDENTIFIER.fullmatch(name[1:-1]) else name
+
+
+class _Parser:
+    """A recursive descent parser for types. The empty token marks the end."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._tokens = ["", *reversed([token for token in _TOKEN.findall(text) if token])]
+
+    def _accept(self, *tokens: str) -> bool:
+        """Consume these tokens, if they are next."""
+        if [token.upper() for token in self._tokens[: -len(tokens) - 1 : -1]] != list(tokens):
+            return False
+        del self._tokens[-len(tokens) :]
+        return True
+
+    def expect(self, token: str) -> None:
+        if not self._accept(token):
+            raise self._expected(repr(token) if token else "the end")
+
+    def _expected(self, what: str) -> QueryError:
+        found = repr(self._tokens[-1]) if self._tokens[-1] else "the end"
+        return QueryError(f"cannot parse {self._text.strip()!r}: expected {what}, found {found}")
+
+    def _number(self) -> int:
+        if not self._tokens[-1].isdecimal():
+            raise self._expected("a number")
+        return int(self._tokens.pop())
+
+    def members(self, end: str) -> dict[str, Kind]:
+        members: dict[str, Kind] = {}
+        while True:
+            name = self._name()
+            if unquoted(name).lower() in {unquoted(other).lower() for other in members}:
+                raise QueryError(f"{name} is declared twice; SQL names ignore case. Read one of them from _value")
+            members[name] = self.kind()
+            if self._accept("KEY") or self._accept("PRIMARY", "KEY") or self._accept("HEADERS"):
+                raise QueryError(
+                    f"{name} cannot be declared as a KEY or HEADERS column: declare only the fields of the value. "
+                    "The record's key is the column _key, and its headers are _headers"
+                )
+            if self._accept(end):
+                return members
+            self.expect(",")
+
+    def _name(self) -> str:
+        token = self._tokens[-1]
+        if len(token) > 1 and token[0] in '"`' and "\0" not in token:
+            name = self._tokens.pop()[1:-1].replace('""', '"')
+            return f'"{name}"' if IDENTIFIER.fullmatch(name) else name
+        if not IDENTIFIER.fullmatch(token):
+            raise self._expected("a column name")
+        return self._tokens.pop()
+
+    def kind(self) -> Kind:
+        kind = self._nested() or self._scalar()
+        while self._accept("["):
+            if not self._accept("]"):
+                self._number()
+                self.expect("]")
+            kind = kinds.list_of(kind)
+        return kind
+
+    def _nested(self) -> Kind | None:
+        for start, end in ("()", "<>"):
+            if self._accept("STRUCT", start):
+                return kinds.struct_of({unquoted(name): kind for name, kind in self.members(end).items()})
+            if self._accept("ARRAY", start):
+                kind = kinds.list_of(self.kind())
+            elif self._accept("MAP", start):
+                if (key := self.kind()).family != "text":
+                    raise QueryError(f"a MAP cannot have {key.name} keys, because JSON has only strings: use VARCHAR")
+                self.expect(",")
+                kind = kinds.map_of(self.kind())
+            else:
+                continue
+            self.expect(end)
+            return kind
+        return None
+
+    def _scalar(self) -> Kind:
+        name = _SPELLINGS.get(self._tokens[-1].upper(), self._tokens[-1].upper())
+        if name not in _SCALARS and name != "DECIMAL":
+            raise self._expected(f"a type ({', '.join(_SCALARS)}, DECIMAL(p,s), ARRAY, MAP or STRUCT)")
+        self._tokens.pop()
+        if name == "DECIMAL":
+            return self._decimal()
+        if name == "TIMESTAMP" and self._accept("WITH", "TIME", "ZONE"):
+            return kinds.TIMESTAMPTZ
+        if name == "VARCHAR" and self._accept("("):  # DuckDB ignores the length too
+            self._number()
+            self.expect(")")
+        _ = self._accept("WITHOUT", "TIME", "ZONE") or self._accept("PRECISION")
+        return _SCALARS[name]
+
+    def _decimal(self) -> Kind:
+        if not self._accept("("):
+            return kinds.decimal(18, 3)  # DuckDB's default
+        precision, scale = self._number(), self._number() if self._accept(",") else 0
+        self.expect(")")
+        if not 0 < precision <= MAX_DIGITS or scale > precision:
+            raise QueryError(
+                f"DECIMAL({precision},{scale}) is invalid: use a precision from 1 to {MAX_DIGITS}, and no larger scale"
+            )
+        return kinds.decimal(precision, scale)

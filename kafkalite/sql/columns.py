@@ -1,0 +1,325 @@
+"""Checks how a query uses columns, and explains errors that their types cause.
+
+DuckDB would run these queries, with a result that the user does not expect:
+
+    SELECT t …                   if there are fields `t` and `T`
+    SELECT max(amount) …         if `amount` has numbers and strings, and is therefore text: '9' > '10'
+    SELECT max(item->>'price') … if `price` is a decimal
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from kafkalite.errors import QueryError
+from kafkalite.formats.tables.columns import Column, fold
+from kafkalite.formats.tables.declared import parse_columns, parse_type, unquoted
+from kafkalite.formats.tables.kinds import quoted
+from kafkalite.formats.tables.layout import MAX_FIELDS, METADATA_COLUMNS, Layout
+from kafkalite.sql.syntax import Node
+
+TYPE_ERRORS: Final = ("Binder Error", "Conversion Error", "Invalid Input Error", "Out of Range Error", "Mismatch Type")
+"""How DuckDB's messages start if a column's type, or a missing column, can be the cause."""
+
+ORDERED_ARGUMENTS: Final[Mapping[str, slice]] = {
+    **dict.fromkeys(("least", "greatest"), slice(None)),
+    **dict.fromkeys(
+        ("min", "max", "median", "quantile", "quantile_disc", "list_sort", "list_min", "list_max"), slice(1)
+    ),
+    **dict.fromkeys(("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by"), slice(1, 2)),
+    **dict.fromkeys(("arg_min_null", "arg_max_null"), slice(1, 2)),
+}
+"""The arguments that each function orders by."""
+SELECTING: Final = {
+    *("any_value", "arbitrary", "first", "last", "mode", "first_value", "last_value", "nth_value", "lag", "lead"),
+    *("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by", "nullif", "ifnull", "list", "array_agg", "unnest"),
+    *("->", "->>", "json_extract", "json_extract_string", "json_extract_path", "json_extract_path_text", "json_value"),
+}
+"""Functions that return their first argument, or a part of it."""
+NUMERIC: Final = {"+", "-", "*", "/", "//", "%", "abs", "round", "sum", "avg", "count", "count_star", "length"}
+EQUALITIES: Final = {"EQUAL", "NOTEQUAL", "DISTINCT_FROM", "NOT_DISTINCT_FROM", "IN", "NOT_IN"}
+
+
+def declared_types(column_list: str) -> dict[str, str]:
+    """Parse the columns of CREATE STREAM or CREATE TABLE into the types to store. Raises `QueryError`."""
+    types = {name: kind.name for name, kind in parse_columns(column_list).items()}
+    for name in map(unquoted, types):
+        if fold(name) in METADATA_COLUMNS:
+            raise QueryError(
+                f"{name} cannot be declared, because every topic has it. Read a field as _value->>'{name}'"
+            )
+    return types
+
+
+def type_name(sql_type: str) -> str | None:
+    """Return the type that reads a result column of this DuckDB type back from JSON, or None to infer it."""
+    try:
+        return parse_type(sql_type).name
+    except QueryError:
+        return None
+
+
+class Usage(NamedTuple):
+    """What a query refers to."""
+
+    names: set[str]
+    """The names that may be columns."""
+    tables: list[str]
+    """The table names in lowercase, once for each reference."""
+    has_star: bool
+    """Whether the query depends on fields that it does not name."""
+
+
+def usage(tree: Node | None, tokens: Iterable[str]) -> Usage:
+    """Return what a query refers to. Without a syntax tree, any token may be a column."""
+    if tree is None:
+        return Usage({token.strip('"') for token in tokens}, [], has_star=False)
+    names, tables, aliases, has_star = set[str](), list[str](), set[str](), False
+    for part in _objects(tree):
+        names.update(part.get("column_names") or (), part.get("using_columns") or (), part.get("exclude_list") or ())
+        if part.get("type") == "BASE_TABLE":
+            tables.append(part["table_name"].lower())
+            aliases.add(fold(part["alias"] or part["table_name"]))
+        has_star |= part.get("type") in ("STAR", "PIVOT", "POSITIONAL_REFERENCE") or part.get("ref_type") == "NATURAL"
+        has_star |= part.get("type") == "BASE_TABLE" and bool(part["column_name_alias"])
+    rows = (part["column_names"] for part in _objects(tree) if part.get("class") == "COLUMN_REF")
+    return Usage(names, tables, has_star or any(len(path) == 1 and fold(path[0]) in aliases for path in rows))
+
+
+def _objects(tree: Any) -> Iterator[Node]:
+    if isinstance(tree, dict):
+        yield tree
+    for part in tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else ():
+        yield from _objects(part)
+
+
+def explain(error: QueryError, words: Collection[str], layouts: Mapping[str, Layout]) -> QueryError:
+    """Add to an error of DuckDB why the columns that the query names have their types, and what to do."""
+    if not str(error).startswith(TYPE_ERRORS):
+        return error
+    notes = []
+    for layout in layouts.values():
+        named = dict.fromkeys(filter(None, map(layout.column, sorted(words))))
+        notes += [f"{_why(layout, one)}. {_remedy(layout, one)}" for one in named if one.kind.family == "mixed"]
+        if layout.first_unreadable:
+            notes.append(f"Columns may be missing because of topic {layout.topic!r}, {layout.first_unreadable}")
+    return QueryError("\n".join([str(error), *notes])) if notes else error
+
+
+def _why(layout: Layout, column: Column) -> str:
+    reasons = "; ".join(column.evidence)
+    if column.kind.family == "json":
+        return f"Column {quoted(column.name)} of topic {layout.topic!r} is JSON, so the decimals in it are text"
+    return f"Column {quoted(column.name)} of topic {layout.topic!r} is VARCHAR because it has mixed types: {reasons}"
+
+
+def _remedy(layout: Layout, column: Column) -> str:
+    name = quoted(column.name)
+    if column.kind.family == "json":
+        return f"Cast the part that you use, as in ({name}->>'price')::DECIMAL(18,2), or to VARCHAR if it is text"
+    return (
+        f"Use TRY_CAST({name} AS DOUBLE) for the numbers or {name}::VARCHAR for text, or declare the type: "
+        f"CREATE STREAM {quoted(layout.topic)} ({name} DOUBLE, …)"
+    )
+
+
+def check(tree: Node, layouts: Mapping[str, Layout], parameters: Sequence[object] | Mapping[str, object] = ()) -> None:
+    """Raise `QueryError` if a query uses an ambiguous name, or treats numbers that are stored as text as numbers."""
+    values = parameters if isinstance(parameters, Mapping) else dict(enumerate(parameters, 1))
+    numbers = {str(name).lower() for name, value in values.items() if hasattr(value, "as_integer_ratio")}
+    tables = {fold(name): list(_topic_columns(layout)) for name, layout in layouts.items()}
+    if not any(one.problem or one.ambiguity for columns in tables.values() for one in columns):
+        tables = {}
+    if tables:
+        _Scope(tables, numbers, []).query(tree)
+    for layout in layouts.values():
+        if layout.omitted_field is not None and usage(tree, ()).has_star:
+            raise QueryError(
+                f"topic {layout.topic!r} has more than {MAX_FIELDS} fields, such as {layout.omitted_field!r}, so * "
+                "would omit some: name the columns, or select _value"
+            )
+
+
+class _Value(NamedTuple):
+    """What is known about a column or an expression."""
+
+    name: str = ""
+    table: str = ""
+    is_number: bool = False
+    problem: str | None = None
+    """Why its numbers are text, and what to do."""
+    ambiguity: str | None = None
+
+
+def _topic_columns(layout: Layout) -> Iterator[_Value]:
+    fields: dict[str, list[str]] = {}
+    for field in layout.columns:
+        fields.setdefault(fold(field), []).append(field)
+    for name in layout.schema.names:
+        value, rivals = _Value(fold(name), is_number=name in ("_partition", "_offset")), fields.get(fold(name), [])
+        if (column := layout.column(name)) is not None and column.kind.has_numbers:
+            is_text = column.kind.family in ("mixed", "json")
+            problem = f"{_why(layout, column)}. {_remedy(layout, column)}" if is_text else None
+            value = value._replace(is_number=not is_text, problem=problem)
+        if len(rivals) + (name in METADATA_COLUMNS) > 1:
+            meanings = [f"the field {one!r}" for one in rivals] + [f"the record's {name}"] * (name in METADATA_COLUMNS)
+            paths = " or ".join(f"_value->>'{one}'" for one in rivals)
+            value = value._replace(
+                ambiguity=f"the column name {quoted(name)} is ambiguous in topic {layout.topic!r}: SQL names ignore "
+                f"case, so it can mean {' or '.join(meanings)}. Read a field as {paths}"
+            )
+        yield value
+
+
+class _Scope(NamedTuple):
+    """The names that an expression can refer to. Follows columns through aliases, subqueries and WITH."""
+
+    tables: Mapping[str, list[_Value]]
+    numeric_parameters: Collection[str]
+    values: list[_Value]
+    """Innermost first."""
+
+    def extended(self, values: Iterable[_Value]) -> "_Scope":
+        return self._replace(values=[*values, *self.values])
+
+    def query(self, node: Node) -> list[_Value]:
+        """Check a query, and return its result columns."""
+        scope = self
+        for entry in node["cte_map"]["map"]:
+            result = _renamed(scope.query(entry["value"]["query_node"]), entry["value"]["aliases"])
+            scope = scope._replace(tables={**scope.tables, fold(entry["key"]): result})
+        result = []
+        if node["type"] == "SELECT_NODE":
+            sources = scope.source(node["from_table"])
+            for item in node["select_list"]:
+                result += scope.extended([*sources, *result]).items(item, sources)
+            scope = scope.extended([*sources, *result])
+            scope.visit(
+                [part for key, part in node.items() if key not in ("from_table", "select_list", "modifiers", "cte_map")]
+            )
+        else:
+            branches = [scope.query(part) for part in node.get("children") or (node["left"], node["right"])]
+            result = [_merged(values)._replace(name=values[0].name) for values in zip(*branches, strict=False)]
+        scope = scope.extended(result)
+        for modifier in node["modifiers"]:
+            scope.visit({key: part for key, part in modifier.items() if key != "orders"})
+            for expression in (order["expression"] for order in modifier.get("orders", ())):
+                position = expression.get("literal", {}).get("text", "")
+                if position.isdecimal():
+                    _refuse_order(result[int(position) - 1 : int(position)])
+                else:
+                    _refuse_order(result if expression["class"] == "STAR" else [scope.value(expression)])
+        return result
+
+    def source(self, source: Node) -> list[_Value]:
+        if source["type"] == "JOIN":
+            left = self.source(source["left"])
+            both = left + self.extended(left).source(source["right"])
+            self.extended(both).visit(source["condition"])
+            for name in map(fold, source["using_columns"]):
+                _refuse_comparison("EQUAL", [_unambiguous(one) for one in both if one.name == name])
+            return both
+        values: list[_Value] = []
+        if source["type"] == "BASE_TABLE":
+            values = self.tables.get(fold(source["table_name"]), [])
+        elif source["type"] == "SUBQUERY":
+            values = self.query(source["subquery"]["node"])
+        elif source["type"] == "SHOW_REF" and source["query"]:
+            self.query(source["query"])
+        table = fold(source.get("alias") or source.get("table_name", ""))
+        return [value._replace(table=table) for value in _renamed(values, source.get("column_name_alias", ()))]
+
+    def items(self, item: Node, sources: list[_Value]) -> list[_Value]:
+        """Return the result columns of a select item."""
+        if item["class"] != "STAR":
+            name = item["alias"] or item.get("column_names", [""])[-1]
+            return [self.value(item)._replace(name=fold(name), table="")]
+        replaced = {fold(one["key"]): self.value(one["value"]) for one in item["replace_list"]}
+        renamed = {fold(one["key"]["column"]): fold(one["value"]) for one in item["rename_list"]}
+        return [
+            replaced.get(one.name, one)._replace(name=renamed.get(one.name, one.name))
+            for one in sources
+            if fold(item["relation_name"]) in ("", one.table) and one.name not in map(fold, item["exclude_list"])
+        ]
+
+    def visit(self, tree: Any) -> list[_Value]:
+        """Check the outermost expressions in a tree, and return their values."""
+        if isinstance(tree, list):
+            return [value for part in tree for value in self.visit(part)]
+        if not isinstance(tree, dict):
+            return []
+        if "class" in tree:
+            return [self.value(tree)]
+        values = self.visit(list(tree.values()))
+        if "null_order" in tree:  # ORDER BY in a window or an aggregate
+            _refuse_order(values)
+        return values
+
+    def value(self, node: Node) -> _Value:
+        """Check an expression."""
+        match node["class"]:
+            case "COLUMN_REF":
+                return self.column([fold(name) for name in node["column_names"]])
+            case "CONSTANT":
+                return _Value(is_number=node.get("literal", {}).get("kind") in ("INTEGER", "NUMERIC"))
+            case "PARAMETER":
+                return _Value(is_number=node["identifier"].lower() in self.numeric_parameters)
+            case "SUBQUERY":
+                result = self.query(node["subquery"]["node"])[:1]
+                if node["child"]:
+                    _refuse_comparison(node["comparison_type"], [self.value(node["child"]), *result])
+                return _merged(result) if node["subquery_type"] == "SCALAR" else _Value()
+            case "FUNCTION" | "WINDOW":
+                return self.call(node)
+        return self.operation(node)
+
+    def call(self, node: Node) -> _Value:
+        name, arguments = node["function_name"].lower(), self.visit(node["arguments"])
+        self.visit([part for key, part in node.items() if key != "arguments"])
+        _refuse_order(arguments[ORDERED_ARGUMENTS.get(name, slice(0))])
+        return _merged(arguments[:1]) if name in SELECTING else _Value(is_number=name in NUMERIC)
+
+    def operation(self, node: Node) -> _Value:
+        values = self.visit(list(node.values()))
+        if node["type"].startswith("COMPARE_"):
+            _refuse_comparison(node["type"], values)
+        elif node["class"] == "CAST":
+            target = type_name(node["type_expr"].get("type_name", ""))
+            return _Value(is_number=target is not None and parse_type(target).has_numbers)
+        elif node["type"] in ("OPERATOR_COALESCE", "CASE_EXPR", "ARRAY_EXTRACT", "STRUCT_EXTRACT", "LAMBDA"):
+            return _merged(values)  # DuckDB parses `->` as a lambda
+        return _Value()
+
+    def column(self, path: list[str]) -> _Value:
+        qualified = (one for one in self.values if [one.table, one.name] == path[:2])
+        return _unambiguous(
+            next(qualified, None) or next((one for one in self.values if one.name == path[0]), _Value())
+        )
+
+
+def _unambiguous(value: _Value) -> _Value:
+    if value.ambiguity:
+        raise QueryError(value.ambiguity)
+    return value
+
+
+def _renamed(values: list[_Value], names: Sequence[str]) -> list[_Value]:
+    renamed = [value._replace(name=fold(name), ambiguity=None) for value, name in zip(values, names, strict=False)]
+    return renamed + values[len(renamed) :]
+
+
+def _merged(values: Sequence[_Value]) -> _Value:
+    """Return what is known about a value that is one of these."""
+    problem = next((value.problem for value in values if value.problem), None)
+    return _Value(is_number=not problem and bool(values) and all(value.is_number for value in values), problem=problem)
+
+
+def _refuse_order(values: Sequence[_Value]) -> None:
+    if problem := _merged(values).problem:
+        raise QueryError(f"the query would order numbers as text, where '9' is greater than '10'. {problem}")
+
+
+def _refuse_comparison(operator: str, values: Sequence[_Value]) -> None:
+    if any(value.is_number for value in values) and (problem := _merged(values).problem):
+        raise QueryError(f"the query compares text with a number. {problem}")
+    if operator.removeprefix("COMPARE_") not in EQUALITIES:
+        _refuse_order(values)
