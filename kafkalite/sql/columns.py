@@ -8,6 +8,7 @@ DuckDB would run these queries, with a result that the user does not expect:
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from kafkalite.errors import QueryError
@@ -74,7 +75,10 @@ def usage(tree: Node | None, tokens: Iterable[str]) -> Usage:
     if tree is None:
         return Usage({token.strip('"') for token in tokens}, [], has_star=False)
     names, tables, aliases, has_star = set[str](), list[str](), set[str](), False
+    order_by_all = [part["expression"] for part in _objects(tree) if "null_order" in part]
     for part in _objects(tree):
+        if part.get("type") == "STAR" and any(part is other for other in order_by_all):
+            continue
         names.update(part.get("column_names") or (), part.get("using_columns") or (), part.get("exclude_list") or ())
         if part.get("type") == "BASE_TABLE":
             tables.append(part["table_name"].lower())
@@ -127,9 +131,7 @@ def check(tree: Node, layouts: Mapping[str, Layout], parameters: Sequence[object
     values = parameters if isinstance(parameters, Mapping) else dict(enumerate(parameters, 1))
     numbers = {str(name).lower() for name, value in values.items() if hasattr(value, "as_integer_ratio")}
     tables = {fold(name): list(_topic_columns(layout)) for name, layout in layouts.items()}
-    if not any(one.problem or one.ambiguity for columns in tables.values() for one in columns):
-        tables = {}
-    if tables:
+    if any(one.problem or one.ambiguity for columns in tables.values() for one in columns):
         _Scope(tables, numbers, []).query(tree)
     for layout in layouts.values():
         if layout.omitted_field is not None and usage(tree, ()).has_star:
@@ -161,13 +163,20 @@ def _topic_columns(layout: Layout) -> Iterator[_Value]:
             problem = f"{_why(layout, column)}. {_remedy(layout, column)}" if is_text else None
             value = value._replace(is_number=not is_text, problem=problem)
         if len(rivals) + (name in METADATA_COLUMNS) > 1:
-            meanings = [f"the field {one!r}" for one in rivals] + [f"the record's {name}"] * (name in METADATA_COLUMNS)
-            paths = " or ".join(f"_value->>'{one}'" for one in rivals)
-            value = value._replace(
-                ambiguity=f"the column name {quoted(name)} is ambiguous in topic {layout.topic!r}: SQL names ignore "
-                f"case, so it can mean {' or '.join(meanings)}. Read a field as {paths}"
-            )
+            value = value._replace(ambiguity=_ambiguity(layout, name, rivals))
         yield value
+
+
+def _ambiguity(layout: Layout, name: str, fields: Sequence[str]) -> str:
+    meanings = [f"the field {field!r}" for field in fields]
+    remedy = "Read a field as " + " or ".join(f"_value->>'{field}'" for field in fields)
+    if name in METADATA_COLUMNS:
+        meanings.append(f"the metadata column {name}")
+        remedy += f" or {quoted(layout.columns[fields[0]].name)}, and the metadata as COLUMNS('^{name}$')"
+    return (
+        f"the column name {quoted(name)} is ambiguous in topic {layout.topic!r}: it can mean {' or '.join(meanings)}, "
+        f"and SQL names ignore case. {remedy}"
+    )
 
 
 class _Scope(NamedTuple):
@@ -193,22 +202,28 @@ class _Scope(NamedTuple):
             for item in node["select_list"]:
                 result += scope.extended([*sources, *result]).items(item, sources)
             scope = scope.extended([*sources, *result])
-            scope.visit(
-                [part for key, part in node.items() if key not in ("from_table", "select_list", "modifiers", "cte_map")]
-            )
+            scope.visit([node[key] for key in ("where_clause", "group_expressions", "having", "qualify")])
         else:
-            branches = [scope.query(part) for part in node.get("children") or (node["left"], node["right"])]
-            result = [_merged(values)._replace(name=values[0].name) for values in zip(*branches, strict=False)]
-        scope = scope.extended(result)
+            branches = [
+                scope.query(part) for part in node.get("children") or [node.get("left"), node.get("right")] if part
+            ]
+            groups: dict[str | int, list[_Value]] = {}
+            for position, value in chain.from_iterable(map(enumerate, branches)):
+                groups.setdefault(value.name if "BY_NAME" in node.get("setop_type", "") else position, []).append(value)
+            result = [_merged(values)._replace(name=values[0].name) for values in groups.values()]
         for modifier in node["modifiers"]:
-            scope.visit({key: part for key, part in modifier.items() if key != "orders"})
-            for expression in (order["expression"] for order in modifier.get("orders", ())):
-                position = expression.get("literal", {}).get("text", "")
-                if position.isdecimal():
-                    _refuse_order(result[int(position) - 1 : int(position)])
-                else:
-                    _refuse_order(result if expression["class"] == "STAR" else [scope.value(expression)])
+            scope.extended(result).visit({key: part for key, part in modifier.items() if key != "orders"})
+            for order in modifier.get("orders", ()):
+                _refuse_order(scope.sort_keys(order["expression"], result))
         return result
+
+    def sort_keys(self, expression: Node, result: list[_Value]) -> list[_Value]:
+        """Return what an item of ORDER BY refers to: all result columns, one by position or name, or an expression."""
+        if expression["class"] == "STAR":
+            return result
+        if (position := expression.get("literal", {}).get("text", "")).isdecimal():
+            return result[int(position) - 1 : int(position)]
+        return [(self.extended(result) if expression["class"] == "COLUMN_REF" else self).value(expression)]
 
     def source(self, source: Node) -> list[_Value]:
         if source["type"] == "JOIN":
@@ -224,7 +239,14 @@ class _Scope(NamedTuple):
         elif source["type"] == "SUBQUERY":
             values = self.query(source["subquery"]["node"])
         elif source["type"] == "SHOW_REF" and source["query"]:
-            self.query(source["query"])
+            described = self.query(source["query"])
+            if source["show_type"] == "SUMMARY":  # it shows each column's minimum and maximum
+                _refuse_order(described)
+        elif source["type"] == "PIVOT":
+            values = self.source(source["source"])
+            self.extended(values).visit([source["aggregates"], source["pivots"]])
+        else:
+            self.visit(source.get("function") or source.get("values"))
         table = fold(source.get("alias") or source.get("table_name", ""))
         return [value._replace(table=table) for value in _renamed(values, source.get("column_name_alias", ()))]
 

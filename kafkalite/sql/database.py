@@ -60,7 +60,14 @@ class Guard:
             with ThreadPoolExecutor(1, "kafkalite-sql") as thread:
                 return self._result(thread, call)
         except duckdb.Error as error:
-            raise next((table.error for table in self.tables if table.error), QueryError(str(error))) from error
+            raise self._take_error() or QueryError(str(error)) from error
+
+    def _take_error(self) -> Exception | None:
+        """Return the error that ended a scan. The table must not keep it, since its traceback keeps the database."""
+        errors = [table.error for table in self.tables if table.error]
+        for table in self.tables:
+            table.error = None
+        return errors[0] if errors else None
 
     def _result(self, thread: ThreadPoolExecutor, call: Callable[[], T]) -> T:
         running = thread.submit(call)

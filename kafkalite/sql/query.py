@@ -49,6 +49,7 @@ class _Source:
         self.topic = topic
         self._records = StoredRecords(topic)
         self._has_star = usage.has_star
+        self._uses_all_fields = usage.has_star or "_error" in map(str.lower, usage.names)
         self._occurs_once = usage.tables.count(topic.name.lower()) == 1
         self._is_verified = False
         self.layout = topic.initial_layout(usage.names)
@@ -61,7 +62,7 @@ class _Source:
 
     def verify(self, condition: Condition | None = None, *, all_fields: bool = False) -> None:
         """Widen the columns that the query uses for all records that may satisfy a condition."""
-        all_fields = all_fields or self._has_star
+        all_fields = all_fields or self._uses_all_fields
         if all_fields or (self.layout.named and not self._is_verified):
             for chunk in self._records(condition, repeatable=True):
                 self.layout.learn(chunk, None if all_fields else self.layout.named)
@@ -166,7 +167,8 @@ class StoredQuery:
             name for name, one in sources if not one.layout.columns and not any(offset_ranges(one.topic.raw).values())
         ]
         error = columns.explain(error, self._usage.names, {name: source.layout for name, source in sources})
-        return with_hint(self._store, self._query, error, empty)
+        # A new error, because a reference cycle would keep the database and its threads until a garbage collection.
+        return QueryError(str(with_hint(self._store, self._query, error, empty)))
 
     def _run(self, call: Callable[[], T], is_complete: Callable[[T], bool]) -> T:
         """Repeat a call that runs the query until the columns hold for all of the result."""

@@ -88,8 +88,8 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
         rows = pa.Table.from_batches([batch])
         if (invalid or unreadable) and "_error" not in needed:
             problems = sorted(invalid.keys() | unreadable.keys())
-            if condition is not None and not any(map(self.layout.column, tested)) and "_value" not in tested:
-                problems = condition.matching(rows, problems)
+            if condition is not None and set(tested) <= METADATA_COLUMNS.keys() - {"_value"}:
+                problems = condition.may_match(rows, problems)
             for index in problems:
                 place = f"topic {self.layout.topic!r}, partition {chunk.partitions[index]}, "
                 place += f"offset {chunk.columns.offsets[index]}"
@@ -154,10 +154,11 @@ class Condition:
         """Return the rows that satisfy the condition."""
         return rows.filter(self._expression)
 
-    def matching(self, rows: pa.Table, indexes: Sequence[int]) -> list[int]:
-        """Return those of these row indexes that satisfy the condition."""
+    def may_match(self, rows: pa.Table, indexes: Sequence[int]) -> list[int]:
+        """Return those of these row indexes that satisfy the condition, or whose key it may have failed to decode."""
         numbers = pa.array(indexes, pa.int32())
-        return list(self.filter(rows.take(numbers).append_column("", numbers))[""].to_pylist())
+        expression = self._expression | ds.field("_key").is_null() if "_key" in self.names else self._expression
+        return list(rows.take(numbers).append_column("", numbers).filter(expression)[""].to_pylist())
 
 
 def _uses_column(expression: Any, schema: pa.Schema, name: str) -> bool:

@@ -1,6 +1,7 @@
 """Topics as Arrow: which columns there are, and what is in them when records do not fit."""
 
 import datetime as dt
+import itertools
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -11,10 +12,12 @@ import msgspec
 import pytest
 
 import kafkalite
-from kafkalite.formats.tables.chunk import from_batches
-from kafkalite.formats.tables.layout import infer_layout
 
-pa = pytest.importorskip("pyarrow")
+pytest.importorskip("pyarrow")
+
+from kafkalite.formats.tables.chunk import from_batches
+from kafkalite.formats.tables.layout import Layout, to_bytes, to_text
+
 Open = Callable[..., kafkalite.Store]
 
 OWN = ["_key", "_partition", "_offset", "_timestamp", "_headers", "_error"]
@@ -56,30 +59,31 @@ def test_fields_of_json_become_columns(store: kafkalite.Store) -> None:
     topic.append({"id": 2, "price": 2.5, "item": {"name": "pot"}, "mixed": 1, "_key": 7, "ID": 9, "big": 2**64})
     topic.append({"id": 3, "price": None, "mixed": "one", "": 1})
     table = topic.to_arrow().read_all()
-    assert table.schema.names == ["id", "price", "tea", "note", "item", "mixed", "big", *OWN]
-    assert [str(table.schema.field(name).type) for name in ("id", "price", "tea", "item")] == [
-        "int64", "double", "bool", "extension<arrow.json>",
+    assert table.schema.names == ["id_1", "price", "tea", "note", "item", "mixed", "_key_1", "ID", "big", "_1", *OWN]
+    assert [str(table.schema.field(name).type) for name in ("id_1", "price", "tea", "item", "note")] == [
+        "int64", "double", "bool", "extension<arrow.json>", "extension<arrow.json>",
     ]  # fmt: skip
     first, second, third = table.to_pylist()
-    assert [first[name] for name in ("id", "price", "tea", "note", "item")] == [1, 2.0, True, None, None]
+    assert [first[name] for name in ("id_1", "price", "tea", "note", "item")] == [1, 2.0, True, None, None]
     assert [first[name] for name in OWN] == [
         "alice", 0, 0, dt.datetime(1970, 1, 1, 0, 0, 1, 500_000, dt.UTC), [("a", "1")], None,
     ]  # fmt: skip
-    assert [second["item"], second["mixed"], second["big"]] == ['{"name":"pot"}', "1", str(2**64)]
-    assert third["mixed"] == '"one"'
+    assert [second["item"], second["mixed"], second["big"]] == ['{"name":"pot"}', "1", 2**64]
+    assert [second["id_1"], second["ID"], second["_key_1"], third["_1"], third["mixed"]] == [2, 9, 7, 1, "one"]
 
 
 def test_fields_of_a_type_are_columns_of_an_empty_topic_too(store: kafkalite.Store) -> None:
     topic = store.topic("orders", value=Order)
     types = {field.name: str(field.type) for field in topic.to_arrow().schema}
     assert [types[name] for name in ("id", "amount", "at", "day", "price", "tags", "code")] == [
-        "int64", "double", "timestamp[us, tz=UTC]", "date32[day]", "string", "extension<arrow.json>", "string",
+        "int64", "double", "timestamp[us, tz=UTC]", "date32[day]", "decimal128(38, 9)", "extension<arrow.json>",
+        "string",
     ]  # fmt: skip
     at = dt.datetime(2026, 3, 1, 12, tzinfo=dt.UTC)
     topic.append(Order(1, None, at, at.date(), Decimal("1.10"), ["a"]))
     (row,) = rows(topic)
     assert [row[name] for name in ("id", "amount", "at", "day", "price", "tags")] == [
-        1, None, at, at.date(), "1.10", '["a"]',
+        1, None, at, at.date(), Decimal("1.10"), '["a"]',
     ]  # fmt: skip
 
 
@@ -89,7 +93,7 @@ def test_a_union_has_the_fields_of_all_its_classes(store: kafkalite.Store) -> No
     topic.append(Refused(2, "none"))
     assert [(row["type"], row["id"], row["amount"]) for row in rows(topic)] == [
         ("Paid", 1, "5"),
-        ("Refused", 2, '"none"'),
+        ("Refused", 2, "none"),
     ]
 
 
@@ -111,21 +115,35 @@ def test_other_formats_have_fields_as_well(store: kafkalite.Store) -> None:
     assert [(row["id"], row["at"]) for row in rows(topic)] == [(1, "2026-03-01")]
 
 
-def test_a_record_that_does_not_fit_has_nulls_and_an_error(store: kafkalite.Store) -> None:
+def test_columns_hold_records_that_the_sample_misses(store: kafkalite.Store) -> None:
     raw = store.topic("orders")
-    raw.append_many([b'{"id": 1, "name": "tea"}'] * 1100)  # the sample
-    raw.append_many(
-        [b'{"id": "x", "name": "pot"}', b"{broken", None, b"5", b'{"id": 2}', b'{"id": 99999999999999999999}']
-    )
-    raw.append_many([b'{"id": 1, "name": "tea"}'] * 1100)
-    found = rows(raw, start=1100, until=1106)
-    assert [(row["id"], row["name"]) for row in found] == [
-        (None, "pot"), (None, None), (None, None), (None, None), (2, None), (None, None),
+    raw.append_many([b'{"id": 1, "name": "tea"}'] * 600)
+    raw.append_many([b'{"id": "x", "late": 1}', b"{broken", None, b"5", b'{"id": 99999999999999999999}'])
+    raw.append_many([b'{"id": 1, "name": "tea"}'] * 600)
+    found = rows(raw, start=600, until=605)
+    assert [(row["id"], row["late"], row["_error"] is not None) for row in found] == [
+        ("x", 1, False), (None, None, True), (None, None, False), (None, None, True), ("9" * 20, None, False),
     ]  # fmt: skip
-    errors = [row["_error"] for row in found]
-    assert [error is not None for error in errors] == [True, True, False, True, False, True]
-    assert "Expected `int | null`, got `str`" in errors[0]
-    assert sum(row["id"] == 1 for row in rows(raw)) == 2200
+
+
+def test_a_later_record_that_does_not_fit_a_stream_has_an_error(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=kafkalite.JSON)
+    topic.append({"id": 1, "note": None})
+    stream = topic.to_arrow(until=None)
+    stream.read_next_batch()
+    topic.append_many([{"id": 2.5, "note": 1}, {"id": 3, "late": 1}, {"id": 2**60}])
+    assert [(row["id"], row["note"], row["_error"]) for row in stream.read_next_batch().to_pylist()] == [
+        (None, "1", "'id' is 2.5, which does not fit the type BIGINT"),
+        (3, None, "the field 'late' has no column"),
+        (2**60, None, None),
+    ]
+
+
+def test_different_keys_have_different_text() -> None:
+    parts = [b"", b"\\", b"x", b"ff", b"5c", b"\xff", b"\\xff", b"\\x5c", "é".encode(), b"\xc3"]
+    for key in map(b"".join, itertools.product(parts, repeat=3)):
+        assert to_bytes(to_text(key) or "") == key
+    assert to_text(rb"C:\xml\x41\new") == r"C:\xml\x41\new"
 
 
 def test_hostile_records_are_shown(store: kafkalite.Store) -> None:
@@ -140,7 +158,7 @@ def test_hostile_records_are_shown(store: kafkalite.Store) -> None:
         {"h": "\\xfe", "n": None},
         9999,
     )
-    assert list(first) == ["b", *OWN]
+    assert list(first) == ["a_1", "b", *OWN]
     assert second["_error"]
 
 
@@ -176,7 +194,10 @@ def test_only_the_fields_that_are_asked_for_are_decoded(store: kafkalite.Store) 
     topic = store.topic("orders", value=kafkalite.JSON)
     topic.append({"id": 1, "other": 2})
     raw = store.topic("orders")
-    columns = infer_layout(store, raw, topic.key_serde, topic.value_serde)
+    layout = Layout(store, "orders", (topic.key_serde, topic.value_serde))
     (chunk,) = from_batches(raw.batches())
-    assert columns.batch(chunk, ["id"]).to_pylist() == [{"id": 1}]
-    assert list(columns._decoders) == [("id",)]
+    layout.learn(chunk)
+    raw.append(b'{"id": 2, "other": "text"}')
+    (chunk,) = from_batches(raw.batches())
+    assert layout.read(chunk, ["id"]).batch.to_pylist() == [{"id": 1}, {"id": 2}]
+    assert layout.types()["other"] == "BIGINT"
