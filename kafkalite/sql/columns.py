@@ -80,8 +80,8 @@ def usage(tree: Node | None, tokens: Iterable[str]) -> Usage:
         if part.get("type") == "STAR" and any(part is other for other in order_by_all):
             continue
         names.update(part.get("column_names") or (), part.get("using_columns") or (), part.get("exclude_list") or ())
-        if part.get("type") == "BASE_TABLE":
-            tables.append(part["table_name"].lower())
+        if part.get("type") in ("BASE_TABLE", "SHOW_REF") and part.get("table_name"):
+            tables.append(part["table_name"].strip('"').lower())
             aliases.add(fold(part["alias"] or part["table_name"]))
         has_star |= part.get("type") in ("STAR", "PIVOT", "POSITIONAL_REFERENCE") or part.get("ref_type") == "NATURAL"
         has_star |= part.get("type") == "BASE_TABLE" and bool(part["column_name_alias"])
@@ -104,6 +104,10 @@ def explain(error: QueryError, words: Collection[str], layouts: Mapping[str, Lay
     for layout in layouts.values():
         named = dict.fromkeys(filter(None, map(layout.column, sorted(words))))
         notes += [f"{_why(layout, one)}. {_remedy(layout, one)}" for one in named if one.kind.family == "mixed"]
+        notes += [
+            f"Column {quoted(name)} of topic {layout.topic!r} is null in every record, so it has no type: cast it"
+            for name in sorted(layout.unknown.intersection(one.name for one in named))
+        ]
         if layout.first_unreadable:
             notes.append(f"Columns may be missing because of topic {layout.topic!r}, {layout.first_unreadable}")
     return QueryError("\n".join([str(error), *notes])) if notes else error
