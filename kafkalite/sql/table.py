@@ -20,8 +20,10 @@ from pyarrow.fs import LocalFileSystem
 
 from kafkalite.errors import QueryError
 from kafkalite.formats.tables.chunk import Chunk
-from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, METADATA_COLUMNS, Layout
+from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, METADATA_COLUMNS, Decoded, Layout
 
+INDEX_COLUMN: Final = ""
+"""The column with a row's index in its chunk. No other column has this name."""
 SKIP_HINT: Final = "To skip such records, add WHERE _error IS NULL; their bytes are in _value_bytes"
 
 _FORMAT: Final = ds.IpcFileFormat()
@@ -72,32 +74,41 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
     def _batches(self, names: list[str], scan: "Scan") -> Iterator[pa.RecordBatch]:
         try:
             for chunk in self._chunks(scan.condition):
-                yield from self._read(chunk, names, scan).to_batches()
+                yield from self._read(chunk, names, scan)
             scan.is_finished = True
         except Exception as error:
             self.error = error
             raise
 
-    def _read(self, chunk: Chunk, names: list[str], scan: "Scan") -> pa.Table:
+    def _read(self, chunk: Chunk, names: list[str], scan: "Scan") -> Iterator[pa.RecordBatch]:
+        """Check all records of a chunk, and convert those that satisfy the scan's condition."""
         condition = scan.condition
-        tested = [] if condition is None else condition.names
-        needed = list(dict.fromkeys([*names, *tested, *self._used]))
-        batch, invalid, unreadable = self.layout.read(chunk, needed, find_fields=self._find_fields)
+        first = names if condition is None else [*{*condition.names, *{"_value"}.intersection(names), "_offset"}]
+        decoded = self._decode(chunk, first, [*names, *self._used])
+        if (decoded.invalid or decoded.unreadable) and "_error" not in (*first, *names):
+            self._report(chunk, decoded, scan)
+        if condition is None:
+            yield decoded.batch
+        elif indexes := condition.matching(decoded.batch):
+            yield self._decode(chunk if len(indexes) == len(decoded.batch) else chunk.pick(indexes), names).batch
+
+    def _decode(self, chunk: Chunk, names: Sequence[str], checked: Sequence[str] = ()) -> Decoded:
+        decoded = self.layout.read(chunk, names, find_fields=self._find_fields, checked=checked)
         if self.is_stale:
             raise ColumnTypeError(f"the columns of topic {self.layout.topic!r} changed")
-        rows = pa.Table.from_batches([batch])
-        if (invalid or unreadable) and "_error" not in needed:
-            problems = sorted(invalid.keys() | unreadable.keys())
-            if condition is not None and set(tested) <= METADATA_COLUMNS.keys() - {"_value"}:
-                problems = condition.may_match(rows, problems)
-            for index in problems:
-                place = f"topic {self.layout.topic!r}, partition {chunk.partitions[index]}, "
-                place += f"offset {chunk.columns.offsets[index]}"
-                if index in unreadable:
-                    raise QueryError(f"{place}: {unreadable[index]}. {SKIP_HINT}")
-                scan.invalid_count += 1
-                scan.first_invalid = scan.first_invalid or f"{place}: {invalid[index]}"
-        return (rows if condition is None else condition.filter(rows)).select(names)
+        return decoded
+
+    def _report(self, chunk: Chunk, decoded: Decoded, scan: "Scan") -> None:
+        """Count the invalid records and raise for an unreadable one, unless the condition certainly excludes them."""
+        problems, condition = decoded.invalid.keys() | decoded.unreadable.keys(), scan.condition
+        if condition is not None and set(condition.names) <= METADATA_COLUMNS.keys() - {"_value"}:
+            problems &= set(condition.matching(decoded.batch, or_null_key=True))
+        for index in sorted(problems):
+            place = f"topic {self.layout.topic!r}, {chunk.place(index)}"
+            if index in decoded.unreadable:
+                raise QueryError(f"{place}: {decoded.unreadable[index]}. {SKIP_HINT}")
+            scan.invalid_count += 1
+            scan.first_invalid = scan.first_invalid or f"{place}: {decoded.invalid[index]}"
 
     @property
     def warning(self) -> str | None:
@@ -150,15 +161,13 @@ class Condition:
         rows = ds.FileSystemDataset([fragment], self._schema, _FORMAT, _FILE_SYSTEM)
         return any(True for _ in rows.get_fragments(self._expression))
 
-    def filter(self, rows: pa.Table) -> pa.Table:
-        """Return the rows that satisfy the condition."""
-        return rows.filter(self._expression)
-
-    def may_match(self, rows: pa.Table, indexes: Sequence[int]) -> list[int]:
-        """Return those of these row indexes that satisfy the condition, or whose key it may have failed to decode."""
-        numbers = pa.array(indexes, pa.int32())
-        expression = self._expression | ds.field("_key").is_null() if "_key" in self.names else self._expression
-        return list(rows.take(numbers).append_column("", numbers).filter(expression)[""].to_pylist())
+    def matching(self, rows: pa.RecordBatch, *, or_null_key: bool = False) -> list[int]:
+        """Return the indexes of the rows that satisfy the condition, or optionally use a key that is null."""
+        expression = self._expression
+        if or_null_key and "_key" in self.names:  # the key may be the part that cannot be decoded
+            expression |= ds.field("_key").is_null()
+        numbered = pa.Table.from_batches([rows]).append_column(INDEX_COLUMN, pa.array(range(len(rows)), pa.int32()))
+        return list(numbered.filter(expression)[INDEX_COLUMN].to_pylist())
 
 
 def _uses_column(expression: Any, schema: pa.Schema, name: str) -> bool:

@@ -26,6 +26,10 @@ class Chunk(NamedTuple):
     partitions: Sequence[int]
     columns: Columns
 
+    def place(self, index: int) -> str:
+        """Describe where a record is, for a message."""
+        return f"partition {self.partitions[index]}, offset {self.columns.offsets[index]}"
+
     def pick(self, indexes: Sequence[int]) -> "Chunk":
         """Return the records at these indexes."""
         return Chunk([self.partitions[index] for index in indexes], pick(self.columns, indexes))

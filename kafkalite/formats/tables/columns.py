@@ -7,7 +7,7 @@ metadata column: `_1`, `_key_1`. This module needs pyarrow (extra `sql`).
 
 import dataclasses
 import re
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import count
 from operator import attrgetter
 from typing import Any, Final
@@ -128,7 +128,7 @@ class FastDecoder:
         self._decode: Callable[[Any], Any] = msgspec.json.Decoder(row, float_hook=msgspec.Raw).decode
         self._getters = [attrgetter(f"c{number}") for number in range(len(wanted))]
 
-    def __call__(self, values: Sequence[bytes | None]) -> list[list[Any]] | None:
+    def __call__(self, values: Sequence[bytes | None]) -> list[Iterator[Any]] | None:
         """Return the values of each wanted field, or None if a value is not as expected."""
         if not self._is_usable:
             return None
@@ -139,4 +139,4 @@ class FastDecoder:
                 rows = [self._decode(b"{}" if data is None else data) for data in values]
         except MALFORMED:
             return None
-        return [list(map(getter, rows)) for getter in self._getters]
+        return [map(getter, rows) for getter in self._getters]

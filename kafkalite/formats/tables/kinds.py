@@ -116,6 +116,12 @@ def _json(value: Any) -> str:
     return encode_json(value).decode()
 
 
+def _nested_json(value: Any) -> str:
+    if type(value) not in (dict, list):
+        raise ValueError
+    return _json(value)
+
+
 def as_text(value: Any) -> str:
     """Return a value as DuckDB's `->>` does."""
     if type(value) is str:
@@ -162,7 +168,7 @@ BOOLEAN: Final = Kind("BOOLEAN", pa.bool_(), _instance(bool), bool)
 TEXT: Final = Kind("VARCHAR", pa.string(), _instance(str), str, "text")
 MIXED: Final = Kind("VARCHAR", pa.string(), _text_without_numbers, None, "mixed")
 MIXED_NUMBERS: Final = Kind("VARCHAR", pa.string(), as_text, None, "mixed", has_numbers=True)
-NESTED: Final = Kind("JSON", pa.json_(), lambda value: _json(_container(value)), None, "json")
+NESTED: Final = Kind("JSON", pa.json_(), _nested_json, None, "json")
 NESTED_DECIMALS: Final = replace(NESTED, has_numbers=True)
 TIMESTAMP: Final = Kind("TIMESTAMP", pa.timestamp("us"), _parsed(datetime, _naive_utc))
 TIMESTAMPTZ: Final = Kind("TIMESTAMPTZ", pa.timestamp("us", tz="UTC"), TIMESTAMP.convert)
@@ -176,7 +182,6 @@ ANY_TEXT: Final = replace(TEXT, convert=as_text)
 ANY_JSON: Final = replace(NESTED, convert=_json)
 """These three are for columns that cannot widen. They accept every value that they can represent."""
 
-_container: Final = _instance(dict, list)
 _BY_CLASS: Final[Mapping[type, Kind]] = {
     bool: BOOLEAN,
     str: TEXT,

@@ -83,12 +83,9 @@ class _Reading:
         self.chunk, self.find_fields, self.pinned = chunk, find_fields, pinned
         self.kept = kept
         """The fields whose types must not change."""
-        self.values: dict[Column, list[Any]] = {}
+        self.values: dict[Column, Iterable[Any]] = {}
         self.invalid: dict[int, str] = {}
         self.unreadable: dict[int, str] = {}
-
-    def place(self, index: int) -> str:
-        return f"partition {self.chunk.partitions[index]}, offset {self.chunk.columns.offsets[index]}"
 
     def report(self, index: int, part: str, broken: Broken) -> None:
         problems = self.unreadable if broken.is_unreadable else self.invalid
@@ -225,19 +222,29 @@ class Layout:
             reading = _Reading(chunk, find_fields=names is None, pinned=False, kept=self._known)
             self._decode(reading, [*self._named, "_key"] if names is None else list(names))
 
-    def read(self, chunk: Chunk, names: Sequence[str], *, find_fields: bool = False, pinned: bool = False) -> Decoded:
+    def read(
+        self,
+        chunk: Chunk,
+        names: Sequence[str],
+        *,
+        find_fields: bool = False,
+        pinned: bool = False,
+        checked: Sequence[str] = (),
+    ) -> Decoded:
         """Convert these columns of a chunk to Arrow. Widens the layout first if necessary, which changes `version`.
 
         With `find_fields`, every new field becomes a column; otherwise only those that the query names. With `pinned`,
-        a column does not become mixed: a value of another type is invalid, except in a text or JSON column.
+        a column does not become mixed: a value of another type is invalid, except in a text or JSON column. The
+        columns in `checked` are decoded like the others, but not converted.
         """
         reading = _Reading(chunk, find_fields=find_fields, pinned=pinned)
         with self._changing():
-            self._decode(reading, [*self._named, "_key", "_error"] if "_error" in names else names)
-            arrays = {name: self._array(reading, name) for name in names if name != "_error"}
+            used = [*names, *checked]
+            self._decode(reading, [*self._named, "_key", "_error"] if "_error" in used else used)
+            arrays = {name: self._array(reading, name) for name in set(names) - {"_error"}}
             if "_error" in names:
                 errors, size = reading.invalid | reading.unreadable, len(chunk.partitions)
-                arrays["_error"] = pa.array(map(errors.get, range(size)), pa.string(), size=size)
+                arrays["_error"] = pa.array(list(map(errors.get, range(size))), pa.string())
             batch = pa.record_batch([arrays[name] for name in names], schema=self.select(names))
         return Decoded(batch, reading.invalid, reading.unreadable)
 
@@ -268,7 +275,7 @@ class Layout:
             self._decode_keys(reading)
         if reading.unreadable and self.first_unreadable is None:
             index, message = next(iter(reading.unreadable.items()))
-            self.first_unreadable = f"{reading.place(index)}: {message}"
+            self.first_unreadable = f"{reading.chunk.place(index)}: {message}"
 
     def _decode_fast(self, reading: _Reading, wanted: Sequence[Column]) -> bool:
         """Decode these fields if all values are JSON objects that the layout already describes."""
@@ -292,7 +299,7 @@ class Layout:
         if decoded is None:
             return False
         for column, values in zip(wanted, decoded, strict=True):
-            reading.values[column] = values if column.kind.checked else self._convert(reading, column, values)
+            reading.values[column] = values if column.kind.checked else self._convert(reading, column, [*values])
         return True
 
     def _decode_slowly(self, reading: _Reading, wanted: Sequence[Column]) -> None:
@@ -339,14 +346,14 @@ class Layout:
         for name, kind in described.items():
             column = self.key if is_key else self._add(reading, name, index, is_described=True)
             if column is not None and name not in reading.kept:
-                reason = f"the schema of {reading.place(index)} has {kind.name}"
+                reason = f"the schema of {reading.chunk.place(index)} has {kind.name}"
                 column.widen(kinds.join(column.kind, kind), reason, pinned=reading.pinned)
         self._described.add((is_key, schema))
 
     def _convert(self, reading: _Reading, column: Column, values: Sequence[Any]) -> list[Any]:
         is_fixed = self._is_frozen if column is self.key else self._is_fixed
         widens = not is_fixed and column.field not in reading.kept
-        converted, misfits = column.convert(values, reading.place, widens=widens, pinned=reading.pinned)
+        converted, misfits = column.convert(values, reading.chunk.place, widens=widens, pinned=reading.pinned)
         reading.invalid = misfits | reading.invalid
         return converted
 
@@ -368,7 +375,7 @@ class Layout:
         chunk, arrow = reading.chunk, self._arrow_type(name)
         if (column := self.column(name)) is not None:
             values = reading.values[column]
-            return values if isinstance(values, pa.Array) else pa.array(values, arrow)
+            return values if isinstance(values, pa.Array) else pa.array(list(values), arrow)
         match name:
             case "_timestamp":
                 return _times(chunk.columns.timestamps_ms)

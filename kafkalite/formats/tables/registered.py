@@ -111,7 +111,7 @@ class Schemas:
             fastavro.parse_schema(reference, names)
         parsed = fastavro.parse_schema(json.loads(root), names)
         # fastavro keeps the named types only in a record, and a record with one field has the encoding of that field.
-        wrapper = {"type": "record", "name": "", "fields": [{"name": "root", "type": parsed}]}
+        wrapper: dict[str, Any] = {"type": "record", "name": "", "fields": [{"name": "root", "type": parsed}]}
         wrapper |= {"__fastavro_parsed": True, "__named_schemas": names}
 
         def read(data: bytes) -> Any:
