@@ -64,8 +64,11 @@ class _Builder:
         return Chunk(self.partitions, columns)
 
 
-def _size_of(values: Iterable[bytes | None]) -> int:
-    return sum(map(len, filter(None, values)))
+def _size_of(values: Sequence[Any]) -> int:
+    try:
+        return sum(map(len, values))
+    except TypeError:  # a tombstone
+        return sum(map(len, filter(None, values)))
 
 
 def from_batches(batches: Iterable[RawBatch]) -> Iterator[Chunk]:

@@ -20,6 +20,7 @@ import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -42,6 +43,8 @@ SAMPLE_RECORDS: Final = 500
 """The number of records at each end of a topic that give the first guess at its columns."""
 MAX_FIELDS: Final = 1000
 """The maximum number of fields that become columns without being named in the query."""
+MAX_ACRONYM: Final = 3
+"""The length up to which a field name is likely to occur in uppercase too."""
 EARLIEST_MS: Final = int(datetime(1, 1, 2, tzinfo=UTC).timestamp()) * 1000
 LATEST_MS: Final = int(datetime(9999, 12, 31, tzinfo=UTC).timestamp()) * 1000
 """The limit of Python's dates. Later timestamps are clamped to it."""
@@ -292,7 +295,7 @@ class Layout:
         sees_all = any(one.ignores_case for one in wanted) or (reading.find_fields and not self.is_declared)
         key = (tuple(by_field), *(kind.checked for kind in by_field.values()), sees_all, len(self._seen))
         if key not in self._decoders:
-            variants = {case(name) for name in by_field for case in (str.lower, str.upper, str.capitalize)}
+            variants = {variant for name in by_field for variant in _likely_spellings(name)}
             absent = set() if self.is_declared else (self._words | variants) - set(self.columns) - self._seen
             self._decoders[key] = FastDecoder(by_field, sorted(absent), sorted(self._seen) if sees_all else None)
         decoded = self._decoders[key](reading.chunk.columns.values)
@@ -405,14 +408,24 @@ class Layout:
         return pa.array(whole, self._arrow_type("_value"))
 
 
+def _likely_spellings(name: str) -> tuple[str, ...]:
+    """Return a name in other cases, as in `Name` and `ID`. Each one to watch for slows down decoding by about 1%."""
+    return name.lower(), name.upper() if len(name) <= MAX_ACRONYM else name, name[:1].swapcase() + name[1:]
+
+
 def sample(topic: TopicReader) -> Iterator[Chunk]:
-    """Yield the first and last records of each partition."""
+    """Yield the first and last records of each partition.
+
+    The very first also comes alone, because a chunk with new fields is slow to decode.
+    """
     ranges = offset_ranges(topic)
     count = SAMPLE_RECORDS // max(1, len(ranges)) + 1
-    yield from from_batches(read_ranges(topic, {number: offsets[:count] for number, offsets in ranges.items()}))
-    yield from from_batches(
-        read_ranges(topic, {number: offsets[count:][-count:] for number, offsets in ranges.items()})
-    )
+    heads = {number: offsets[:count] for number, offsets in ranges.items()}
+    tails = {number: offsets[count:][-count:] for number, offsets in ranges.items()}
+    for number, chunk in enumerate(from_batches(chain(read_ranges(topic, heads), read_ranges(topic, tails)))):
+        if number == 0:
+            yield chunk.pick([0])
+        yield chunk
 
 
 def to_text(data: bytes | None) -> str | None:
