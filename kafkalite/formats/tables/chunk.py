@@ -26,6 +26,10 @@ class Chunk(NamedTuple):
     partitions: Sequence[int]
     columns: Columns
 
+    def place(self, index: int) -> str:
+        """Describe where a record is, for a message."""
+        return f"partition {self.partitions[index]}, offset {self.columns.offsets[index]}"
+
     def pick(self, indexes: Sequence[int]) -> "Chunk":
         """Return the records at these indexes."""
         return Chunk([self.partitions[index] for index in indexes], pick(self.columns, indexes))
@@ -60,8 +64,11 @@ class _Builder:
         return Chunk(self.partitions, columns)
 
 
-def _size_of(values: Iterable[bytes | None]) -> int:
-    return sum(map(len, filter(None, values)))
+def _size_of(values: Sequence[Any]) -> int:
+    try:
+        return sum(map(len, values))
+    except TypeError:  # a tombstone
+        return sum(map(len, filter(None, values)))
 
 
 def from_batches(batches: Iterable[RawBatch]) -> Iterator[Chunk]:
