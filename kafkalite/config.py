@@ -114,7 +114,7 @@ _ROWS: Final = (
     Setting("topic", "compression_type", str, "producer", ("producer", "none", "zstd"),
             "How batches are stored: as the producer compressed them, or always with this codec."),
     Setting("topic", "key_index", bool, False, (),
-            "Whether to index the latest record of each key, for topic.get(key) and expected_key_offset=."),
+            "Whether to index the latest record of each key, for get(key) and expected_key_offset=."),
     Setting("producer", "linger_ms", float, 5.0, (0.0, 3_600_000.0),
             "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
     Setting("producer", "batch_size", int, 64 * KIB, (0, GIB // 2),

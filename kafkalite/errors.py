@@ -221,16 +221,17 @@ class OffsetOutOfRangeError(KafkaliteError, LookupError):
 
 
 class OffsetConflictError(KafkaliteError):
-    """A conditional append failed because another writer appended first; nothing was written.
+    """A conditional append or a transaction failed because another writer appended first; nothing was written.
 
-    The partition does not end at `expected_end_offset`, or the key's latest record is not at `expected_key_offset`.
+    The partition does not end at `expected_end_offset`, or the key's latest record is not at `expected_key_offset`,
+    or a key has changed since `Transaction.get` read it.
 
     Attributes:
         expected: The offset that the caller expected.
         actual: The offset that was found.
     """
 
-    fix = "Read the new records starting at `.expected`, reevaluate, and retry the append."
+    fix = "Read the new records starting at `.expected`, reevaluate, and retry the append or the whole transaction."
 
     def __init__(self, message: str, expected: int = -1, actual: int = -1) -> None:
         super().__init__(message)

@@ -18,7 +18,7 @@ from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
 from kafkalite.api.delivery import Delivery
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
-from kafkalite.model import GroupMetadata, Headers, Raw, RecordMetadata, TopicPartition
+from kafkalite.model import GroupMetadata, Headers, Raw, Record, RecordMetadata, TopicPartition
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -33,7 +33,7 @@ class Transaction:
     outcome.
 
     Raises:
-        OffsetConflictError: An expected offset did not match. Nothing was stored.
+        OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was stored.
         FencedMemberError: The group member lost its partitions. Nothing was stored.
         ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
         OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have been
@@ -75,6 +75,47 @@ class Transaction:
         with noted_on(error, "aborting the transaction"):
             ended = self._steps.begin(end)
         await settled(ended)
+
+    # Reading
+
+    @overload
+    async def get(self, topic: Topic[K, V], key: K, *, partition: int | None = None) -> Record[K, V] | None: ...
+    @overload
+    async def get(self, topic: str, key: bytes, *, partition: int | None = None) -> Record[bytes, Raw] | None: ...
+    async def get(self, topic: Any, key: Any, *, partition: int | None = None) -> Record[Any, Any] | None:
+        """Look up the latest record of a key, and make it a precondition of the commit. Requires `key_index=True`.
+
+        This is `Topic.get`, except that it also sees the records that this transaction has sent. The store is read only
+        once for each key, so reads are repeatable. If another writer has changed the key by the time of the commit, the
+        commit raises `OffsetConflictError`, even if the key was absent or the transaction has sent nothing. Then run
+        the transaction again; its group delivers the same records again.
+
+        If the task is canceled, the key may still become a precondition.
+
+        Args:
+            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
+            key: The key to look up.
+            partition: The partition to search. Pass it only if the record was sent to an explicit partition.
+
+        Returns:
+            The record, or `None` if the key has no record or its latest record is a tombstone. A record that this
+            transaction has sent has the offset -1.
+
+        Raises:
+            TransactionStateError: The transaction is not open.
+            TopicSettingsError: The topic has no key index.
+            OffsetConflictError: The topic's partitions have changed since this transaction first used it.
+            SerializationError: The key does not match the topic's type.
+            DeserializationError: The record does not match the topic's types.
+            UnknownTopicError: The topic does not exist.
+            UnknownPartitionError: The partition does not exist.
+            UnsupportedError: The store is an Apache Kafka cluster, which cannot check the precondition.
+        """
+        handle = handle_of(topic)
+        self._check_open()
+        if self._steps.is_idle and self._sync._has_read(handle, key, partition):
+            return self._sync.get(handle, key, partition=partition)
+        return await self._steps.do(partial(self._sync.get, handle, key, partition=partition))
 
     # Sending
 
@@ -251,7 +292,8 @@ class Transaction:
 
     async def _added(self, add: Callable[..., Delivery[Any]], *given: Any, **more: Any) -> Delivery[Any]:
         """Add records to the synchronous transaction, which takes no lock."""
-        if self._context.is_remote:  # a topic may have to be looked up
+        # A connection may have to look up the topic. A step that is running, such as a `get`, holds the transaction.
+        if self._context.is_remote or not self._steps.is_idle:
             return await self._steps.do(partial(add, *given, **more))
         if not self._context.can_read_now():
             await self._context.wait_until_readable()
@@ -311,7 +353,8 @@ class Transaction:
         Raises:
             StoreBusyError: The store stayed locked for `timeout`. The transaction is still open, so you can retry.
             TransactionStateError: The transaction is not open.
-            OffsetConflictError: An expected offset did not match. Nothing was stored.
+            OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was
+                stored.
             FencedMemberError: The group member lost its partitions. Nothing was stored.
             ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
             OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have

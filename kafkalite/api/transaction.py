@@ -9,7 +9,8 @@ offsets together.
           --commit-->  UNKNOWN                        it was appended, and may or may not be on the disk
           --commit-->  OPEN                           `commit()` timed out before the store was free
 
-Every outcome other than COMMITTED rewinds the group to its committed offsets.
+Every outcome other than COMMITTED rewinds the group to its committed offsets. The keys that `get` has read are
+preconditions of the commit (`topic_view`).
 """
 
 import threading
@@ -19,6 +20,7 @@ from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
 
+from kafkalite.api.batches import decode_records
 from kafkalite.api.delivery import (
     ROW,
     UNKNOWN_PARTITION,
@@ -30,7 +32,8 @@ from kafkalite.api.delivery import (
 )
 from kafkalite.api.handle import Handle
 from kafkalite.api.topic import Topic, encoder_of
-from kafkalite.backend import Commit, GroupOffsets, Writer
+from kafkalite.api.topic_view import TopicView
+from kafkalite.backend import Backend, Commit, GroupOffsets, Source, Writer
 from kafkalite.errors import (
     ConfigError,
     ForkedError,
@@ -44,7 +47,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.model import GroupMetadata, Headers, Raw, RecordMetadata, TopicPartition
+from kafkalite.model import GroupMetadata, Headers, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import (
@@ -93,6 +96,7 @@ class _Batches:
         self._deliver = deliver
         self._open: dict[tuple[TopicState, int], PendingBatch] = {}
         self._sticky: dict[TopicState, int] = {}
+        self._first_log_ids: dict[TopicState, Sequence[int]] = {}
 
     def choose(self, encoder: TopicEncoder[Any, Any], key: bytes | None) -> int:
         """Choose a record's partition: by its key, or else the sticky partition, which rotates as batches fill."""
@@ -150,8 +154,14 @@ class _Batches:
         log_id = encoder.state.chosen_log(log_ids, partition)
         batch = PendingBatch(self, self._deliver, encoder.state, partition, log_id, 0.0)
         self.all.append((batch, encoder, expected))
+        self._first_log_ids.setdefault(encoder.state, log_ids)
         self.bytes += MAX_OVERHEAD
         return batch
+
+    def view(self, backend: Backend, topic: TopicState) -> TopicView:
+        """Return a new view of a topic, with the records that were sent to it so far."""
+        batches = [batch for batch, _, _ in self.all if batch.topic is topic]
+        return TopicView(backend, topic, self._first_log_ids.get(topic, topic.log_ids), batches)
 
     def appends(self, codec: int) -> list[Append]:
         """Seal all batches and return their appends. A repeated call includes what was sent since."""
@@ -194,7 +204,7 @@ class Transaction:
     buffered in memory. Exiting the block commits them; an exception aborts the transaction and propagates.
 
     Raises:
-        OffsetConflictError: An expected offset did not match. Nothing was stored.
+        OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was stored.
         FencedMemberError: The group member lost its partitions. Nothing was stored.
         ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
         OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have been
@@ -230,6 +240,8 @@ class Transaction:
         self._encoders: dict[Any, TopicEncoder[Any, Any]] = {}
         self._batches = _Batches(max(1, settings["batch_size"]), self._deliver)
         self._expectations: list[Expectation] = []
+        self._views: dict[TopicState, TopicView] = {}
+        """The topics that `get` was called for."""
         self._max_bytes = 0
 
     def __repr__(self) -> str:
@@ -272,6 +284,62 @@ class Transaction:
     def _end_after(self, error: BaseException) -> None:
         with noted_on(error, "aborting the transaction"):
             self._abort(f"the transaction was aborted: {error!r}")
+
+    # Reading
+
+    @overload
+    def get(self, topic: Topic[K, V], key: K, *, partition: int | None = None) -> Record[K, V] | None: ...
+    @overload
+    def get(self, topic: str, key: bytes, *, partition: int | None = None) -> Record[bytes, Raw] | None: ...
+    def get(self, topic: Any, key: Any, *, partition: int | None = None) -> Record[Any, Any] | None:
+        """Look up the latest record of a key, and make it a precondition of the commit. Requires `key_index=True`.
+
+        This is `Topic.get`, except that it also sees the records that this transaction has sent. The store is read only
+        once for each key, so reads are repeatable. If another writer has changed the key by the time of the commit, the
+        commit raises `OffsetConflictError`, even if the key was absent or the transaction has sent nothing. Then run
+        the transaction again; its group delivers the same records again.
+
+        Args:
+            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
+            key: The key to look up.
+            partition: The partition to search. Pass it only if the record was sent to an explicit partition.
+
+        Returns:
+            The record, or `None` if the key has no record or its latest record is a tombstone. A record that this
+            transaction has sent has the offset -1.
+
+        Raises:
+            TransactionStateError: The transaction is not open.
+            TopicSettingsError: The topic has no key index.
+            OffsetConflictError: The topic's partitions have changed since this transaction first used it.
+            SerializationError: The key does not match the topic's type.
+            DeserializationError: The record does not match the topic's types.
+            UnknownTopicError: The topic does not exist.
+            UnknownPartitionError: The partition does not exist.
+            UnsupportedError: The store is an Apache Kafka cluster, which cannot check the precondition.
+        """
+        self._refuse_forked()
+        with self._lock:
+            encoder = self._encoder(topic)
+            raw_key = encoder.raw_key(key)
+            if partition is not None:
+                encoder.check_partition(partition)
+            state = encoder.state
+            if state not in self._views:
+                self._views[state] = self._batches.view(self._backend, state)
+            source = Source(state, encoder.key_serde, encoder.value_serde)
+            found = self._views[state].get(source, encoder, raw_key, partition)
+        return None if found is None else next(decode_records(found))
+
+    def _has_read(self, topic: Any, key: Any, partition: int | None) -> bool:
+        """Return whether `get` can return this key from memory."""
+        encoder = self._encoders.get(topic)
+        if encoder is None or encoder.state not in self._views or not isinstance(partition, int | None):
+            return False
+        raw_key = encoder.raw_key(key)
+        return self._views[encoder.state].has_read(
+            encoder.partition_of(raw_key) if partition is None else partition, raw_key
+        )
 
     # Sending
 
@@ -370,6 +438,8 @@ class Transaction:
             batch.has_headers = batch.has_headers or bool(pairs)
             batch.rows += (raw, raw_key, stamp, pairs, token)
             self._batches.grown(batch, size)
+            if state in self._views:
+                self._views[state].write(partition, raw_key, (raw, stamp, pairs))
         return delivery_of(batch, token)
 
     @overload
@@ -462,7 +532,11 @@ class Transaction:
             if expected_key_offset is not None and parts:
                 log_id = encoder.state.chosen_log(log_ids, parts[0][0])
                 self._expectations.append(encoder.expectation(log_id, keys, expected_key_offset))
-            return delivery_of(PendingGroup(self._batches.add(encoder, parts, log_ids, expected_end_offset, size)))
+            added = self._batches.add(encoder, parts, log_ids, expected_end_offset, size)
+            if encoder.state in self._views:
+                for number, part in parts:
+                    self._views[encoder.state].write_many(number, part)
+            return delivery_of(PendingGroup(added))
 
     def send_offsets(
         self,
@@ -548,7 +622,8 @@ class Transaction:
         Raises:
             StoreBusyError: The store stayed locked for `timeout`. The transaction is still open, so you can retry.
             TransactionStateError: The transaction is not open.
-            OffsetConflictError: An expected offset did not match. Nothing was stored.
+            OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was
+                stored.
             FencedMemberError: The group member lost its partitions. Nothing was stored.
             ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
             OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have
@@ -605,7 +680,9 @@ class Transaction:
                 commit.member_offsets = self._group._transaction_offsets()
             commit.appends = self._batches.appends(self._writer.codec)
             commit.expectations, commit.group_offsets = self._expectations, self._group_offsets
-            if commit.appends or commit.member_offsets or commit.group_offsets or self._has_id:
+            for view in self._views.values():
+                commit.expectations = [*commit.expectations, *view.expectations()]
+            if commit.appends or commit.expectations or commit.member_offsets or commit.group_offsets or self._has_id:
                 self._writer.commit_transaction(commit, seconds)
         except BaseException as failure:
             if may_try_again and isinstance(failure, StoreBusyError) and not commit.is_done and commit.error is None:

@@ -160,7 +160,9 @@ class RemoteBackend:
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
         if self._server is not None:
             return extensions.get(self._server, source, key, partition_of)
-        raise unsupported("get()", "use topic.items(), or keep the topic in a kafkalite store or server")
+        raise unsupported(
+            "get()", "keep the topic in a kafkalite store or server, or outside a transaction use topic.items()"
+        )
 
     def member(self, config: MemberConfig) -> Member[Any]:
         writer = None if self._server is None else CommitWriter(self._server, defaults("producer"))

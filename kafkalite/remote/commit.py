@@ -218,8 +218,9 @@ class CommitWriter:
                 continue
             if flight.size > limit or flight.items > MAX_ITEMS:
                 self._fail(commit, flight, RecordTooLargeError(
-                    f"a commit of {flight.size} bytes, with {flight.items} batches and offsets, exceeds the server's "
-                    f"socket_request_max_bytes={leader.max_request_bytes} or its limit of {MAX_ITEMS} items: split it"
+                    f"a commit of {flight.size} bytes, with {flight.items} batches, offsets and keys read, exceeds the "
+                    f"server's socket_request_max_bytes={leader.max_request_bytes} or its limit of {MAX_ITEMS} items: "
+                    "split it"
                 ))  # fmt: skip
                 continue
             if size and (size + flight.size > min(limit, TARGET_REQUEST_BYTES) or items + flight.items > MAX_ITEMS):
@@ -238,10 +239,11 @@ class CommitWriter:
             groups.append(_member_group(commit.member_offsets))
         expectations = [
             KeyExpectation(
-                name=topic.name, topic_id=topic.topic_id, log_id=log_id, record_key=key, offset=min(offset, MAX_OFFSET)
+                name=topic.name, topic_id=topic.topic_id, log_id=log_id, record_key=key, offset=min(offset, MAX_OFFSET),
+                partition_count=partition_count,
             )
-            for topic, log_id, key, offset in commit.expectations
-        ]
+            for topic, log_id, key, offset, partition_count in commit.expectations
+        ]  # fmt: skip
         try:
             producer_id, epoch = self._free.setdefault(disk.process_id(), []).pop()
         except IndexError:
@@ -287,7 +289,8 @@ class CommitWriter:
             for commit, error in outcomes
             if _is_stale(error) or (isinstance(commit.error, OffsetConflictError) and commit.error.actual < 0)
         ]
-        for topic in {one.topic for commit in suspects for one in commit.appends if one.topic is not None}:
+        topics = {one.topic for commit in suspects for one in commit.appends if one.topic is not None}
+        for topic in topics | {one.topic for commit in suspects for one in commit.expectations}:
             with contextlib.suppress(KafkaliteError):
                 extensions.refresh(self._connection, topic)
         for commit, error in outcomes:

@@ -106,10 +106,10 @@ class PendingCommit:
 
     def validate(self, snapshot: Snapshot) -> list[Append]:
         """Check the preconditions and the fencing, and return the records for the internal logs."""
+        for expectation in self.expectations:  # first, so that keys that were routed by a stale read are a conflict
+            expectation.check(snapshot)
         if self.refusal is not None:
             raise self.refusal
-        for expectation in self.expectations:
-            expectation.check(snapshot)
         records = [record for one in self.offsets for record in _offset_records(self._engine, snapshot, one)]
         appends = [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
         if (claim := self.data.claim) is not None:

@@ -117,8 +117,8 @@ class TopicEncoder(Generic[K, V]):
         self.serialize_value = value.serialize
         self.takes_bytes_as_key = key.is_identity
         self.takes_bytes = value.is_identity
-        self._key = key
-        self._value = value
+        self.key_serde = key
+        self.value_serde = value
         self.partitions = KeyPartitions(state.partition_count)
         self._turn = 0
         self._is_unused = True
@@ -346,8 +346,8 @@ class TopicEncoder(Generic[K, V]):
         """Serialize and check whole columns; raises the error of the first invalid record."""
         given = values if isinstance(values, list | tuple) else list(values)
         count = len(given)
-        raw = self._value.serialize_many(given)
-        raw_keys = None if keys is None else self._key.serialize_many(_as_long(keys, count, "keys"))
+        raw = self.value_serde.serialize_many(given)
+        raw_keys = None if keys is None else self.key_serde.serialize_many(_as_long(keys, count, "keys"))
         if validate and count and self.state.is_compacted and (raw_keys is None or None in raw_keys):
             self.refuse_missing_key()
         pairs = None if headers is None else [header_tuple(one) for one in _as_long(headers, count, "headers")]

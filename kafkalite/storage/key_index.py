@@ -102,12 +102,14 @@ class Expectation(NamedTuple):
     log_id: int
     key: bytes
     offset: int
+    partition_count: int = 0
+    """The number of partitions when the key was read, if it must not change. An empty topic can get more."""
 
     def check(self, snapshot: "Snapshot") -> None:
         """Under WRITE; raises `OffsetConflictError`, `TopicSettingsError`, `UnknownTopicError`."""
         snapshot.refresh(self.topic)
         refuse_missing(self.topic)
-        if not self.topic.has_log(self.log_id):
+        if not self.topic.has_log(self.log_id) or self.partition_count not in (0, self.topic.partition_count):
             raise OffsetConflictError(
                 f"topic {self.topic.name!r} was repartitioned since key {self.key!r} was read: read it again, then try "
                 "again",

@@ -111,7 +111,7 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
     data = pending.data
     topics = [find(one.name, one.topic_id, "WRITE") for one in data.batches]
     pending.expectations = [
-        Expectation(find(one.name, one.topic_id, "READ"), one.log_id, one.record_key, one.offset)
+        Expectation(find(one.name, one.topic_id, "READ"), one.log_id, one.record_key, one.offset, one.partition_count)
         for one in data.expectations
     ]
     for group in data.groups:

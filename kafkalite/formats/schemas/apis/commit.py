@@ -34,13 +34,17 @@ class CommitBatch(Struct):
 
 
 class KeyExpectation(Struct):
-    """The offset that the last record of a key must have; -1 if the key must have none."""
+    """The offset that the last record of a key must have; -1 if the key must have none.
+
+    Unless `partition_count` is 0, the topic must still have that many partitions.
+    """
 
     name: String
     topic_id: Uuid
     log_id: Int64
     record_key: Bytes
     offset: Int64
+    partition_count: Int32 = 0
 
 
 class CommitOffset(Struct):
