@@ -2,8 +2,8 @@
 
 Writers are embedded, idempotent (with repeated batches) and transactional. Maintenance is compaction, retention,
 repartition, backup, restore, vacuum and a rebuilt index. After each maintenance step, every kind of reader continues
-from kafkalite.api.store import engine_of
 from its position: it must see each committed record once and in the order of its key, or get a justified error.
+Transactions that read and update counters stay open across compactions and repartitions.
 """
 
 import copy
@@ -67,6 +67,7 @@ class State:
     consumed: Counter[Pair] = field(default_factory=Counter)
     may_repeat: set[Pair] = field(default_factory=set)
     """What the consumer group has got, and what a repartition has announced that it may get again."""
+    counters: dict[str, int] = field(default_factory=dict)
 
 
 def by_key(pairs: Iterable[Pair]) -> dict[bytes | None, list[bytes | None]]:
@@ -87,6 +88,8 @@ class Round:
         self.random, self.folder, self.counts = random.Random(seed), folder, counts
         self.pace = random.Random(seed)
         """The readers' choices, whose number depends on how records are batched."""
+        self.updates = random.Random(seed)
+        """The choices of the transactions that update counters."""
         self.has_share_group = seed % 3 == 0
         """A share group rules out repartitions."""
         self.state, self.serial = State(), 0
@@ -137,6 +140,7 @@ class Round:
                 ["compact"] * 3 + ["repartition"] * 2 + ["back_up", "restore", "vacuum", "rebuild"]
             )
             getattr(self, kind)()
+            self.update_counters()
             # A restored store is mostly written past the mirror's position first. But a mirror notices reopened
             # transactions only while they are open.
             if kind != "restore" or self.random.random() < 0.3 or self.state.pending:
@@ -182,6 +186,38 @@ class Round:
             found = self.logs.transactions.end(self.state.producers[who], is_commit=is_commit, gets_epoch=who == "v2")
             self.state.producers[who] = ProducerOf(who, found.producer_id, found.epoch)
             self.state.outcomes |= dict.fromkeys(self.state.pending.pop(who), is_commit)
+
+    def update_counters(self) -> None:
+        """Read two counters and write one, around a rival's write and maintenance. Only a stale read may conflict."""
+        chance, counters = self.updates, self.state.counters
+        settings: dict[str, Any] = {"key_index": True, "cleanup_policy": "compact", "delete_retention_ms": 0}
+        topic = self.store.topic("counters", key=str, value=kafkalite.optional(int), **settings)
+        for _ in range(3):
+            read, written, rival = (chance.choice("abcd") for _ in range(3))
+            before, rival_value = dict(counters), chance.choice([None, 1])
+            is_stale = rival in (read, written) and (rival in counters or rival_value is not None)
+            try:
+                with self.store.transaction() as transaction:
+                    found = [transaction.get(topic, key) for key in (read, written)]
+                    assert [one and one.value for one in found] == [before.get(read), before.get(written)]
+                    total = 1 + before.get(read, 0) + before.get(written, 0)
+                    transaction.send(topic, total, key=written)
+                    topic.append(rival_value, key=rival)
+                    counters.pop(rival, None)
+                    counters |= {} if rival_value is None else {rival: rival_value}
+                    if (draw := chance.random()) < 0.1:
+                        topic.repartition(topic.partition_count + 1)
+                        is_stale = True
+                    elif draw < 0.3:
+                        self.store.compact()
+            except OffsetConflictError:
+                assert is_stale
+                self.counts["conflicts of counters"] += 1
+            else:
+                assert not is_stale
+                counters[written] = total
+                self.counts["updates of counters"] += 1
+        assert {record.key: record.value for record in topic.items()} == counters
 
     # Maintenance
 
