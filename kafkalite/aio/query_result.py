@@ -3,6 +3,7 @@
 DuckDB and streaming queries would block the event loop, so each result has its own thread, which exits when idle.
 """
 
+import os
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from itertools import islice
@@ -85,6 +86,48 @@ class QueryResult(AsyncIterator[sync.Row]):
             UnsupportedError: Polars is not installed, or the query has EMIT CHANGES.
         """
         return await outcome(OwnThread().begin(self._result.pl))
+
+    async def to_parquet(self, path: str | os.PathLike[str]) -> int:
+        """Run the query to completion in a thread, and write its result as a Parquet file.
+
+        Canceling the task does not interrupt the export.
+
+        The file appears only when it is complete, and replaces an existing one. The whole result is held in memory.
+        HUGEINT, the type of a sum of integers, is written as DECIMAL(38, 0).
+
+        Args:
+            path: The file to write.
+
+        Returns:
+            The number of rows.
+
+        Raises:
+            QueryError: DuckDB cannot finish the query.
+            UnsupportedError: The query has EMIT CHANGES, or a column cannot be written exactly, such as an INTERVAL.
+            OSError: The file cannot be written.
+        """
+        return await outcome(OwnThread().begin(partial(self._result.to_parquet, path)))
+
+    async def to_csv(self, path: str | os.PathLike[str]) -> int:
+        """Run the query to completion in a thread, and write its result as a CSV file with a header, in UTF-8.
+
+        Canceling the task does not interrupt the export.
+
+        The file appears only when it is complete, and replaces an existing one. NULL is an empty field, an empty string
+        is `""`, and lists, structs and maps are JSON.
+
+        Args:
+            path: The file to write.
+
+        Returns:
+            The number of rows.
+
+        Raises:
+            QueryError: DuckDB cannot finish the query.
+            UnsupportedError: The query has EMIT CHANGES.
+            OSError: The file cannot be written.
+        """
+        return await outcome(OwnThread().begin(partial(self._result.to_csv, path)))
 
 
 def _next_rows(count: int, result: sync.QueryResult) -> list[sync.Row]:

@@ -1,8 +1,11 @@
 """The result of a query: rows, or a table for Arrow, pandas or Polars."""
 
+import os
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, overload
 
+from kafkalite.api.export import replacing, write_csv
 from kafkalite.errors import UnsupportedError
 
 if TYPE_CHECKING:
@@ -128,6 +131,60 @@ class QueryResult(Iterator[Row]):
         """
         frame: pl.DataFrame = self._frame("pl", "polars")
         return frame
+
+    def to_parquet(self, path: str | os.PathLike[str]) -> int:
+        """Run the query to completion, and write its result as a Parquet file.
+
+        The file appears only when it is complete, and replaces an existing one. The whole result is held in memory.
+        HUGEINT, the type of a sum of integers, is written as DECIMAL(38, 0).
+
+        Args:
+            path: The file to write.
+
+        Returns:
+            The number of rows.
+
+        Raises:
+            QueryError: DuckDB cannot finish the query.
+            UnsupportedError: The query has EMIT CHANGES, or a column cannot be written exactly, such as an INTERVAL.
+            OSError: The file cannot be written.
+        """
+        from kafkalite.api.parquet import write_parquet  # noqa: PLC0415  (it needs the extra)
+
+        self._check_exportable()
+        with replacing(path) as file:
+            table = self._source.table("arrow")  # may widen the types
+            return write_parquet(file, table, getattr(self._source, "types", [""] * table.num_columns))
+
+    def to_csv(self, path: str | os.PathLike[str]) -> int:
+        """Run the query to completion, and write its result as a CSV file with a header, in UTF-8.
+
+        The file appears only when it is complete, and replaces an existing one. NULL is an empty field, an empty string
+        is `""`, and lists, structs and maps are JSON.
+
+        Args:
+            path: The file to write.
+
+        Returns:
+            The number of rows.
+
+        Raises:
+            QueryError: DuckDB cannot finish the query.
+            UnsupportedError: The query has EMIT CHANGES.
+            OSError: The file cannot be written.
+        """
+        self._check_exportable()
+        with replacing(path) as file:
+            rows = self._source.rows()
+            first = list(islice(rows, 1))  # the columns are final now
+            return write_csv(file, self._source.columns, chain(first, rows))
+
+    def _check_exportable(self) -> None:
+        if self.is_endless:
+            raise UnsupportedError(
+                "a query with EMIT does not end, so it cannot be exported: remove the EMIT clause to export the "
+                "current result"
+            )
 
     def _frame(self, method: str, package: TableFormat) -> Any:
         try:

@@ -12,6 +12,7 @@ for the imports of another. rich omits color and progress where the output is no
 
 import contextlib
 import errno
+import re
 import sys
 from collections.abc import Mapping
 from difflib import get_close_matches
@@ -29,6 +30,8 @@ from kafkalite.cli.command import StoreCommand, looks_like_store
 FAILED = 1
 INTERRUPTED = 130
 BROKEN_PIPE = 141
+_UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+"""Control characters, and the characters that break a line or reorder its text."""
 
 
 class CommandFailedError(Exception):
@@ -117,9 +120,14 @@ def examples(*commands: str) -> str:
     return "\n\n".join(["Examples:", *(f"$ {command}" for command in commands)])
 
 
+def printable(text: str) -> str:
+    """Replace control characters with escape sequences as in Python, so that data cannot control the terminal."""
+    return _UNPRINTABLE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
+
+
 def show_error(error: Exception) -> None:
     """Print an error as one line on standard error, without its line breaks."""
-    line = " ".join(str(error).split()) or type(error).__name__
+    line = printable(" ".join(str(error).split())) or type(error).__name__
     Console(stderr=True, soft_wrap=True).print(Text.assemble(("kafkalite: ", "bold red"), line))
 
 

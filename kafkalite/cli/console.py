@@ -25,7 +25,7 @@ from kafkalite.errors import missing_extra
     "-p", "--port", type=click.IntRange(0, 65535), default=0, show_default=True,
     help="The port to listen on; 0 picks a free one.",
 )  # fmt: skip
-@click.option("--write", is_flag=True, help="Let the page append records, clean, and run INSERT.")
+@click.option("--write", is_flag=True, help="Let the page append records, clean, and run CREATE, DROP and INSERT.")
 @click.option("--no-browser", is_flag=True, help="Print the URL without opening a browser.")
 def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
     """Browse a store in a web UI: topics, messages, groups, the cleaner, and SQL.

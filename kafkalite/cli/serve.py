@@ -1,7 +1,6 @@
 """`kafkalite serve`: run a Kafka protocol server and a schema registry until SIGTERM or Ctrl-C."""
 
 import contextlib
-import logging
 import resource
 import signal
 from collections.abc import Mapping
@@ -11,7 +10,6 @@ from typing import TYPE_CHECKING, Final, TypedDict
 import rich_click as click
 from rich.console import Console
 from rich.live import Live
-from rich.logging import RichHandler
 from rich.text import Text
 
 import kafkalite
@@ -19,6 +17,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import connect, is_url, settings_option, store_or_url_argument
+from kafkalite.cli.service import query_runner_class, showing_log
 
 if TYPE_CHECKING:
     from kafkalite.registry import Registry
@@ -41,6 +40,7 @@ class Access(TypedDict):
         "kafkalite serve shop.klite",
         "kafkalite serve shop.klite --port 19092 -c num.partitions=3",
         "kafkalite serve shop.klite --registry-port 8081",
+        "kafkalite serve shop.klite --sql",
         "kafkalite serve shop.klite --host 0.0.0.0 --tls-cert cert.pem --tls-key key.pem "
         "-c advertised.listeners=example.com:9092",
     ),
@@ -64,6 +64,7 @@ class Access(TypedDict):
     "--registry-port", type=click.IntRange(0, 65535), metavar="PORT",
     help="Also serve a schema registry on this port; Confluent's is 8081.",
 )  # fmt: skip
+@click.option("--sql", "runs_sql", is_flag=True, help="Also run the persistent SQL queries of the store.")
 @settings_option
 def serve(
     store: str,
@@ -74,6 +75,7 @@ def serve(
     tls_key: str | None,
     insecure: bool,
     registry_port: int | None,
+    runs_sql: bool,
     settings: dict[str, str],
 ) -> None:
     """Serve a store to Kafka clients, as a single-broker cluster.
@@ -84,15 +86,15 @@ def serve(
     If the store has users, clients log in with SASL: see `kafkalite user`, and `kafkalite acl` for what each may do.
     Listening on a non-loopback address requires users and TLS.
 
-    With kafka://HOST:PORT of a kafkalite server or replicated store, only the schema registry runs.
+    With kafka://HOST:PORT of a kafkalite server or replicated store, only the schema registry and --sql run.
     """
-    if is_url(store) and registry_port is None:
+    if is_url(store) and registry_port is None and not runs_sql:
         raise click.UsageError(f"{store} is already served: pass a path, or add --registry-port to run only a registry")
+    runner_class = query_runner_class() if runs_sql else None
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     raise_open_file_limit()
     screen = Console(stderr=True)
-    _show_log(screen)
-    with contextlib.ExitStack() as stack:
+    with showing_log(screen), contextlib.ExitStack() as stack:
         access = Access(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
         server = None if is_url(store) else kafkalite.serve(store, host, port, config=settings, **access)
         if server is not None:
@@ -101,6 +103,8 @@ def serve(
             opened = stack.enter_context(connect(store))
             registry = stack.enter_context(start_registry(opened, host, registry_port, access, settings))
             output.note(f"the schema registry is at {registry.url}")
+        if runner_class is not None:
+            stack.enter_context(runner_class(stack.enter_context(connect(store))))
         if server is not None:
             output.note(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop")
         try:
@@ -126,17 +130,6 @@ def start_registry(
         raise CommandFailedError(str(error)) from error  # the message names the extra
     super_users = settings.get("super.users", settings.get("super_users", ""))
     return Registry(store, host, port, **access, super_users=super_users)
-
-
-def _show_log(screen: Console) -> None:
-    """Print the log, which says why a client was refused."""
-    if screen.is_terminal:
-        logging.basicConfig(
-            format="%(message)s", handlers=[RichHandler(console=screen, show_path=False, log_time_format="%X")]
-        )
-    else:
-        logging.basicConfig(format="%(asctime)s %(message)s")
-    logging.getLogger("kafkalite").setLevel(logging.INFO)
 
 
 def _watch(server: kafkalite.Server | None, screen: Console) -> None:

@@ -1,187 +1,167 @@
-"""`kafkalite sql`: run queries over topics, and print their rows as tables, CSV or JSON."""
+"""`kafkalite sql`: run statements from an argument, a script or a shell, and run persistent queries as a service."""
 
 import contextlib
-import csv
-import json
-import re
-import sqlite3
+import os
+import signal
+import stat
 import sys
-from collections.abc import Iterator, Sequence
-from datetime import datetime
-from decimal import Decimal
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Final, NoReturn
 
 import rich_click as click
+from click.exceptions import Exit
+from rich.console import Console
 
 from kafkalite import KafkaliteError
 from kafkalite.cli import output
-from kafkalite.cli.app import examples, show_error
+from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
-from kafkalite.console.display import for_json
+from kafkalite.cli.service import query_runner_class, showing_log
+from kafkalite.cli.sql_session import Session, Terminated
+from kafkalite.cli.sql_text import Export, format_of, statements
+from kafkalite.errors import missing_extra
 
-if TYPE_CHECKING:
-    from kafkalite import QueryResult
-
-MIN_WIDTH: Final = 10
-"""The minimum width of a column in streaming output."""
-PROMPT: Final = "sql> "
-NOTHING: Final = re.compile(r"(?:\s|;|--.*|/\*(?:.|\n)*?\*/)*+")
-"""Text without a query."""
+TERMINATED: Final = 128 + signal.SIGTERM
+"""The exit status when SIGTERM cuts a finite statement short."""
 
 
 @click.command(
     cls=StoreCommand,
     epilog=examples(
-        "kafkalite sql shop.klite 'SELECT * FROM orders LIMIT 10'",
-        "kafkalite sql shop.klite 'SELECT item, sum(amount) FROM orders GROUP BY item'",
-        "kafkalite sql shop.klite 'SELECT * FROM orders WHERE _timestamp > now() - INTERVAL 1 HOUR' --csv > orders.csv",
-        "kafkalite sql shop.klite 'DESCRIBE orders'",
-        "kafkalite sql shop.klite 'SELECT * FROM orders WHERE amount > 1000 EMIT CHANGES'",
         "kafkalite sql shop.klite",
+        "kafkalite sql shop.klite 'SELECT item, sum(amount) FROM orders GROUP BY item'",
+        "kafkalite sql shop.klite 'SELECT * FROM orders' --output orders.parquet",
+        "kafkalite sql shop.klite 'SELECT * FROM orders WHERE amount > 1000 EMIT CHANGES'",
         "kafkalite sql shop.klite < report.sql",
+        "kafkalite sql shop.klite --run",
     ),
 )
 @store_or_url_argument
 @click.argument("query", required=False)
-@click.option("--once", is_flag=True, help="Stop an INSERT once it has read all existing records.")
+@click.option("--run", is_flag=True, help="Run the persistent queries until SIGTERM or Ctrl-C, after QUERY if any.")
+@click.option("--once", is_flag=True, help="Stop --run or an INSERT once it has read all existing records.")
+@click.option(
+    "-o", "--output", "path", type=click.Path(dir_okay=False), metavar="FILE",
+    help="Write the result to FILE.parquet or FILE.csv.",
+)  # fmt: skip
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV with a header.")
 @json_option
-def sql(store: str, query: str | None, *, once: bool, as_csv: bool, as_json: bool) -> None:
-    """Run an SQL query over topics.
+def sql(store: str, query: str | None, *, run: bool, once: bool, path: str | None, as_csv: bool, as_json: bool) -> None:
+    """Run SQL over topics.
 
-    Without QUERY, it prompts for queries until Ctrl-D, or reads them from standard input. Each ends with a semicolon.
+    Without QUERY, it starts a shell, or reads a script from standard input. With --run, it reads standard input only
+    if that is a file or QUERY is `-`. Each statement ends with a semicolon.
 
-    Each topic is a table. Its columns are the fields of its JSON values, and _key, _partition, _offset, _timestamp,
+    Each topic is a table. Its columns are the fields of its values, and _key, _partition, _offset, _timestamp,
     _headers and _error. The SQL is DuckDB's. A name with characters other than letters, digits and _ needs double
-    quotes: "order-events".
+    quotes: "order-events". COPY (SELECT …) TO 'FILE.parquet' exports a result, as --output does.
 
-    A query that ends in EMIT CHANGES prints each match as it arrives, until Ctrl-C. INSERT INTO topic SELECT … EMIT
-    CHANGES appends the matches to another topic, and prints how many records were read, written, and are still to be
-    read.
+    A query that ends in EMIT CHANGES prints each change as it arrives, until Ctrl-C. CREATE STREAM … AS and CREATE
+    TABLE … AS store such a query, and --run runs all stored queries. INSERT INTO topic SELECT … EMIT CHANGES runs in
+    the foreground, and prints its progress.
     """
     if as_csv and as_json:
         raise click.UsageError("--csv and --json both set the format: omit one")
-    run = partial(_run, store, once=once, as_csv=as_csv, as_json=as_json)
-    if query is not None:
-        run(query)
-        return
-    open_store(store).close()  # fail early if it cannot be opened
-    is_asking = sys.stdin.isatty()
-    for one in _queries():
-        try:
-            run(one)
-        except KafkaliteError as error:
-            if not is_asking:
-                raise
-            show_error(error)
-        except KeyboardInterrupt:  # stops the query, which may be endless
-            if not is_asking:
-                raise
+    if path is not None and (run or as_csv or as_json):
+        raise click.UsageError("--output cannot be combined with --run, --csv or --json: omit one")
+    session = Session(store, "csv" if as_csv else "json" if as_json else "table", once)
+    try:
+        with _handling(signal.SIGTERM, _terminate):
+            if path is not None:
+                session.export(_export(query, path))
+            elif run:
+                _run_service(session, query)
+            elif query is None and sys.stdin.isatty():
+                _run_shell(session)
+            else:
+                _run_script(session, _script(query))
+    except Terminated:
+        raise Exit(0 if run or session.is_streaming else TERMINATED) from None
 
 
-def _queries() -> Iterator[str]:
-    """Yield the queries in standard input. The last one needs no semicolon."""
-    text = ""
-    for line in _lines():
-        *parts, rest = line.split(";")
-        for part in parts:
-            text += f"{part};"
-            if sqlite3.complete_statement(text):  # the `;` is not in a string or comment
-                if not NOTHING.fullmatch(text):
-                    yield text
-                text = ""
-        text += rest
-    if not NOTHING.fullmatch(text):
-        yield text
+@contextlib.contextmanager
+def _handling(number: signal.Signals, handler: Callable[[int, object], None]) -> Iterator[None]:
+    previous = signal.signal(number, handler)
+    try:
+        yield
+    finally:
+        signal.signal(number, previous)
 
 
-def _lines() -> Iterator[str]:
-    if not sys.stdin.isatty():
-        yield from sys.stdin
-        return
-    output.note("a query ends with a semicolon; SHOW TABLES; lists the topics; Ctrl-D or exit quits")
-    with contextlib.suppress(ImportError):
-        import readline  # noqa: F401, PLC0415  (adds line editing and history to `input`)
-    while True:
-        try:
-            line = input(PROMPT)
-        except EOFError:
-            click.echo()
-            return
-        if line.strip(" .;").lower() in ("exit", "quit"):
-            return
-        yield f"{line}\n"
+def _terminate(_: int, __: object) -> NoReturn:
+    raise Terminated
 
 
-def _run(store: str, query: str, *, once: bool, as_csv: bool, as_json: bool) -> None:
-    with open_store(store, write="INSERT" in query.upper()) as opened:
-        result = opened.sql(query)
-        rows = _to_the_end(result) if once and "lag" in result.columns else result
-        if as_json:
-            for row in rows:
-                output.print_json(for_json(dict(row)))
-        elif as_csv:
-            _print_csv(result, rows)
-        elif result.is_endless:
-            _print_rows(rows)
-        else:
-            _print_table(result)
+def _script(query: str | None) -> Iterable[str]:
+    """Return the statements of QUERY or of standard input."""
+    if query is None or query == "-":
+        return statements(sys.stdin)
+    return list(statements([query])) or [query]  # `Store.sql` reports an empty query
 
 
-def _to_the_end(progress: "QueryResult") -> Iterator[Any]:
-    """Yield the progress of an INSERT until it has read everything."""
-    for row in progress:
-        yield row
-        if row["lag"] == 0:
-            return
+def _run_script(session: Session, script: Iterable[str]) -> None:
+    is_empty = True
+    for statement in script:
+        is_empty = False
+        session.execute(statement)
+    if is_empty:
+        open_store(session.store).close()  # reports a missing store
 
 
-def _print_csv(result: "QueryResult", rows: Iterator[Any]) -> None:
-    lines = csv.writer(sys.stdout, lineterminator="\n")
-    names = result.columns
-    if names:
-        lines.writerow(names)
-    for row in rows:
-        if not names:  # they were not known before the first record
-            names = row.columns
-            lines.writerow(names)
-        lines.writerow(map(_text, row))
-        if result.is_endless:
-            output.flush()
+def _export(query: str | None, path: str) -> Export:
+    file_format = format_of(path)
+    if file_format is None:
+        raise click.UsageError(f"cannot determine the format of {path!r}: use the extension .parquet or .csv")
+    script = [] if query is None and sys.stdin.isatty() else list(_script(query))
+    if len(script) != 1:
+        raise click.UsageError(f"--output needs exactly one query, but there are {len(script)}")
+    return Export(script[0], Path(path), file_format)
 
 
-def _print_table(result: "QueryResult") -> None:
-    rows = list(result)
-    numbers = [name for name, *column in zip(result.columns, *rows, strict=True) if _are_numbers(column)]
-    output.print_table(result.columns, [[_text(value) for value in row] for row in rows], right=numbers)
+def _run_shell(session: Session) -> None:
+    try:
+        from kafkalite.cli.sql_shell import Shell  # noqa: PLC0415  (scripts do not wait for prompt_toolkit)
+    except ModuleNotFoundError as error:
+        raise CommandFailedError(missing_extra("the SQL shell", "cli", error)) from error
+    Shell(session).run()
 
 
-def _print_rows(rows: Iterator[Any]) -> None:
-    """Print each row as it arrives. A column becomes wider when a value needs it."""
-    widths: list[int] = []
-    for row in rows:
-        cells = [_text(value) or "-" for value in row]
-        if not widths:
-            widths = [max(MIN_WIDTH, len(name)) for name in row.columns]
-            _print_cells(row.columns, widths)
-        widths = [max(width, len(cell)) for width, cell in zip(widths, cells, strict=True)]
-        _print_cells(cells, widths)
+def _run_service(session: Session, query: str | None) -> None:
+    """Execute the script, if there is one, and then run the persistent queries."""
+    runner_class = query_runner_class()
+    if query is not None or _is_stdin_a_file():
+        _run_script(session, _script(query))
+    signals: list[int] = []
+    with showing_log(Console(stderr=True)), open_store(session.store, write=True) as opened:
+        runner = runner_class(opened)
+
+        def stop(number: int, _: object) -> None:
+            if signals and number == signal.SIGINT:  # a second Ctrl-C does not wait
+                raise KeyboardInterrupt
+            signals.append(number)
+            runner.stop()
+
+        with _handling(signal.SIGTERM, stop), _handling(signal.SIGINT, stop):
+            if not session.once:
+                output.note(f"running the persistent queries of {session.store}; press Ctrl-C to stop")
+                runner.run()
+            else:
+                try:
+                    runner.run(until="end")
+                except KafkaliteError:
+                    session.execute("SHOW QUERIES")
+                    raise
+    if signal.SIGINT in signals:
+        raise KeyboardInterrupt
+    if session.once:
+        session.execute("SHOW QUERIES")
 
 
-def _print_cells(cells: Sequence[str], widths: Sequence[int]) -> None:
-    click.echo("  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True)).rstrip())
-
-
-def _are_numbers(column: Sequence[Any]) -> bool:
-    return all(isinstance(value, int | float | Decimal | None) and not isinstance(value, bool) for value in column)
-
-
-def _text(value: Any) -> str | None:
-    """Format a value as text, or return None for a null. Nested values are JSON."""
-    if isinstance(value, datetime):
-        return value.isoformat(sep=" ")
-    if isinstance(value, dict | list):
-        return json.dumps(for_json(value), ensure_ascii=False, default=str)
-    return None if value is None else str(value)
+def _is_stdin_a_file() -> bool:
+    """Return whether standard input is a regular file. A service may inherit a pipe that is never closed."""
+    try:
+        return stat.S_ISREG(os.fstat(0).st_mode)
+    except OSError:
+        return False

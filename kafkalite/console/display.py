@@ -20,16 +20,6 @@ MAX_CHARACTER_BYTES: Final = 4
 """The maximum size of a character in UTF-8."""
 
 
-def for_json(value: Any) -> Any:
-    """Convert mapping keys that JSON does not allow, such as the dates in a MAP, to strings."""
-    if isinstance(value, dict):
-        return {
-            key if isinstance(key, str | int | float | None) else str(key): for_json(part)
-            for key, part in value.items()
-        }
-    return [for_json(part) for part in value] if isinstance(value, list) else value
-
-
 def render(data: bytes | None, kind: str, max_characters: int, *, pretty: bool = False) -> dict[str, Any]:
     """Return the text of a key or value, its type, whether it was truncated, and any decoding error.
 

@@ -2,8 +2,9 @@
 
 A query can then be stopped at any moment, and one that runs out of memory does not take down the console. Imports take
 most of a second, so one process starts in advance and waits for a query on its standard input. It prints one JSON value
-per line: an object with the columns, an array for each row, and an object with the outcome. It exits when its standard
-input closes, which also happens when the console dies.
+per line: an object with the columns, an array for each row, and an object with the outcome. A change to an updating
+result is `{"key": …, "row": […]}`, where a null row removes the key. The process exits when its standard input closes,
+which also happens when the console dies.
 """
 
 import _thread
@@ -14,13 +15,12 @@ import math
 import sys
 from asyncio.subprocess import Process
 from collections.abc import AsyncIterator, Mapping
-from datetime import datetime
 from threading import Thread
 from time import monotonic
 from typing import Any, Final
 
 import kafkalite
-from kafkalite.console.display import for_json
+from kafkalite.formats.row_text import as_text
 
 MAX_ROWS: Final = 1000
 MAX_CHARACTERS: Final = 1000
@@ -31,6 +31,7 @@ EXIT_SECONDS: Final = 0.5
 MAX_EXACT_INTEGER: Final = 2**53
 """JavaScript represents integers exactly up to this value."""
 MAX_LINE_BYTES: Final = 1 << 26
+READ_ONLY: Final = "the console is read-only: start it with --write to run CREATE, DROP or INSERT"
 
 Config = Mapping[str, str]
 """Connection settings. They may include a password, so they are passed on standard input and not as arguments."""
@@ -122,7 +123,7 @@ def main(store: str, write: str = "") -> None:
         with kafkalite.connect(store, create=False, read_only=not write, config=config) as opened:
             _print_rows(opened.sql(query))
     except kafkalite.StorePermissionError as error:
-        _print({"error": str(error) if write else "the console is read-only: start it with --write to run INSERT"})
+        _print({"error": str(error) if write else READ_ONLY})
     except kafkalite.KafkaliteError as error:
         _print({"error": str(error)})
     except KeyboardInterrupt:
@@ -145,7 +146,9 @@ def _print_rows(result: kafkalite.QueryResult) -> None:
         if count == MAX_ROWS and not result.is_endless:
             _print({"is_truncated": True})
             return
-        _print([_cell(value) for value in row])
+        cells = None if getattr(row, "deleted", False) else [_cell(value) for value in row]
+        key = getattr(row, "key", None)
+        _print(cells if key is None else {"key": key.hex(), "row": cells})
     _print({"is_truncated": False})
 
 
@@ -162,14 +165,7 @@ def _cell(value: Any) -> Any:
         isinstance(value, float) and math.isfinite(value)
     ):
         return value
-    if isinstance(value, datetime):
-        text = value.isoformat(sep=" ")
-    elif isinstance(value, bytes):
-        text = value.decode("utf-8", "backslashreplace")
-    elif isinstance(value, dict | list):
-        text = json.dumps(for_json(value), ensure_ascii=False, default=str)
-    else:
-        text = str(value)
+    text = as_text(value)
     return text if len(text) <= MAX_CHARACTERS else text[:MAX_CHARACTERS] + "…"
 
 

@@ -38,6 +38,7 @@ export function show(container, state, { showError }) {
 
   let columns = [];
   let rows = [];
+  const byKey = new Map(); // a row of an append-only result gets a key of its own
   let stop = null;
   let isDue = false;
 
@@ -51,8 +52,9 @@ export function show(container, state, { showError }) {
 
   function run(event) {
     event.preventDefault();
-    if (stop) return halt(`Stopped. ${count(rows.length)} rows.`);
+    if (stop) return halt(`Stopped. ${count(byKey.size)} rows.`);
     [columns, rows, last] = [[], [], query.value];
+    byKey.clear();
     showError(null);
     plot.hidden = true;
     rowsPanel.hidden = true;
@@ -66,9 +68,11 @@ export function show(container, state, { showError }) {
   }
 
   function receive(line) {
-    if (Array.isArray(line)) {
-      rows.push(line);
-      if (rows.length > MAX_ROWS) rows.shift();
+    if (Array.isArray(line) || "key" in line) {
+      const { key, row } = Array.isArray(line) ? { key: Symbol(), row: line } : line;
+      if (row) byKey.set(key, row);
+      else byKey.delete(key);
+      if (byKey.size > MAX_ROWS) byKey.delete(byKey.keys().next().value);
     } else if (line.columns) {
       columns = line.columns;
       // The plot comes first, unless the rows are plain records.
@@ -79,16 +83,17 @@ export function show(container, state, { showError }) {
       halt("");
       showError(line.error);
     } else {
-      halt(line.is_truncated ? `Showing the first ${count(rows.length)} rows. Add a LIMIT or a GROUP BY to reduce the result.` : `${count(rows.length)} rows.`);
+      halt(line.is_truncated ? `Showing the first ${count(byKey.size)} rows. Add a LIMIT or a GROUP BY to reduce the result.` : `${count(byKey.size)} rows.`);
     }
     if (!isDue) { // batch redraws, or the page would not respond to clicks
       isDue = true;
-      setTimeout(() => { isDue = false; draw(); }, rows.length > FEW_ROWS ? REDRAW_MS : 0);
+      setTimeout(() => { isDue = false; draw(); }, byKey.size > FEW_ROWS ? REDRAW_MS : 0);
     }
   }
 
   function draw() {
     if (!columns.length) return;
+    rows = [...byKey.values()];
     const isNumber = columns.map((_, index) => rows.some((row) => row[index] !== null) && rows.every((row) => row[index] === null || number(row[index]) !== null));
     rowsPanel.hidden = false;
     rowsPanel.replaceChildren(table(columns.map((name, index) =>

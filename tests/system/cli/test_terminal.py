@@ -232,7 +232,7 @@ def test_sql_asks_for_queries_and_goes_on_after_a_wrong_one(orders: Path, ending
         "sql",
         orders,
         type_in=b"SELECT nothing;\nSELECT count(*) AS found\nFROM orders;\n" + ending,
-        when=lambda seen: b"sql> " in seen,
+        when=lambda seen: b"sql>" in seen,
     )
     assert status == 0
     plain = re.sub(rb"\x1b\[[0-9;?]*[a-z]", b"", shown).decode()

@@ -21,7 +21,7 @@ from tests.kit.apache_kafka import apache_kafka
 
 pytest.importorskip("playwright", reason="the page needs a browser")
 
-from playwright.sync_api import Browser, Page, sync_playwright
+from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 pytestmark = [pytest.mark.full, pytest.mark.needs("chromium")]
 
@@ -197,6 +197,24 @@ def test_every_screen(browser: Browser, shop: Path, tmp_path: Path) -> None:
         page.get_by_label("Query").fill("SELECT nothing FROM orders")
         page.keyboard.press("Control+Enter")
         page.get_by_role("alert").get_by_text("nothing").wait_for()
+
+
+def test_a_live_table_updates_and_removes_rows(browser: Browser, tmp_path: Path) -> None:
+    path = tmp_path / "shop.klite"
+    with kafkalite.connect(path) as store:
+        orders = store.topic("orders", value=kafkalite.JSON)
+        orders.append({"item": "tea"})
+        with console(path) as address, page_of(browser, address) as page:
+            page.get_by_role("link", name="SQL").click()
+            page.get_by_label("Query").fill(
+                "SELECT item, count(*) AS n FROM orders GROUP BY item HAVING count(*) < 3 EMIT CHANGES"
+            )
+            page.keyboard.press("Control+Enter")
+            cells = page.locator("tbody td")
+            expect(cells).to_have_text(["tea", "1"], timeout=60_000)
+            for item, shown in ("pot", "tea 1 pot 1"), ("tea", "tea 2 pot 1"), ("tea", "pot 1"):
+                orders.append({"item": item})
+                expect(cells).to_have_text(shown.split(), timeout=60_000)
 
 
 def test_a_phone_in_the_dark(browser: Browser, shop: Path, tmp_path: Path) -> None:

@@ -57,6 +57,15 @@ def test_queries_give_columns_rows_and_their_end(open_store: OpenStore, tmp_path
     assert "copy" in store.topics()
 
 
+def test_create_and_drop_need_write(open_store: OpenStore, tmp_path: Path) -> None:
+    store = open_store(tmp_path / "shop.klite")
+    store.topic("orders", value=kafkalite.JSON).append({"n": 1})
+    store.sql("CREATE STREAM kept AS SELECT * FROM orders EMIT CHANGES")
+    for text in "CREATE STREAM copy AS SELECT * FROM orders EMIT CHANGES", "DROP STREAM kept":
+        assert asyncio.run(lines_of(store, text)) == [{"error": query.READ_ONLY}]
+    assert len(list(store.sql("SHOW QUERIES"))) == 1
+
+
 def test_a_query_that_does_not_end_is_ended(
     open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

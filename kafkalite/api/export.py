@@ -1,0 +1,44 @@
+"""Writes the result of a query to a file, which appears complete or not at all."""
+
+import contextlib
+import errno
+import os
+import secrets
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import BinaryIO
+
+from kafkalite.formats.row_text import csv_line
+
+
+@contextlib.contextmanager
+def replacing(path: str | os.PathLike[str]) -> Iterator[BinaryIO]:
+    """Open a temporary file that replaces `path` if the block succeeds, and is removed otherwise."""
+    target = Path(os.path.realpath(path))
+    if target.exists() and not target.is_file():  # a rename would replace a device such as /dev/null
+        raise OSError(errno.EINVAL, "Not a regular file", os.fspath(path))
+    temporary = target.with_name(f".kafkalite-{secrets.token_hex(8)}.tmp")
+    try:
+        with temporary.open("xb") as file:
+            if target.exists():
+                temporary.chmod(target.stat().st_mode)
+            yield file
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(target)
+    except BaseException as error:
+        with contextlib.suppress(OSError):
+            temporary.unlink()
+        if isinstance(error, OSError) and error.filename == str(temporary):
+            error.filename = os.fspath(path)
+        raise
+
+
+def write_csv(file: BinaryIO, columns: Sequence[str], rows: Iterable[Sequence[object]]) -> int:
+    """Write a header and the rows, and return the number of rows."""
+    file.write(f"{csv_line(columns)}\n".encode())
+    count = 0
+    for row in rows:
+        file.write(f"{csv_line(row)}\n".encode())
+        count += 1
+    return count
