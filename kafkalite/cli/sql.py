@@ -6,6 +6,7 @@ import signal
 import stat
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -132,7 +133,7 @@ def _run_service(session: Session, query: str | None) -> None:
     """Execute the script, if there is one, and then run the persistent queries."""
     runner_class = query_runner_class()
     if query is not None or _is_stdin_a_file():
-        _run_script(session, _script(query))
+        _run_script(replace(session, once=True), _script(query))  # the runner continues an INSERT
     signals: list[int] = []
     with showing_log(Console(stderr=True)), open_store(session.store, write=True) as opened:
         runner = runner_class(opened)

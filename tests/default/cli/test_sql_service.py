@@ -32,7 +32,6 @@ def test_run_once_catches_up_and_shows_the_queries(run: Run, shop: Path) -> None
     result = run("sql", shop, "-", "--run", "--once", input=LARGE)
     assert result.exit_code == 0, result.output
     assert result.stdout.endswith(run("sql", shop, "SHOW QUERIES").stdout)
-    assert "large" in result.stderr
     assert run("consume", shop, "large").stdout == '{"item":"tea","amount":1500}\n'
 
 
