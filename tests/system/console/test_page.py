@@ -210,7 +210,7 @@ def test_a_live_table_updates_and_removes_rows(browser: Browser, tmp_path: Path)
                 "SELECT item, count(*) AS n FROM orders GROUP BY item HAVING count(*) < 3 EMIT CHANGES"
             )
             page.keyboard.press("Control+Enter")
-            cells = page.locator("tbody td")
+            cells = page.locator("td.value, td.number")
             expect(cells).to_have_text(["tea", "1"], timeout=60_000)
             for item, shown in ("pot", "tea 1 pot 1"), ("tea", "tea 2 pot 1"), ("tea", "pot 1"):
                 orders.append({"item": item})
