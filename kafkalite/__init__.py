@@ -19,7 +19,7 @@ from kafkalite.api.connect import connect
 from kafkalite.api.copying import copy_topics
 from kafkalite.api.delivery import Delivery
 from kafkalite.api.producer import Producer
-from kafkalite.api.query_result import QueryResult
+from kafkalite.api.query_result import QueryResult, Row
 from kafkalite.api.store import Store
 from kafkalite.api.topic import Topic
 from kafkalite.errors import (
@@ -149,6 +149,7 @@ __all__ = [
     "ProducerFencedError",
     "QueryError",
     "QueryResult",
+    "Row",
     "Record",
     "RecordBatch",
     "RecordMetadata",

@@ -241,3 +241,11 @@ RawRecord = Record[bytes, Raw]
 
 RecordRow = tuple[str, int, int, int, Any, Any, tuple[tuple[str, bytes | None], ...]]
 """The fields of a `Record`, in order."""
+
+
+class RowChange(NamedTuple):
+    """A change of a streaming query's result. Users see it as a `Row`."""
+
+    values: tuple[object, ...]
+    key: bytes | None
+    deleted: bool

@@ -2,11 +2,13 @@
 
 import os
 from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, overload
 
 from kafkalite.api.export import replacing, write_csv
 from kafkalite.errors import UnsupportedError
+from kafkalite.model import RowChange
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -15,10 +17,20 @@ if TYPE_CHECKING:
 
 
 class Row(tuple[Any, ...]):
-    """A row of a query: a tuple that can also be indexed by column name, as `row["carrier"]`. `dict(row)` works."""
+    """A row of a query: a tuple that can also be indexed by column name, as `row["carrier"]`. `dict(row)` works.
+
+    Attributes:
+        columns: The column names.
+        key: In a streaming query with groups or over a table, the row's identity: a later row with the same key
+            replaces it. Otherwise `None`.
+        deleted: Whether this is a retraction: the row with this key has left the result. Only the columns that identify
+            the row have values.
+    """
 
     __slots__ = ()
     columns: ClassVar[tuple[str, ...]] = ()
+    key: bytes | None = None
+    deleted: bool = False
 
     def keys(self) -> tuple[str, ...]:
         """The names of the columns."""
@@ -36,19 +48,24 @@ class Row(tuple[Any, ...]):
         return tuple.__getitem__(self, index)
 
     def __repr__(self) -> str:
-        return f"Row({', '.join(f'{name}={value!r}' for name, value in zip(self.columns, self, strict=True))})"
+        values = ", ".join(f"{name}={value!r}" for name, value in zip(self.columns, self, strict=True))
+        return f"<deleted Row({values})>" if self.deleted else f"Row({values})"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _row, (self.columns, tuple(self))
+        return _row, (self.columns, RowChange(tuple(self), self.key, self.deleted))
 
 
-def row_type(columns: Sequence[str]) -> Callable[[Sequence[Any]], Row]:
-    """The class of rows with these columns."""
-    return type("Row", (Row,), {"__slots__": (), "columns": tuple(columns)})
+@lru_cache(maxsize=64)
+def row_type(columns: tuple[str, ...], *, has_key: bool = False) -> Callable[[Sequence[Any]], Row]:
+    """Return the class of rows with these columns. Only rows with a key have room for attributes."""
+    return type("Row", (Row,), {"columns": columns} | ({} if has_key else {"__slots__": ()}))
 
 
-def _row(columns: Sequence[str], values: Sequence[Any]) -> Row:
-    return row_type(columns)(values)
+def _row(columns: tuple[str, ...], change: RowChange) -> Row:
+    row = row_type(columns, has_key=change.key is not None)(change.values)
+    if change.key is not None:
+        vars(row).update(key=change.key, deleted=change.deleted)
+    return row
 
 
 TableFormat = Literal["arrow", "pandas", "polars"]
@@ -66,11 +83,19 @@ class RowSource(Protocol):
         """Whether the query waits for new records."""
 
     @property
+    def may_retract(self) -> bool:
+        """Whether a row can leave the result."""
+
+    @property
+    def types(self) -> Sequence[str]:
+        """The SQL type of each column of a finite result."""
+
+    @property
     def warnings(self) -> Sequence[str]:
         """Problems that did not stop the query."""
 
     def rows(self) -> Iterator[Sequence[Any]]:
-        """Run the query, and yield its rows."""
+        """Run the query, and yield its rows: all as tuples of values, or all as `RowChange` objects."""
 
     def table(self, table_format: TableFormat) -> Any:
         """Run the query, and return its result as a table of this library."""
@@ -83,10 +108,12 @@ class QueryResult(Iterator[Row]):
 
     Attributes:
         is_endless: Whether the query has EMIT CHANGES, and therefore waits for new records.
+        may_retract: Whether a row can be `deleted`, because the streaming query has HAVING or reads a table.
     """
 
     def __init__(self, source: RowSource) -> None:
         self.is_endless = source.is_endless
+        self.may_retract = source.may_retract
         self._source = source
         self._rows = _named_rows(source)
 
@@ -169,7 +196,7 @@ class QueryResult(Iterator[Row]):
         self._check_exportable()
         with replacing(path) as file:
             table = self._source.table("arrow")  # may widen the types
-            return write_parquet(file, table, getattr(self._source, "types", [""] * table.num_columns))
+            return write_parquet(file, table, self._source.types)
 
     def to_csv(self, path: str | os.PathLike[str]) -> int:
         """Run the query to completion, and write its result as a CSV file with a header, in UTF-8.
@@ -211,6 +238,7 @@ class QueryResult(Iterator[Row]):
 def _named_rows(source: RowSource) -> Iterator[Row]:
     rows = source.rows()
     for first in rows:  # the columns are known now
-        make = row_type(source.columns)
-        yield make(first)
-        yield from map(make, rows)
+        if isinstance(first, RowChange):  # with `SELECT *`, a new field adds a column
+            yield from (_row(tuple(source.columns), RowChange(*change)) for change in chain([first], rows))
+        else:
+            yield from map(row_type(tuple(source.columns)), chain([first], rows))

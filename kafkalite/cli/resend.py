@@ -11,9 +11,8 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import complete_topic, get_topic, json_option, open_store, store_or_url_argument
+from kafkalite.formats.records.dead_letter import HEADER_PREFIX
 
-PREFIX: Final = "_dlq.errors."
-"""The prefix of the headers that are added to a dead letter."""
 MAX_BYTES: Final = 1 << 20
 """The maximum size of the values in one transaction."""
 
@@ -53,7 +52,7 @@ def resend(store: str, name: str, *, target: str | None, as_json: bool) -> None:
                 with producer.transaction(group) as transaction:
                     for letter in records:
                         topic = target or _source(letter)
-                        headers = [one for one in letter.headers if not one[0].startswith(PREFIX)]
+                        headers = [one for one in letter.headers if not one[0].startswith(HEADER_PREFIX)]
                         transaction.send(topic_named(topic), letter.value, key=letter.key, headers=headers)
                         found[topic] += 1
                         size += len(letter.value or b"")
@@ -74,7 +73,7 @@ def resend(store: str, name: str, *, target: str | None, as_json: bool) -> None:
 def _source(letter: kafkalite.Record[bytes, bytes | None]) -> str:
     """Return the topic that a dead letter came from."""
     for header, value in reversed(letter.headers):
-        if header == f"{PREFIX}topic" and value:
+        if header == f"{HEADER_PREFIX}topic" and value:
             return value.decode()
     raise CommandFailedError(
         f"{letter.topic!r}, partition {letter.partition}, offset {letter.offset} has no source topic: pass --to TOPIC"

@@ -38,16 +38,20 @@ _RAW_IN_JSON: Final = re.compile("[\x7f-\x9f]")
 
 def print_rows(result: QueryResult, rows: Iterator[Row], row_format: Format, max_characters: int | None = None) -> int:
     """Print rows of a result, and return their number. In a table, text is cut off after `max_characters`."""
-    printer: _Table | _Csv | _Json
-    if row_format == "table":
-        printer = _Table(is_streaming=result.is_endless, max_characters=max_characters)
-    else:
-        printer = _Csv(may_retract=getattr(result, "may_retract", False)) if row_format == "csv" else _Json()
-    count = 0
-    if result.is_endless and result.columns:
-        _write(printer.lines(result.columns, []))
+
+    def new_printer() -> _Table | _Csv | _Json:
+        if row_format == "table":
+            return _Table(is_streaming=result.is_endless, max_characters=max_characters)
+        return _Csv(may_retract=result.may_retract) if row_format == "csv" else _Json()
+
+    printer, count = new_printer(), 0
+    columns = result.columns if result.is_endless else ()
+    if columns:
+        _write(printer.lines(columns, []))
     while batch := list(islice(rows, 1 if result.is_endless else BATCH_ROWS)):
-        _write(printer.lines(batch[0].columns, batch))  # a stream may have no columns before its first record
+        if batch[0].columns != columns:  # a streaming `SELECT *` gets a column for each new field, and a new header
+            printer, columns = new_printer(), batch[0].columns
+        _write(printer.lines(columns, batch))
         count += len(batch)
     if not count and not result.is_endless:
         _write(printer.lines(result.columns, []))
@@ -59,15 +63,11 @@ def _write(lines: Iterable[str]) -> None:
     output.flush()
 
 
-def _is_deleted(row: Row) -> bool:
-    return getattr(row, "deleted", False)
-
-
 class _Json:
     def lines(self, columns: Sequence[str], rows: Sequence[Row]) -> Iterator[str]:
         *names, deleted = unique_names([*columns, DELETED])
         for row in rows:
-            members = dict(zip(names, map(for_json, row), strict=True)) | ({deleted: True} if _is_deleted(row) else {})
+            members = dict(zip(names, map(for_json, row), strict=True)) | ({deleted: True} if row.deleted else {})
             yield _RAW_IN_JSON.sub(lambda match: f"\\u{ord(match[0]):04x}", json.dumps(members, ensure_ascii=False))
 
 
@@ -82,7 +82,7 @@ class _Csv:
             self._has_header = True
             yield self._line(columns, DELETED)
         for row in rows:
-            yield self._line(row, "true" if _is_deleted(row) else "false")
+            yield self._line(row, "true" if row.deleted else "false")
 
     def _line(self, values: Sequence[object], deleted: str) -> str:
         line = csv_line([*values, deleted] if self._may_retract else values)
@@ -114,7 +114,7 @@ class _Table:
             yield from map(self._bold, names)
         for row, texts in zip(rows, cells, strict=True):
             self._count += 1
-            marker = GAP + TOMBSTONE if _is_deleted(row) else ""
+            marker = GAP + TOMBSTONE if row.deleted else ""
             if spare >= len(marker):
                 yield self._line(texts, marker)
             else:

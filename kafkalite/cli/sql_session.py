@@ -11,8 +11,7 @@ from typing import Final, NamedTuple
 
 import rich_click as click
 
-from kafkalite import QueryResult
-from kafkalite.api.query_result import Row
+from kafkalite import QueryResult, Row
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, printable
 from kafkalite.cli.options import connect, is_url, open_store
@@ -101,5 +100,5 @@ def _until_caught_up(progress: QueryResult) -> Iterator[Row]:
 
 
 def _print_warnings(result: QueryResult) -> None:
-    for warning in getattr(result, "warnings", ()):
+    for warning in result.warnings:
         output.note(printable(f"warning: {warning}"))

@@ -146,8 +146,8 @@ def _print_rows(result: kafkalite.QueryResult) -> None:
         if count == MAX_ROWS and not result.is_endless:
             _print({"is_truncated": True})
             return
-        cells = None if getattr(row, "deleted", False) else [_cell(value) for value in row]
-        key = getattr(row, "key", None)
+        cells = None if row.deleted else [_cell(value) for value in row]
+        key = row.key
         _print(cells if key is None else {"key": key.hex(), "row": cells})
     _print({"is_truncated": False})
 

@@ -10,8 +10,8 @@ These are merged into the groups' state, and the second statement computes the r
 
     SELECT c0 AS item, c3 / c2 AS mean FROM "#groups" WHERE c1 > 1
 
-The state holds each value as text, so it stays valid when a column widens. Sums are added as exact decimals. Subtracting
-a row of a table therefore leaves no rounding error behind, however large its value was.
+The state holds each value as text, so it stays valid when a column widens. Sums are added as exact decimals.
+Subtracting a row of a table therefore leaves no rounding error behind, however large its value was.
 """
 
 import json
@@ -24,9 +24,10 @@ import msgspec
 import pyarrow as pa
 
 from kafkalite.errors import QueryError
+from kafkalite.formats.tables.kinds import quoted
 from kafkalite.sql.plan import EXTREMES, Plan, is_aggregate
 from kafkalite.sql.state import GROUP, State
-from kafkalite.sql.syntax import Node, expression, normalized, parse, quoted, replace, text_of, walk
+from kafkalite.sql.syntax import Node, expression, normalized, parse, replace, text_of, walk
 from kafkalite.sql.window import START_COLUMN
 
 EXACT: Final = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN, traps=[])
@@ -164,7 +165,8 @@ class Aggregation:
                 more.append(f'min({quoted(table[0]) if table else alias}._key_bytes) AS "#key"')
                 single = '"#key"'
             key = f"CASE WHEN NOT regexp_full_match({texts[0]}, '{NULL_KEYS}') THEN {single} ELSE {key} END"
-        return f'SELECT {key}, [{", ".join(texts)}]{positions} FROM ({self._partial_select(more)}) WHERE "#{self.width}" > 0'
+        partial = f'({self._partial_select(more)}) WHERE "#{self.width}" > 0'
+        return f"SELECT {key}, [{', '.join(texts)}]{positions} FROM {partial}"
 
     def _typed(self, column: str, index: int) -> str:
         return "NULL" if self._types[index] == NULL_TYPE else f"{column}[{index + 1}]::{self._types[index]}"
@@ -201,14 +203,14 @@ class Aggregation:
         changes = [(b"", texts, EXACT.subtract) for texts in removed]
         for key, texts, operation in changes + [(row[0], row[1], EXACT.add) for row in added]:
             group_id = self.id_of(texts)
-            group = groups.get(group_id)
-            if group is None:
+            if group_id not in groups:
                 saved = state.get(group_id)
-                group = groups[group_id] = Group(saved[0], saved[1], list(saved[2])) if saved else None  # type: ignore[assignment]
-            if group is None:
-                groups[group_id] = Group(key, False, list(texts))
-                continue
-            totals = group.texts
+                groups[group_id] = (
+                    Group(saved[0], saved[1], list(saved[2])) if saved else Group(key, False, list(texts))
+                )
+                if not saved:
+                    continue
+            totals = groups[group_id].texts
             for index in sums:
                 if texts[index] is not None:
                     totals[index] = str(operation(Decimal(totals[index] or 0), Decimal(texts[index])))

@@ -1,6 +1,6 @@
 """What the store keeps about persistent queries. All of it is in topics and groups, so every backend can hold it.
 
-    the topic `_sql`            `query:NAME` is a `Definition`; `columns:TOPIC` is described in `formats.tables.declared`
+    the topic `_sql`            `query:NAME` is a `Definition`; for `columns:TOPIC`, see `formats.tables.declared`
     the group `sql-NAME-ID`     the query's offsets
     the topic `_sql-NAME-ID`    its `state`, and its `Checkpoint` as the last record of every commit
     the transactional id        `sql-NAME`: whoever runs, replaces or drops the query fences the one before
@@ -27,14 +27,13 @@ from kafkalite import (
     TransactionStateError,
     UnknownTopicError,
 )
-from kafkalite.formats.tables.declared import TOPIC
+from kafkalite.formats.tables.declared import KEY_PREFIX, TOPIC
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.sql.statement import Select
 from kafkalite.sql.topics import RawTopic
 from kafkalite.sql.window import NO_TIME
 
 QUERY: Final = b"query:"
-COLUMNS: Final = b"columns:"
 CHECKPOINT: Final = b"checkpoint"
 MAX_NAME_CHARACTERS: Final = 200
 """How much of a query's name is used in the names of its group and its topic, which are limited to 249 characters."""
@@ -152,7 +151,7 @@ class Catalog:
 
     def columns(self, topic: RawTopic) -> dict[str, Any] | None:
         """Return the entry for a topic's columns, unless it is for a deleted topic of the same name."""
-        entry: dict[str, Any] = msgspec.json.decode(self._records.get(COLUMNS + topic.name.encode(), b"{}"))
+        entry: dict[str, Any] = msgspec.json.decode(self._records.get(KEY_PREFIX + topic.name.encode(), b"{}"))
         return entry if entry.get("topic_id") == topic.topic_id else None
 
     def is_declared(self, topic: RawTopic) -> bool:
@@ -163,7 +162,7 @@ class Catalog:
 def columns_record(topic: RawTopic, types: dict[str, str], *, is_fixed: bool) -> dict[bytes, bytes | None]:
     """Return the record that stores a topic's columns."""
     entry = {"topic_id": topic.topic_id, "types": types, "fixed": is_fixed}
-    return {COLUMNS + topic.name.encode(): msgspec.json.encode(entry)}
+    return {KEY_PREFIX + topic.name.encode(): msgspec.json.encode(entry)}
 
 
 def last_checkpoint(store: Store, definition: Definition) -> Checkpoint | None:
@@ -216,4 +215,4 @@ class Claim:
 
 
 _holders: Final[WeakValueDictionary[tuple[int, str], Claim]] = WeakValueDictionary()
-"""The latest claim of each query on each `Store`, whose producers share a transactional id without fencing each other."""
+"""The latest claim of each query on each `Store`, because its producers do not fence each other."""

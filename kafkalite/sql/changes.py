@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Any, NoReturn
+from typing import NoReturn
 
-from kafkalite import Change, Store, UnsupportedError
+from kafkalite import Store, UnsupportedError
+from kafkalite.model import RowChange
 from kafkalite.sql.database import Guard, connect
 from kafkalite.sql.output import RowOutput
 from kafkalite.sql.pipeline import Pipeline, log
@@ -17,6 +18,7 @@ class StreamingQuery:
     """A SELECT with EMIT. It starts reading when its rows are iterated over."""
 
     is_endless = True
+    types = ()
 
     def __init__(self, store: Store, select: Select, parameters: Parameters, handles: Sequence[AnyTopic]) -> None:
         database = connect()
@@ -32,14 +34,13 @@ class StreamingQuery:
         """The column names. Those of `SELECT *` are empty until its topics have records, and grow with new fields."""
         return self._pipeline.columns
 
-    def rows(self) -> Iterator[Change]:
+    def rows(self) -> Iterator[RowChange]:
         """Yield the changes of the result as records arrive."""
         return islice(self._changes(), self._limit)
 
-    def _changes(self) -> Iterator[Change]:
+    def _changes(self) -> Iterator[RowChange]:
         pipeline, has_late = self._pipeline, False
         pipeline.start({}, {})
-        make: Any = None
         while True:
             for step in pipeline.steps():
                 if step.error is not None:
@@ -49,9 +50,7 @@ class StreamingQuery:
                 if step.late and not has_late:
                     has_late = True
                     self._warn("records that arrive after their window has closed are left out: see GRACE PERIOD")
-                if make is None or make.columns != pipeline.columns:
-                    make = Change.with_columns(pipeline.columns)
-                yield from (make.of(*change) for change in step.changes)
+                yield from step.changes
             pipeline.state.discard_changes()
 
     def _warn(self, message: str) -> None:

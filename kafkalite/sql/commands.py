@@ -9,10 +9,10 @@ from typing import Any, Final
 import msgspec
 
 from kafkalite import ConfigError, GroupNotFoundError, QueryError, Store, UnknownTopicError, UnsupportedError
-from kafkalite.formats.tables.layout import needs_serdes
+from kafkalite.formats.tables.declared import KEY_PREFIX
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.sql import catalog
-from kafkalite.sql.catalog import COLUMNS, Catalog, Claim, Definition
+from kafkalite.sql.catalog import Catalog, Claim, Definition
 from kafkalite.sql.columns import declared_types
 from kafkalite.sql.database import Guard, connect
 from kafkalite.sql.persistent import COUNTS, Compiled, committed_offsets
@@ -85,7 +85,7 @@ class Creation:
             raise ConfigError(f"query_id={name!r} is not valid: use a-z A-Z 0-9 . _ -")
         on_error, dead_letter = _error_policy(options, name)
         sources = list(dict.fromkeys(topic.name for topic in plan.topics.values()))
-        typed = [one.name for one in handles if one.name in sources and needs_serdes(one.key_serde, one.value_serde)]
+        typed = [topic.name for topic in plan.topics.values() if topic.needs_handle]
         self.definition = Definition(
             name, secrets.token_hex(6), statement.kind, sql.strip(), statement.body, literals, now, sources,
             self._target, on_error, dead_letter, {}, typed, clears_target=False,
@@ -290,7 +290,9 @@ def declare(store: Store, statement: Create) -> str:
     _check_options(statement.options, ["partitions"], name)
     types = declared_types(statement.body)
     partitions = _partitions(statement.options, 1)
-    topic = catalog.open_or_create(store, name, partitions=partitions, cleanup_policy="compact" if is_table else "delete")
+    topic = catalog.open_or_create(
+        store, name, partitions=partitions, cleanup_policy="compact" if is_table else "delete"
+    )
     if ("compact" in topic.settings["cleanup_policy"]) != is_table:
         what = "not compacted, so it is a stream: use CREATE STREAM" if is_table else "compacted: use CREATE TABLE"
         raise QueryError(f"the topic {name!r} is {what}")
@@ -342,7 +344,7 @@ def drop(store: Store, statement: Drop) -> str:
                 raise QueryError(f'the query {one.name!r} reads {topic.name!r}: first run DROP QUERY "{one.name}"')
     done = [f"Dropped the query {one.name}." for one in dropped if _drop_query(store, one.name)]
     if topic is not None and (is_declared or (statement.deletes_topic and current.columns(topic))):
-        catalog.catalog_topic(store).append(None, key=COLUMNS + topic.name.encode())
+        catalog.catalog_topic(store).append(None, key=KEY_PREFIX + topic.name.encode())
         done += [f"Dropped the columns of {topic.name}."] * is_declared
     if topic is not None and statement.deletes_topic:
         store.delete_topic(topic.name)

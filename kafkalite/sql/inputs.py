@@ -12,9 +12,9 @@ import pyarrow as pa
 
 from kafkalite import OffsetOutOfRangeError, QueryError, UnknownTopicError
 from kafkalite.formats.tables.chunk import Chunk, latest
+from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.sql.stream import TopicStream
-from kafkalite.sql.syntax import quoted
 from kafkalite.sql.topics import SourceTopic
 
 POSITION: Final = ("_partition", "_offset")
@@ -22,7 +22,7 @@ POSITION: Final = ("_partition", "_offset")
 
 def record_name(topic: str, chunk: Chunk, index: int) -> str:
     """Return the words that identify a record in a message."""
-    return f"topic {topic!r}, partition {chunk.partitions[index]}, offset {chunk.columns.offsets[index]}"
+    return f"topic {topic!r}, {chunk.place(index)}"
 
 
 class Input:
@@ -94,9 +94,11 @@ class Input:
     def create_view(self, relation: str, *more: str) -> None:
         """Give the query the columns of a relation under the topic's name, followed by more select items."""
         layout = self.layout
+        names = layout.schema.names
+        unknown = layout.unknown.intersection(layout.named)  # a table stores the type NULL as INTEGER
         items = [
-            f"NULL AS {quoted(name)}" if name in layout.unknown else item
-            for name, item in zip(layout.schema.names, layout.projection(layout.schema.names), strict=True)
+            f"NULL AS {quoted(name)}" if name in unknown else item
+            for name, item in zip(names, layout.projection(names), strict=True)
         ]
         items += [f"NULL AS {quoted(name)}" for name in self.placeholders]
         view = f"SELECT {', '.join([*items, *more])} FROM {quoted(relation)}"

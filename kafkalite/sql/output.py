@@ -1,8 +1,8 @@
 """Where the changes of a streaming query go: to the caller as rows, or to a topic as records.
 
 `SELECT *` copies records unchanged. Otherwise a record's value is a JSON object of the columns, except those named
-after other parts of a record: `_key`, `_timestamp`, `_headers`, and `_value` for the entire value. A part that the query
-selects without converting it keeps its bytes.
+after other parts of a record: `_key`, `_timestamp`, `_headers`, and `_value` for the entire value. A part that the
+query selects without converting it keeps its bytes.
 """
 
 from collections.abc import Callable, Sequence
@@ -12,10 +12,12 @@ import duckdb
 
 from kafkalite import QueryError, UnsupportedError
 from kafkalite.formats.tables.chunk import Chunk
+from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.layout import METADATA_COLUMNS, to_bytes
+from kafkalite.model import RowChange
 from kafkalite.sql.aggregation import Aggregation
 from kafkalite.sql.plan import Plan
-from kafkalite.sql.syntax import Node, expression, quoted, string_literal, text_of, walk
+from kafkalite.sql.syntax import Node, expression, string_literal, text_of, walk
 
 NO_TIMESTAMP: Final = -1
 PARTS: Final = ("_value", "_key", "_timestamp", "_headers")
@@ -60,7 +62,7 @@ class Output(Protocol):
 
 
 class RowOutput:
-    """Changes as tuples of a row, its key, and whether it is deleted."""
+    """Changes as `RowChange` objects."""
 
     is_stored = False
 
@@ -74,12 +76,12 @@ class RowOutput:
 
     def changes(self, rows: Rows) -> list[Any]:
         """See `Output`."""
-        keys = rows.keys or [None] * len(rows.rows)
-        return [(row[: -self._width], key, False) for row, key in zip(rows.rows, keys, strict=True)]
+        keys: Sequence[bytes | None] = rows.keys or [None] * len(rows.rows)
+        return [RowChange(row[: -self._width], key, False) for row, key in zip(rows.rows, keys, strict=True)]
 
     def retractions(self, keys: Sequence[bytes], identities: Callable[[], Sequence[Any]]) -> list[Any]:
         """See `Output`."""
-        return [(row, key, True) for row, key in zip(identities(), keys, strict=True)]
+        return [RowChange(row, key, True) for row, key in zip(identities(), keys, strict=True)]
 
 
 class RecordOutput:
@@ -87,7 +89,6 @@ class RecordOutput:
 
     Attributes:
         members: The SQL type of each member of the JSON values.
-        is_copy: Whether the query is a plain `SELECT *`.
     """
 
     is_stored = True
@@ -95,10 +96,6 @@ class RecordOutput:
     def __init__(self, plan: Plan, *, needs_key: bool, max_bytes: int) -> None:
         """`needs_key` and `max_bytes` are the limits of the target topic."""
         self._plan, self._needs_key, self._max_bytes = plan, needs_key, max_bytes
-        first, *others = plan.node["select_list"]
-        changes = ("exclude_list", "replace_list", "rename_list", "qualified_exclude_list", "expr", "columns")
-        is_plain_star = first["class"] == "STAR" and not any(map(first.get, changes))
-        self.is_copy = is_plain_star and not others and len(plan.topics) == 1
         self.members: dict[str, str] = {}
         self._copied: set[str] = set()
         """The parts that are those of the source record."""
@@ -106,7 +103,7 @@ class RecordOutput:
 
     def bind(self, database: duckdb.DuckDBPyConnection, node: Node, ids: list[Node], groups: Aggregation | None) -> str:
         """See `Output`. Raises `QueryError` or `UnsupportedError` if the columns do not make a record."""
-        if self.is_copy:
+        if self._plan.is_copy:
             self._copied = set(PARTS)
             return text_of(database, node | {"select_list": ids})
         names = database.sql(text_of(database, node)).columns
@@ -153,7 +150,9 @@ class RecordOutput:
         if dropped := next((name for name in named if name in METADATA_COLUMNS and name not in PARTS), None):
             raise QueryError(f"the target has its own {dropped}: to store the source's, rename it with AS")
         if members and "_value" in named:
-            raise QueryError(f"_value is the entire value, so there is no room for {members[0]!r}: rename or remove one")
+            raise QueryError(
+                f"_value is the entire value, so there is no room for {members[0]!r}: rename or remove one"
+            )
         if members:
             by_star.pop("_value", None)
         return {name: part for name, part in (by_star | named).items() if name in PARTS}
@@ -183,7 +182,7 @@ class RecordOutput:
         if not rows.rows:
             return []
         parts: dict[str, Sequence[Any]] = {}
-        if not self.is_copy:
+        if not self._plan.is_copy:
             parts = dict(zip(PARTS, zip(*rows.rows, strict=True), strict=False))
             parts["_timestamp"] = [NO_TIMESTAMP if time_ms is None else time_ms for time_ms in parts["_timestamp"]]
             parts["_headers"] = [self._headers(headers) if headers else () for headers in parts["_headers"]]

@@ -62,7 +62,7 @@ class Compiled:
             lambda: Plan(database, store, definition.select, definition.parameters, definition.now, handles)
         )
         self._store_catalog = Catalog(store)
-        settings = plan.source.raw.settings | {"cleanup_policy": "delete"}
+        settings = {**plan.source.raw.settings, "cleanup_policy": "delete"}
         with suppress(UnknownTopicError):
             settings = dict(store.topic(definition.target, create=False).settings)
         needs_key = "compact" in settings["cleanup_policy"]
@@ -155,7 +155,9 @@ class Run:
         pipeline.stream.may_have_missed_tombstone = checkpoint.may_have_missed_tombstone
         if pipeline.event_time is not None:
             pipeline.event_time.watermark_ms = checkpoint.watermark_ms
-            pipeline.event_time.stream_times_ms = checkpoint.stream_times_ms if positions == checkpoint.positions else {}
+            pipeline.event_time.stream_times_ms = (
+                checkpoint.stream_times_ms if positions == checkpoint.positions else {}
+            )
         if definition.clears_target and not checkpoint.positions:
             keys = list(catalog.read_latest(store, definition.target))
             self._process([Step(self._compiled.output.retractions(keys, list))])
@@ -168,9 +170,9 @@ class Run:
         plan, name = self._compiled.plan, self._definition.name
         if any(one.metadata == REPEATS for one in committed):
             raise OffsetOutOfRangeError(
-                f"topic {plan.source.name!r} was repartitioned while the query {name!r} was behind, so it would process "
-                "some records twice. To start over, DROP the query. To accept the duplicates, commit the offsets of the "
-                f"group {self._definition.group_id!r} again with store.alter_offsets()"
+                f"topic {plan.source.name!r} was repartitioned while the query {name!r} was behind, so it would "
+                "process some records twice. To start over, DROP the query. To accept the duplicates, commit the "
+                f"offsets of the group {self._definition.group_id!r} again with store.alter_offsets()"
             )
         is_same_topic = checkpoint.source_id in ("", plan.source.raw.topic_id)
         if not committed and not is_same_topic and plan.source.is_compacted:
@@ -217,12 +219,16 @@ class Run:
             records += step.changes
             read = 0 if step.records is None else len(step.records.partitions)
             failed = int(step.error is not None)
-            counts.update(read=read, written=len(step.changes), late=step.late, failed=failed, invalid=len(step.invalid))
+            counts.update(
+                read=read, written=len(step.changes), late=step.late, failed=failed, invalid=len(step.invalid)
+            )
         return self._commit(records, letters, counts)
 
     def _warn_once(self, count: str, pending: Counter[str], message: str) -> None:
         if not self.counts[count] and not pending[count]:
-            log.warning("the query %r %s (SHOW QUERIES counts further ones as %r)", self._definition.name, message, count)
+            log.warning(
+                "the query %r %s (SHOW QUERIES counts further ones as %r)", self._definition.name, message, count
+            )
 
     def _letters(self, chunk: Chunk | None, error: QueryError) -> list[Any]:
         """Return the dead letter for a record, if the query has a topic for them."""
@@ -249,7 +255,10 @@ class Run:
             error=None if counts["read"] or not pipeline.lag else self._checkpoint.error,
         )
         if event_time is not None:
-            checkpoint.stream_times_ms, checkpoint.watermark_ms = dict(event_time.stream_times_ms), event_time.watermark_ms
+            checkpoint.stream_times_ms, checkpoint.watermark_ms = (
+                dict(event_time.stream_times_ms),
+                event_time.watermark_ms,
+            )
         if checkpoint == self._checkpoint:
             return False
         changes = pipeline.state.take_changes() | {CHECKPOINT: msgspec.json.encode(checkpoint)}
@@ -285,7 +294,7 @@ class Insertion:
     is_endless = True
     may_retract = False
     columns = PROGRESS_COLUMNS
-    warnings = ()
+    types = warnings = ()
 
     def __init__(self, store: Store, definition: Definition, handles: Sequence[AnyTopic]) -> None:
         self._store, self._definition, self._handles = store, definition, handles

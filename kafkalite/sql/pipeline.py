@@ -18,10 +18,11 @@ import pyarrow as pa
 
 from kafkalite import OffsetOutOfRangeError, QueryError, UnsupportedError
 from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk
+from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.model import REPARTITION_GAP
 from kafkalite.sql.aggregation import Aggregation, Group
-from kafkalite.sql.columns import check, explain
+from kafkalite.sql.columns import check, explain, usage
 from kafkalite.sql.database import Guard
 from kafkalite.sql.inputs import POSITION, Input, JoinedTable, record_name
 from kafkalite.sql.output import Output, Rows
@@ -29,7 +30,7 @@ from kafkalite.sql.plan import Plan
 from kafkalite.sql.state import GROUP, ROW, State
 from kafkalite.sql.stored import prune
 from kafkalite.sql.stream import TopicStream
-from kafkalite.sql.syntax import Node, expression, parse, qualified, quoted, text_of, walk
+from kafkalite.sql.syntax import Node, expression, parse, qualified, text_of, walk
 from kafkalite.sql.table import Condition, TopicTable
 from kafkalite.sql.window import START_COLUMN, TIME_COLUMN, EventTime
 
@@ -86,9 +87,11 @@ class Pipeline:
         needs_key_bytes = plan.is_aggregated or (output.is_stored and len(plan.topics) > 1)
         words = plan.words | ({"_key_bytes"} if needs_key_bytes and "_key" in map(str.lower, plan.words) else set())
         words |= {"_key"} if plan.source.is_compacted and not output.is_stored else set()
-        has_star = plan.has_star and not (output.is_stored and plan.is_copy)
+        has_star = plan.has_star and not (output.is_stored and plan.is_copy and not _uses_rows(plan))
         self._inputs = {
-            topic.name: Input(database, topic, words, types.get(topic.name), has_star=has_star, is_pinned=output.is_stored)
+            topic.name: Input(
+                database, topic, words, types.get(topic.name), has_star=has_star, is_pinned=output.is_stored
+            )
             for topic in plan.topics.values()
         }
         self._source, *others = self._inputs.values()
@@ -161,7 +164,9 @@ class Pipeline:
                 node |= {"modifiers": parse(database, f"SELECT 0 ORDER BY {', '.join(ids)}")["modifiers"]}
         self._query = self._output.bind(database, node, [expression(database, one) for one in ids], self.aggregation)
         database.sql(self._query)
-        is_open = plan.has_star and any(one.is_provisional and not one.topic.declares_fields for one in self._inputs.values())
+        is_open = plan.has_star and any(
+            one.is_provisional and not one.topic.declares_fields for one in self._inputs.values()
+        )
         self.columns = () if is_open else tuple(names)
 
     def _with_window(self, node: Node, columns: Mapping[str, str]) -> Node:
@@ -196,7 +201,9 @@ class Pipeline:
         if condition is not None:
             raw, positions = self._plan.source.raw, self.stream.positions
             ends = offset_ranges(raw)
-            ranges = prune(raw, {number: range(start, ends[number].stop) for number, start in positions.items()}, condition)
+            ranges = prune(
+                raw, {number: range(start, ends[number].stop) for number, start in positions.items()}, condition
+            )
             self.stream.seek({number: max(positions[number], offsets.start) for number, offsets in ranges.items()})
 
     def _condition(self) -> Condition | None:
@@ -204,7 +211,13 @@ class Pipeline:
         plan, source, found = self._plan, self._source, list[Condition | None]()
         words = {word.lower() for word in plan.words}
         is_folded = source.is_provisional or any(name.lower() in words for name in source.layout.unknown)
-        if is_folded or self._joined or plan.source.is_compacted or plan.window or not words & {"_timestamp", "_offset"}:
+        if (
+            is_folded
+            or self._joined
+            or plan.source.is_compacted
+            or plan.window
+            or not words & {"_timestamp", "_offset"}
+        ):
             return None
         table = TopicTable(source.layout, lambda condition: found.append(condition) or ())  # type: ignore[func-returns-value]
         self._database.from_arrow(table).create_view(source.relation)
@@ -346,7 +359,9 @@ class Pipeline:
 
             def identities() -> list[tuple[Any, ...]]:
                 values = table["_key"].take(pa.array(gone, pa.int64())).to_pylist()
-                return [tuple(value if name in self._key_columns() else None for name in self.columns) for value in values]
+                return [
+                    tuple(value if name in self._key_columns() else None for name in self.columns) for value in values
+                ]
 
             changes = self._output.changes(Rows(rows, [keys[at] for at in indexes], lambda: chunk.pick(indexes)))
             changes += self._output.retractions([keys[index] for index in gone], identities)
@@ -430,6 +445,11 @@ class Pipeline:
             yield from self._emit({group_id: Group(*self.state.get(group_id)) for group_id in group_ids})
         for group_id in group_ids:
             self.state.put(group_id, None)
+
+
+def _uses_rows(plan: Plan) -> bool:
+    """Return whether a query uses columns that it does not name outside of its select list."""
+    return usage(plan.node | {"select_list": []}, ()).has_star
 
 
 def _indexes(chunk: Chunk, rows: Sequence[Any]) -> list[int]:

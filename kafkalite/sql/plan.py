@@ -6,14 +6,16 @@ read. Whatever cannot keep that rule is refused here, before a record is read.
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, datetime
 from functools import cache
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import duckdb
 
 from kafkalite import QueryError, Store, UnknownTopicError, UnsupportedError
-from kafkalite.sql.database import connect
-from kafkalite.sql.statement import OTHER_SYSTEMS, Parameters, Select, tokenize, unquoted
+from kafkalite.sql.columns import usage
+from kafkalite.sql.database import Guard, connect
+from kafkalite.sql.statement import OTHER_SYSTEMS, Parameters, Select
 from kafkalite.sql.syntax import Node, expression, normalized, parse, replace, string_literal, walk, with_aliases
 from kafkalite.sql.topics import AnyTopic, SourceTopic, referenced_topics
 
@@ -80,15 +82,29 @@ def is_aggregate(part: Node) -> bool:
     return part["class"] == "FUNCTION" and part["function_name"] in functions().aggregates
 
 
-def as_literals(database: duckdb.DuckDBPyConnection, parameters: Parameters) -> dict[str, str]:
-    """Return the SQL for each parameter, by name or number, so that a query can be stored."""
+def current_time() -> str:
+    """Return the value of `now()` for a query that starts now."""
+    return datetime.now(UTC).isoformat()
+
+
+def as_literals(parameters: Parameters) -> dict[str, str]:
+    """Return the SQL for each parameter, by name or number, so that a query can be stored. Raises `QueryError`."""
     by_name = parameters if isinstance(parameters, Mapping) else dict(enumerate(parameters, 1))
-    literals = {}
-    for name, value in by_name.items():
+    if not by_name:
+        return {}
+
+    def literal(value: object) -> str:
         ((text, kind),) = database.execute("SELECT $1::VARCHAR, typeof($2)", [value, value]).fetchall()
-        cast = "" if kind == "VARCHAR" else f"::{kind}"
-        literals[str(name).lower()] = "NULL" if text is None else string_literal(text) + cast
-    return literals
+        return (
+            "NULL"
+            if text is None
+            else string_literal(text)
+            if kind == "VARCHAR"
+            else f"({string_literal(text)})::{kind}"
+        )
+
+    with connect() as database:
+        return Guard(database)(lambda: {str(name).lower(): literal(value) for name, value in by_name.items()})
 
 
 class Plan:
@@ -98,7 +114,8 @@ class Plan:
         node: The syntax tree. Parameters, the clock and the columns of the window are replaced by their definitions.
         source: The topic that the query follows. If it is compacted, it is a table, and records are updates.
         topics: The source and the joined tables, by the query's names for them.
-        words: The query's tokens, which include the names of all columns that it uses.
+        words: The names that may be columns.
+        has_star: Whether the query also uses columns that it does not name.
     """
 
     def __init__(
@@ -112,17 +129,24 @@ class Plan:
     ) -> None:
         """Raises `UnsupportedError`, `QueryError` or `UnknownTopicError`."""
         self.select, self.window = select, select.window
-        self.words = {unquoted(token.text) for token in tokenize(select.text)}
         node = parse(database, select.text)
         self._refuse(self._unsupported_syntax(node))
         self.topics = {_alias(table): _open(store, table, handles) for table in _tables(node["from_table"])}
         self.alias, self.source = next(iter(self.topics.items()))
         is_grouped = node["group_sets"] or node["having"] or node["aggregate_handling"] != "STANDARD_HANDLING"
         self.is_aggregated = bool(is_grouped) or any(map(is_aggregate, walk(node)))
-        self.has_star = any(_is_whole_row(part, self.topics) for part in walk(node))
+        self.aliases = [item["alias"] for item in node["select_list"]]
         self._refuse(self._unsupported_changes(node))
         node["select_list"] = with_aliases(database, node["select_list"])
         self.node: Node = replace(node, lambda part: self._defined(database, part, literals, now))
+        self.words, _, self.has_star = usage(self.node, ())
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether the query is a plain `SELECT *` from one topic."""
+        first, *others = self.node["select_list"]
+        changes = ("exclude_list", "replace_list", "rename_list", "qualified_exclude_list", "expr", "columns")
+        return first["class"] == "STAR" and not any(map(first.get, changes)) and not others and len(self.topics) == 1
 
     @property
     def is_updating(self) -> bool:
@@ -144,7 +168,7 @@ class Plan:
         first, second = (
             (
                 normalized(plan.node),
-                [item["alias"] for item in plan.node["select_list"] if item["alias"] in plan.words],
+                plan.aliases,
                 [(alias.lower(), topic.name) for alias, topic in plan.topics.items()],
                 plan.select._replace(text=""),
             )
@@ -269,9 +293,3 @@ def _open(store: Store, table: Node, handles: Sequence[AnyTopic]) -> SourceTopic
     if table["schema_name"]:
         raise QueryError(f'put the topic name in double quotes: "{name}"')
     return SourceTopic(store, matches[0], handles)
-
-
-def _is_whole_row(part: Node, topics: Mapping[str, Any]) -> bool:
-    """Return whether an expression uses columns without naming them: `*`, `#2`, or a table as a struct."""
-    names = [name.lower() for name in part.get("column_names", ())]
-    return part["class"] in ("STAR", "POSITIONAL_REFERENCE") or any(names == [alias.lower()] for alias in topics)

@@ -1,5 +1,6 @@
 """Prepares a query over topics. Each topic that it refers to becomes a table."""
 
+import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar
@@ -8,10 +9,11 @@ import duckdb
 
 from kafkalite import QueryError, Store, UnsupportedError
 from kafkalite.formats.tables.readers import offset_ranges
-from kafkalite.sql import columns
+from kafkalite.sql import columns, commands
 from kafkalite.sql.changes import StreamingQuery
 from kafkalite.sql.database import Guard, add_table, connect
-from kafkalite.sql.statement import Parameters, parse_streaming, tokenize
+from kafkalite.sql.persistent import Insertion
+from kafkalite.sql.statement import Create, Drop, Parameters, Select, ShowQueries, ShowTables, parse_statement, tokenize
 from kafkalite.sql.stored import StoredRecords
 from kafkalite.sql.syntax import Node, parse
 from kafkalite.sql.table import Condition, TopicTable
@@ -26,19 +28,35 @@ MAX_RESTARTS: Final = 2
 """How often a query restarts for wider columns before it reads its topics once to find all of their types."""
 SHOW_TABLES: Final = "SELECT unnest(?::VARCHAR[]) AS name"
 """Replaces SHOW TABLES, because DuckDB has only the tables that a query refers to."""
+SHOW_QUERIES: Final = f"SELECT unnest(from_json(?, '{json.dumps([commands.QUERY_COLUMNS])}'), recursive := true)"
+MESSAGE: Final = "SELECT ?::VARCHAR AS message"
 TABLE_METHODS: Final = {"arrow": "to_arrow_table", "pandas": "df", "polars": "pl"}
 """The method of a DuckDB relation that returns each kind of table."""
 
 
 def run(
     store: Store, query: str, parameters: Parameters, handles: Sequence[AnyTopic]
-) -> "StoredQuery | StreamingQuery":
-    """Prepare one statement. `handles` provide the key and value types of their topics."""
-    statement = parse_streaming(query)
-    if statement is not None:
-        return StreamingQuery(store, statement, parameters, handles)
-    if [token.text.upper() for token in tokenize(query) if token.text != ";"] == ["SHOW", "TABLES"]:
-        query, parameters = SHOW_TABLES, [visible_topics(store)]
+) -> "StoredQuery | StreamingQuery | Insertion":
+    """Prepare a query, or execute a statement. `handles` provide the key and value types of their topics."""
+    try:
+        match statement := parse_statement(query):
+            case Select():
+                return StreamingQuery(store, statement, parameters, handles)
+            case Create(body=Select()):
+                creation = commands.Creation(store, statement, query, parameters, handles)
+                query, parameters = MESSAGE, [creation.execute()]
+                if statement.kind == "INSERT":
+                    return Insertion(store, creation.definition, handles)
+            case Create():
+                query, parameters = MESSAGE, [commands.declare(store, statement)]
+            case Drop():
+                query, parameters = MESSAGE, [commands.drop(store, statement)]
+            case ShowQueries():
+                query, parameters = SHOW_QUERIES, [json.dumps(commands.show_queries(store))]
+            case ShowTables():
+                query, parameters = SHOW_TABLES, [visible_topics(store)]
+    except QueryError as error:
+        raise QueryError(str(with_hint(store, query, error, ()))) from error.__cause__
     return StoredQuery(store, query, parameters, handles)
 
 
@@ -68,6 +86,13 @@ class _Source:
                 self.layout.learn(chunk, None if all_fields else self.layout.named)
             self._is_verified |= condition is None
 
+    def add_former_fields(self, names: set[str]) -> None:
+        """Add the named fields that only replaced and deleted rows of a table had. They are null in every row."""
+        if self.topic.is_compacted and not self.layout.is_declared:
+            history = self.topic.initial_layout(names)
+            self.topic.scan_fields(history)
+            self.layout.add_null_columns(history.named)
+
     def verify_rest(self, *, is_complete: bool) -> None:
         """Check the records that the result depends on, unless the scans already did.
 
@@ -89,7 +114,7 @@ class StoredQuery:
     returned until the types hold for every record that the query reads.
     """
 
-    is_endless = False
+    is_endless = may_retract = False
 
     def __init__(self, store: Store, query: str, parameters: Parameters, handles: Sequence[AnyTopic]) -> None:
         self._store, self._query, self._parameters = store, query, parameters
@@ -126,6 +151,11 @@ class StoredQuery:
         return list(self._relation.columns)
 
     @property
+    def types(self) -> list[str]:
+        """The SQL type of each column."""
+        return [str(kind) for kind in self._relation.types]
+
+    @property
     def warnings(self) -> list[str]:
         """Descriptions of the invalid records that the query has read as nulls so far."""
         return [warning for source in self._sources.values() if (warning := source.table.warning)]
@@ -158,6 +188,7 @@ class StoredQuery:
         if not self._is_stale() and str(error).startswith(columns.TYPE_ERRORS):
             for source in self._sources.values():
                 source.verify(all_fields=True)
+                source.add_former_fields(self._usage.names)
         if not self._is_stale():
             raise self._explained(error) from error.__cause__
 
@@ -224,9 +255,5 @@ def _check_read_only(database: duckdb.DuckDBPyConnection, query: str) -> None:
     kinds = [statement.type.name for statement in database.extract_statements(query)]
     if len(kinds) != 1:
         raise QueryError(f"there are {len(kinds)} statements in {query!r}: pass exactly one")
-    if kinds[0] == "INSERT":
-        raise UnsupportedError(
-            "INSERT INTO topic SELECT … is supported if it ends in EMIT CHANGES (`kafkalite sql --once` stops it)"
-        )
     if kinds[0] not in READ_ONLY_STATEMENTS:
-        raise UnsupportedError(f"{kinds[0]} is not supported: queries are read-only")
+        raise UnsupportedError(f"{kinds[0]} is not supported: use SELECT, or CREATE STREAM … AS to write to a topic")

@@ -119,7 +119,9 @@ class QueryRunner:
             version = topic.topic_id, topic.end_offsets()
         if version != before:
             queries = Catalog(self._store).queries
-            _stop([workers.pop(name) for name, worker in list(workers.items()) if queries.get(name) != worker.definition])
+            _stop(
+                [workers.pop(name) for name, worker in list(workers.items()) if queries.get(name) != worker.definition]
+            )
             for name in queries.keys() - workers.keys():
                 workers[name] = _Worker(self._store, queries[name], self._handles)
             if not queries:

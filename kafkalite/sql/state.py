@@ -3,7 +3,7 @@
 A persistent query writes the changes to a compacted topic with each commit, and loads that topic when it starts.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -24,7 +24,7 @@ class State:
         self._entries: dict[bytes, Any] = {}
         self._was_saved: dict[bytes, bool] = {}
         """The keys that have changed since the last `take_changes`, and whether they existed then."""
-        self.get = self._entries.get
+        self.get: Callable[[bytes], Any] = self._entries.get
 
     def load(self, saved: Mapping[bytes, bytes]) -> None:
         """Add the last version of each entry that `take_changes` has returned."""

@@ -8,7 +8,7 @@
     CREATE [OR REPLACE] STREAM|TABLE [IF NOT EXISTS] topic [WITH (…)] AS query
     CREATE [OR REPLACE] STREAM|TABLE [IF NOT EXISTS] topic (column type, …) [WITH (…)]
     DROP STREAM|TABLE|QUERY [IF EXISTS] name [DELETE TOPIC]
-    SHOW QUERIES
+    SHOW QUERIES|TABLES
 
 The SELECT itself stays text, without the window and EMIT: `plan` has DuckDB parse it.
 """
@@ -41,7 +41,6 @@ ALTERNATIVES: Final = {
     "SET": "there are no session settings; to skip existing records, add WHERE _timestamp > now()",
     "COPY": "use QueryResult.to_parquet() or to_csv(), or `kafkalite sql --output`",
     "SHOW STREAMS": "SHOW TABLES lists all topics",
-    "SHOW TOPICS": "SHOW TABLES lists all topics",
 }
 """Statements that people know from other systems, and what to use instead."""
 
@@ -85,6 +84,13 @@ class ShowQueries(NamedTuple):
     """SHOW QUERIES."""
 
 
+class ShowTables(NamedTuple):
+    """SHOW TABLES."""
+
+
+Statement = Select | Create | Drop | ShowQueries | ShowTables
+
+
 def tokenize(query: str) -> list[Token]:
     """Return the tokens of a query, without comments."""
     try:
@@ -106,16 +112,18 @@ def unquoted(text: str) -> str:
     return text[1:-1].replace(quote * 2, quote) if quote in ("'", '"') and len(text) > 1 else text
 
 
-def parse_statement(query: str) -> Select | Create | Drop | ShowQueries | None:
+def parse_statement(query: str) -> Statement | None:
     """Parse a statement, or return None if it is DuckDB's to parse. Raises `QueryError`, `UnsupportedError`."""
     parser = _Parser(query)
     for words, alternative in ALTERNATIVES.items():
         if parser.accept(words):
             raise UnsupportedError(f"{words} is not supported: {alternative}")
-    statement: Select | Create | Drop | ShowQueries
+    statement: Statement
     if parser.accept("SHOW QUERIES") or parser.accept("LIST QUERIES"):
         parser.accept("EXTENDED")
         statement = ShowQueries()
+    elif any(parser.accept(f"SHOW {what}") for what in ("TABLES", "TOPICS", "ALL TABLES")):
+        statement = ShowTables()
     elif parser.accept("CREATE"):
         statement = parser.create()
     elif parser.accept("DROP"):
@@ -308,4 +316,4 @@ class _Parser:
                 if number * unit_ms > MAX_DURATION_MS:
                     raise QueryError(f"{number} {unit}S is too long: the limit is {MAX_DURATION_MS // DAY_MS} DAYS")
                 return number * unit_ms
-        self._fail(", ".join(f"{unit}S" for unit in UNITS_MS))
+        return self._fail(", ".join(f"{unit}S" for unit in UNITS_MS))

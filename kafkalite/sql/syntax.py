@@ -14,7 +14,8 @@ from kafkalite.errors import QueryError
 
 Node = dict[str, Any]
 
-_IGNORED_KEYS: Final = ("query_location", "query_location_length", "alias")
+_IGNORED_KEYS: Final = ("query_location", "query_location_length", "alias", "qualified_name")
+_NAME_KEYS: Final = ("function_name", "table_name", "type_name", "relation_name")
 
 
 def parse(database: duckdb.DuckDBPyConnection, query: str) -> Node:
@@ -74,7 +75,7 @@ def qualified(tree: Any, tables: Mapping[str, Iterable[str]]) -> Any:
         if part["class"] != "COLUMN_REF":
             return None
         first, *rest = part["column_names"]
-        if rest and first.lower() in known:
+        if rest and rest[0].lower() in known.get(first.lower(), ()):
             table, name, rest = first.lower(), rest[0], rest[1:]
         else:
             owners = [table for table, columns in known.items() if first.lower() in columns]
@@ -98,16 +99,18 @@ def with_aliases(database: duckdb.DuckDBPyConnection, items: Iterable[Node]) -> 
 
 
 def normalized(tree: Any) -> Any:
-    """Return an expression without its location and alias, for comparison."""
+    """Return a tree without locations and aliases, and with the names that ignore case in lowercase, for comparison."""
     if isinstance(tree, list):
         return [normalized(part) for part in tree]
-    return (
-        {name: normalized(part) for name, part in tree.items() if name not in _IGNORED_KEYS}
-        if isinstance(tree, dict)
-        else tree
-    )
+    if not isinstance(tree, dict):
+        return tree
+    copy = {name: normalized(part) for name, part in tree.items() if name not in _IGNORED_KEYS}
+    copy |= {name: copy[name].lower() for name in _NAME_KEYS if name in copy}
+    if "column_names" in copy:  # a later name may be a key of a JSON object
+        copy["column_names"][0] = copy["column_names"][0].lower()
+    return copy
 
 
-def quoted(name: str) -> str:
-    """Quote an SQL identifier."""
-    return '"' + name.replace('"', '""') + '"'
+def string_literal(text: str) -> str:
+    """Return the SQL for a string."""
+    return "'" + text.replace("'", "''").replace("\0", "' || chr(0) || '") + "'"

@@ -12,7 +12,9 @@ from kafkalite import QueryError, Store, Topic, UnsupportedError
 from kafkalite.formats.tables.chunk import Chunk, from_batches
 from kafkalite.formats.tables.declared import TOPIC, read_declaration
 from kafkalite.formats.tables.layout import Layout, sample
+from kafkalite.formats.tables.loading import Loader
 from kafkalite.formats.tables.readers import offset_ranges, read_ranges
+from kafkalite.formats.tables.registered import Schemas
 
 AnyTopic = Topic[Any, Any]
 RawTopic = Topic[bytes, bytes | None]
@@ -37,7 +39,15 @@ class SourceTopic:
     @property
     def declares_fields(self) -> bool:
         """Whether the value type or stored types give the columns, so that no record is needed to infer them."""
-        return self._declaration is not None or self.initial_layout(()).is_declared
+        return bool(self._declaration and self._declaration.types) or self.initial_layout(()).is_declared
+
+    @property
+    def needs_handle(self) -> bool:
+        """Whether the records cannot be decoded without the caller's serdes. `Layout.types` has the key's format."""
+        key, value = (
+            Loader(serde, Schemas(self._store)).format for serde in (self._typed.key_serde, self._typed.value_serde)
+        )
+        return key == "custom" or value not in ("bytes", "json")
 
     def initial_layout(self, words: Collection[str], known: Mapping[str, str] | None = None) -> Layout:
         """Return the columns that are known without reading a record."""

@@ -207,6 +207,11 @@ class Layout:
 
         return list(map(item, names))
 
+    def add_null_columns(self, names: Iterable[str]) -> None:
+        """Add those of these columns that are missing."""
+        with self._changing():
+            self.columns |= {name: Column(name, UNKNOWN) for name in names if self.column(name) is None}
+
     def freeze(self) -> None:
         """Keep the current columns. From now on, a value or a field that does not fit them sets `_error`."""
         for column in (*self.columns.values(), self.key):
