@@ -87,6 +87,7 @@ class Pipeline:
         needs_key_bytes = plan.is_aggregated or (output.is_stored and len(plan.topics) > 1)
         words = plan.words | ({"_key_bytes"} if needs_key_bytes and "_key" in map(str.lower, plan.words) else set())
         words |= {"_key"} if plan.source.is_compacted and not output.is_stored else set()
+        words |= set() if plan.window is None else {"_timestamp"}
         has_star = plan.has_star and not (output.is_stored and plan.is_copy and not _uses_rows(plan))
         self._inputs = {
             topic.name: Input(

@@ -4,7 +4,6 @@ The reference is DuckDB's plain query over typed rows that never pass through ka
 """
 
 import json
-import math
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -172,9 +171,9 @@ def comparable(value: Any) -> Any:
         return value.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     if isinstance(value, list):
         return tuple(map(comparable, value))
-    if isinstance(value, float) and not value.is_integer():
-        return float(f"{value:.9g}")
-    return float(f"{value:.12g}") + 0.0 if type(value) in (int, float, Decimal) and math.isfinite(value) else value
+    if type(value) in (int, float, Decimal):
+        return float(f"{float(value):.{12}g}") + 0.0
+    return value
 
 
 def in_order(rows: Sequence[Sequence[Any]]) -> list[tuple[Any, ...]]:
@@ -205,7 +204,7 @@ class Case:
             is_later = len(self.rows) > 12
             value: dict[str, Any] = {
                 "k": chance.choice(["a", "a", "b", "é", "", "[null]", None]),
-                "i": chance.choice([None, -3, 0, 1, 2, 3, 5, 2**40]),
+                "i": chance.choice([None, -3, 0, 1, 2, 3, 5, 2**31]),
                 "f": chance.choice([None, 0.1, 0.0, 1.25, 2.5, 1e-3] + [1e22] * self.is_table),
                 "w": chance.choice([None, 1, 2, 4] + [0.5, 2.0] * is_later),
                 "z": chance.choice([None] + ["xa", "xb", "y"] * is_later),

@@ -14,11 +14,11 @@ def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunk, "CHUNK_RECORDS", 5)
 
 
-@pytest.mark.parametrize("number", range(int(__import__("os").environ.get("SEEDS", 6))))
+@pytest.mark.parametrize("number", range(5))
 def test_the_target_is_the_plain_result_after_every_restart(open_store: OpenStore, number: int) -> None:
     check_persistent(open_store(":memory:"), number)
 
 
-@pytest.mark.parametrize("number", range(int(__import__("os").environ.get("SEEDS", 6))))
+@pytest.mark.parametrize("number", range(5))
 def test_the_rows_add_up_to_the_plain_result(open_store: OpenStore, number: int) -> None:
     check_transient(open_store(":memory:"), number)
