@@ -33,7 +33,11 @@ class Row(tuple[Any, ...]):
     deleted: bool = False
 
     def keys(self) -> tuple[str, ...]:
-        """The names of the columns."""
+        """List the columns, as a mapping does.
+
+        Returns:
+            The column names.
+        """
         return self.columns
 
     @overload

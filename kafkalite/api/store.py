@@ -287,9 +287,13 @@ class Store:
         compacted topic contains the latest record of each key. The query sees the records that are visible at the time
         of the call.
 
-        A query that ends in `EMIT CHANGES` follows one topic indefinitely, and may join it with compacted topics. With
-        a leading `INSERT INTO topic`, it writes each result to that topic exactly once, and its rows report progress:
-        `read`, `written` and `lag`.
+        A query that ends in `EMIT CHANGES` or `EMIT FINAL` follows one topic indefinitely, and may join it with
+        compacted topics. Its rows are changes: see `Row.key` and `Row.deleted`.
+
+        As in ksqlDB, `CREATE STREAM … AS` and `CREATE TABLE … AS` store a persistent query, which writes its changes to
+        a topic exactly once while a `kafkalite.sql.QueryRunner` runs it. They take effect at the call, as does `DROP`.
+        `INSERT INTO topic SELECT … EMIT CHANGES` also runs the query while you iterate over its progress: the record
+        counts `read`, `written`, `late`, `failed` and `invalid`, and `lag` in offsets.
 
         Args:
             query: The SQL statement.
@@ -300,8 +304,10 @@ class Store:
             The result. Iterate over it, or convert it with `arrow()`, `df()` (pandas) or `pl()` (Polars).
 
         Raises:
-            QueryError: DuckDB rejected the query.
-            UnsupportedError: The `sql` extra is missing, or the statement is not supported, such as any other write.
+            QueryError: The statement is invalid, or conflicts with an existing query.
+            UnknownTopicError: A streaming query names a topic that does not exist.
+            ConfigError: An option is invalid, or a persistent query would read its own results.
+            UnsupportedError: The `sql` extra is missing, or the statement is not supported.
         """
         self._handle.use()
         try:

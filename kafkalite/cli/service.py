@@ -12,7 +12,7 @@ from kafkalite.cli.app import CommandFailedError, printable
 from kafkalite.errors import missing_extra
 
 if TYPE_CHECKING:
-    from kafkalite.sql.runner import QueryRunner
+    from kafkalite.sql import QueryRunner
 
 
 class _Formatter(logging.Formatter):
@@ -46,7 +46,7 @@ def showing_log(screen: Console) -> Iterator[None]:
 def query_runner_class() -> "type[QueryRunner]":
     """Import `QueryRunner`. Raises `CommandFailedError` if the extra is missing."""
     try:
-        from kafkalite.sql.runner import QueryRunner  # noqa: PLC0415  (it needs the extra)
+        from kafkalite.sql import QueryRunner  # noqa: PLC0415  (it needs the extra)
     except ModuleNotFoundError as error:
         raise CommandFailedError(missing_extra("SQL", "sql", error)) from error
     return QueryRunner

@@ -1,1 +1,20 @@
-"""SQL over topics, on DuckDB (extra `sql`)."""
+"""SQL over topics, on DuckDB. `Store.sql` runs statements, and `QueryRunner` runs a store's persistent queries.
+
+    statement  →  query       a plain query: DuckDB scans each topic as a `table`
+               →  changes     SELECT … EMIT CHANGES for a caller
+               →  commands    CREATE, INSERT INTO, DROP and SHOW QUERIES, which use the `catalog`
+
+A streaming query is a `plan`, which a `pipeline` runs chunk by chunk. `persistent` commits its `output` and its `state`
+exactly once, and `runner` does that for all queries.
+
+This package needs the extra `sql`.
+"""
+
+from kafkalite.errors import missing_extra
+
+try:
+    from kafkalite.sql.runner import QueryRunner
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(missing_extra("SQL", "sql", error), name=error.name) from error
+
+__all__ = ["QueryRunner"]

@@ -60,7 +60,7 @@ class Aggregation:
     Attributes:
         result: The syntax tree of the SELECT over `GROUPS_TABLE`, whose column `#id` is the key of the state.
         identity: Its select list, with null for each item that depends on an aggregate.
-        signature: Equal for two queries if they can use the same state.
+        signature: Equal for two queries if they can use the same state. TRY_CAST agrees with a CAST that succeeded.
     """
 
     def __init__(self, database: duckdb.DuckDBPyConnection, plan: Plan, node: Node, names: Sequence[str]) -> None:
@@ -76,8 +76,8 @@ class Aggregation:
         having = _inlined(node["having"], aliases)
         self._partials = self._partials_of([items, having])
         self._source = node | {"where_clause": _inlined(node["where_clause"], aliases), "having": None}
-        self.signature = normalized([self._source[part] for part in ("from_table", "where_clause")])
-        self.signature += [normalized(self._groups), normalized(self._partials), plan.window, plan.select.is_final]
+        inputs = [self._source["from_table"], self._source["where_clause"], self._groups, self._partials]
+        self.signature = [normalized(inputs, "try_cast"), plan.window, plan.select.is_final]
         self._types = [str(kind) for kind in database.sql(self._partial_select([])).types]
         self.width = len(self._groups)
         self._partial = self._partial_query()
@@ -117,7 +117,7 @@ class Aggregation:
         rows = expression(self._database, "count(*)")
         needed = {_signature(one): one for part in walk(tree) if is_aggregate(part) for one in _partials(part)}
         needed.pop(_signature(rows), None)
-        return [rows, *(needed[signature] for signature in sorted(needed))]
+        return [rows, *sorted(needed.values(), key=lambda one: (_signature(one, "try_cast"), _signature(one)))]
 
     def _merged(self, tree: Any) -> Any:
         """Rewrite an expression in terms of the columns of the state."""
@@ -251,8 +251,8 @@ def _partials(aggregate: Node) -> list[Node]:
     return [aggregate | {"function_name": one, "qualified_name": {"path": [one]}} for one in names]
 
 
-def _signature(tree: Node) -> str:
-    return json.dumps(normalized(tree), sort_keys=True)
+def _signature(tree: Node, *ignored: str) -> str:
+    return json.dumps(normalized(tree, *ignored), sort_keys=True)
 
 
 def _columns_of(tree: Node) -> set[str]:

@@ -183,8 +183,7 @@ class Claim:
         name = name.lower()
         previous, _holders[id(store), name] = _holders.get((id(store), name)), self
         if previous is not None:
-            previous._is_fenced = True  # noqa: SLF001
-            previous.close()  # a commit in progress is either aborted or complete when this returns
+            previous.fence()
         short = name if len(name) <= MAX_NAME_CHARACTERS else f"{name[:MAX_NAME_CHARACTERS]}-{crc32(name.encode()):x}"
         self._producer = store.producer(transactional_id=f"sql-{short}")
 
@@ -204,6 +203,11 @@ class Claim:
         except (ClosedError, TransactionStateError):
             self._check_not_fenced()
             raise
+
+    def fence(self) -> None:
+        """Prevent further commits. A commit in progress is either aborted or complete when this returns."""
+        self._is_fenced = True
+        self.close()
 
     def _check_not_fenced(self) -> None:
         if self._is_fenced:

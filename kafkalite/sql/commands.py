@@ -16,6 +16,7 @@ from kafkalite.sql.catalog import Catalog, Claim, Definition
 from kafkalite.sql.columns import declared_types
 from kafkalite.sql.database import Guard, connect
 from kafkalite.sql.persistent import COUNTS, Compiled, committed_offsets
+from kafkalite.sql.pipeline import Types
 from kafkalite.sql.plan import Plan, as_literals, current_time
 from kafkalite.sql.statement import Create, Drop, Parameters, Select
 from kafkalite.sql.topics import AnyTopic, RawTopic, referenced_topics
@@ -120,9 +121,11 @@ class Creation:
         """Store the definition, and return a message. Afterwards `definition` is the one that the store has."""
         store, name = self._store, self.definition.name
         store.producer().close()  # raises if the store is read-only
-        if (message := self._unchanged(Catalog(store))) is not None:
+        before = Catalog(store)
+        if (message := self._unchanged(before)) is not None:
             return message
-        self._checked(Catalog(store))  # an invalid statement must not disturb the running query
+        if name.lower() in before.queries:
+            self._checked(before)  # an invalid statement must not disturb the running query
         with Claim(store, name) as claim:
             current = Catalog(store)
             if (message := self._unchanged(current)) is not None:
@@ -134,6 +137,8 @@ class Creation:
                 records |= catalog.columns_record(target, compiled.target_columns(), is_fixed=False)
             _write(store, claim, records)
         self.definition = definition
+        if (old := current.queries.get(name.lower())) is not None and old.id != definition.id:
+            _delete_progress(store, old)
         if definition.revision:
             return f"Replaced the query {name}. It continues at the same offsets."
         message = f"Created the query {name}. Run it with `kafkalite sql STORE --run` or `kafkalite serve --sql`."
@@ -162,11 +167,14 @@ class Creation:
             return f"The query {old.name} already exists."
         return None
 
-    def _is_same(self, old: Definition) -> bool:
+    def _is_same(self, old: Definition, *ignored: str) -> bool:
         new = self.definition
         if (old.kind, old.target, old.sources) != (new.kind, new.target, new.sources):
             return False
-        return self._plan_of(old.select, old.parameters, new.now).is_same(self._plan)
+        return self._old_plan(old).is_same(self._plan, *ignored)
+
+    def _old_plan(self, old: Definition) -> Plan:
+        return self._plan_of(old.select, old.parameters, self.definition.now)
 
     def _checked(self, current: Catalog) -> tuple[Definition, Compiled]:
         """Return the definition to store, and its compiled form. Raise if the query cannot run."""
@@ -181,8 +189,14 @@ class Creation:
             new = msgspec.structs.replace(new, **kept, revision=old.revision + 1)
         types = {} if old is None or checkpoint is None else old.types | checkpoint.types
         compiled = Compiled(store, new, types, self._handles)
-        if old is not None and checkpoint is not None and checkpoint.counts.get("read") and not self._is_same(old):
-            self._check_state_fits(old, compiled, types)
+        reason = None if old is None or checkpoint is None else self._state_mismatch(old, compiled, types)
+        if reason is not None and checkpoint is not None and checkpoint.counts.get("read"):
+            raise QueryError(
+                f"the state of the query {new.name!r} does not fit the new text: {reason}. DROP it and create it "
+                "again, which processes all records again"
+            )
+        if reason is not None:  # it has processed nothing yet, so it can start over
+            new = msgspec.structs.replace(new, id=self.definition.id, clears_target=new.kind == "TABLE")
         return msgspec.structs.replace(new, types=compiled.pipeline.types), compiled
 
     def _is_reusing_table(self, current: Catalog) -> bool:
@@ -195,22 +209,19 @@ class Creation:
             raise QueryError(f"the topic {target.name!r} already has records: choose another name, or use INSERT INTO")
         return kind == "TABLE"
 
-    def _check_state_fits(self, old: Definition, new: Compiled, types: dict[str, dict[str, str]]) -> None:
+    def _state_mismatch(self, old: Definition, new: Compiled, types: Types) -> str | None:
+        """Return why the new query cannot continue with the state and the offsets of the old one, if it cannot."""
         if old.sources[0] != self.definition.sources[0] or old.kind != self.definition.kind:
-            reason = "its source or its kind has changed"
-        else:
-            before = Compiled(self._store, old, types, self._handles)
-            groups = [one.pipeline.aggregation and one.pipeline.aggregation.signature for one in (before, new)]
-            if groups[0] != groups[1]:
-                reason = "only the select list and HAVING can change, and only if they use the same aggregates"
-            elif new.plan.source.is_compacted and not new.plan.is_aggregated:
-                reason = "the rows that it has written would no longer be those of the query"
-            else:
-                return
-        raise QueryError(
-            f"the state of the query {old.name!r} does not fit the new text: {reason}. DROP it and create it again, "
-            "which processes all records again"
-        )
+            return "its source or its kind has changed"
+        if self._is_same(old, "try_cast"):
+            return None
+        before = Compiled(self._store, old, types, self._handles) if self._old_plan(old).is_aggregated else None
+        groups = [one and one.pipeline.aggregation and one.pipeline.aggregation.signature for one in (before, new)]
+        if groups[0] != groups[1]:
+            return "only the select list and HAVING can change, and only if they use the same aggregates"
+        if new.plan.source.is_compacted and not new.plan.is_aggregated:
+            return "the rows that it has written would no longer be those of the query"
+        return None
 
     def _create_topics(self, definition: Definition) -> RawTopic:
         source = self._plan.source.raw
@@ -363,8 +374,12 @@ def _drop_query(store: Store, name: str) -> bool:
         if definition is None:
             return False
         _write(store, claim, {catalog.key_of(name): None})
+    _delete_progress(store, definition)
+    return True
+
+
+def _delete_progress(store: Store, definition: Definition) -> None:
     with suppress(GroupNotFoundError):
         store.delete_group(definition.group_id)
     with suppress(UnknownTopicError):
         store.delete_topic(definition.state_topic)
-    return True

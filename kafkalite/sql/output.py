@@ -15,7 +15,7 @@ from kafkalite.formats.tables.chunk import Chunk
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.layout import METADATA_COLUMNS, to_bytes
 from kafkalite.model import RowChange
-from kafkalite.sql.aggregation import Aggregation
+from kafkalite.sql.aggregation import NULL_TYPE, Aggregation
 from kafkalite.sql.plan import Plan
 from kafkalite.sql.syntax import Node, expression, string_literal, text_of, walk
 
@@ -219,7 +219,7 @@ def _part(name: str, column: str, kind: str) -> str:
     """Return the SQL that converts a column to a part of a record."""
     if name not in PART_TYPES:
         return column if kind == "BLOB" else f"encode({column}::VARCHAR)"
-    if kind == '"NULL"':
+    if kind == NULL_TYPE:
         return "NULL"
     if not kind.startswith(PART_TYPES[name]):
         raise QueryError(f"the column {name} becomes part of the record, but is {kind}: use {PART_TYPES[name][0]}")

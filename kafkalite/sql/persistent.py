@@ -28,8 +28,10 @@ from kafkalite import (
 )
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.formats.tables.chunk import Chunk
+from kafkalite.formats.tables.kinds import UNKNOWN
 from kafkalite.model import REPEATS
 from kafkalite.sql import catalog
+from kafkalite.sql.aggregation import NULL_TYPE
 from kafkalite.sql.catalog import CHECKPOINT, Catalog, Checkpoint, Claim, Definition
 from kafkalite.sql.changes import refuse_table
 from kafkalite.sql.columns import type_name
@@ -75,7 +77,9 @@ class Compiled:
         """Return the types with which the target's records are to be read, where JSON alone does not tell them."""
         if self.plan.is_copy:
             return dict((self._store_catalog.columns(self.plan.source.raw) or {}).get("types", {}))
-        names = {name: type_name(kind) for name, kind in self.output.members.items()}
+        names = {
+            name: UNKNOWN.name if kind == NULL_TYPE else type_name(kind) for name, kind in self.output.members.items()
+        }
         return {name: kind for name, kind in names.items() if kind is not None}
 
 
@@ -259,7 +263,7 @@ class Run:
                 dict(event_time.stream_times_ms),
                 event_time.watermark_ms,
             )
-        if checkpoint == self._checkpoint:
+        if checkpoint == self._checkpoint and not records:
             return False
         changes = pipeline.state.take_changes() | {CHECKPOINT: msgspec.json.encode(checkpoint)}
         columns = None if self._columns is None else self._compiled.target_columns()

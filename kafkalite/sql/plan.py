@@ -163,11 +163,11 @@ class Plan:
         """Whether the result for a record depends on earlier records of the source."""
         return self.is_aggregated or self.source.is_compacted
 
-    def is_same(self, other: "Plan") -> bool:
-        """Return whether two queries differ at most in spacing, comments, and the case of keywords and names."""
+    def is_same(self, other: "Plan", *ignored: str) -> bool:
+        """Return whether two queries differ at most in spacing, comments, case, and the `ignored` keys of the tree."""
         first, second = (
             (
-                normalized(plan.node),
+                normalized(plan.node, *ignored),
                 plan.aliases,
                 [(alias.lower(), topic.name) for alias, topic in plan.topics.items()],
                 plan.select._replace(text=""),
@@ -245,7 +245,10 @@ class Plan:
         table = f"the compacted topic {source.name!r}"
         for topic in joined:
             if not topic.is_compacted:
-                yield f"a stream-stream join (JOIN {topic.name})", f"join a compacted topic, or {OTHER_SYSTEMS}"
+                yield (
+                    f"a stream-stream join (JOIN {topic.name}, which is not compacted)",
+                    f"join a compacted topic, or {OTHER_SYSTEMS}",
+                )
             if source.is_compacted:
                 yield f"a join of two tables ({table} JOIN {topic.name})", f"{PLAIN}, or {OTHER_SYSTEMS}"
         if self.window is not None and source.is_compacted:

@@ -80,6 +80,7 @@ class QueryRunner:
         for definition in _in_order(list(Catalog(self._store).queries.values())):
             try:
                 with Run(self._store, definition, self._handles) as run:
+                    log.info("running the query %r", definition.name)
                     while run.lag and not self._is_stopped:
                         run.step()
             except KafkaliteError as error:

@@ -98,13 +98,13 @@ def with_aliases(database: duckdb.DuckDBPyConnection, items: Iterable[Node]) -> 
     ]
 
 
-def normalized(tree: Any) -> Any:
+def normalized(tree: Any, *ignored: str) -> Any:
     """Return a tree without locations and aliases, and with the names that ignore case in lowercase, for comparison."""
     if isinstance(tree, list):
-        return [normalized(part) for part in tree]
+        return [normalized(part, *ignored) for part in tree]
     if not isinstance(tree, dict):
         return tree
-    copy = {name: normalized(part) for name, part in tree.items() if name not in _IGNORED_KEYS}
+    copy = {name: normalized(part, *ignored) for name, part in tree.items() if name not in _IGNORED_KEYS + ignored}
     copy |= {name: copy[name].lower() for name in _NAME_KEYS if name in copy}
     if "column_names" in copy:  # a later name may be a key of a JSON object
         copy["column_names"][0] = copy["column_names"][0].lower()

@@ -137,6 +137,7 @@ def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -
         ("kafkalite.connect('kafka://localhost:9092')", "kafka"),
         ("import kafkalite.metrics", "metrics"),
         ("import kafkalite.registry", "registry"),
+        ("import kafkalite.sql", "sql"),
     ],
 )
 def test_a_missing_extra_is_named(statement: str, extra: str, clean_python: Path, tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from kafkalite.errors import QueryError, UnknownTopicError
+from kafkalite.errors import QueryError, StorePermissionError, UnknownTopicError
 from kafkalite.formats.tables import kinds
 from kafkalite.formats.tables.kinds import MAX_DIGITS, Kind
 from kafkalite.formats.tables.readers import MAX_OFFSET, StoreReader, offset_ranges, read_ranges
@@ -78,7 +78,7 @@ def read_declaration(store: StoreReader, name: str, topic_id: str) -> Declaratio
     """Return the stored types of a topic, unless they were stored for an earlier topic with its name."""
     try:
         topic = store.topic(TOPIC, create=False)
-    except UnknownTopicError:
+    except (UnknownTopicError, StorePermissionError):  # for a user who may not see them, columns are inferred
         return None
     # Read past the current end: compaction may remove a record as soon as its key has a later one.
     ranges = {number: range(offsets.start, MAX_OFFSET) for number, offsets in offset_ranges(topic).items() if offsets}

@@ -95,6 +95,22 @@ def test_a_streaming_insert_resumes_where_it_stopped(store: kafkalite.Store) -> 
     ]
 
 
+@pytest.mark.matrix
+def test_a_persistent_query_keeps_its_state_in_the_store(store: kafkalite.Store) -> None:
+    from kafkalite.sql import QueryRunner
+
+    stock = store.topic("stock", value=kafkalite.optional(kafkalite.JSON), cleanup_policy="compact")
+    stock.append_many([{"n": 1}, {"n": 2}], keys=[b"tea", b"jam"])
+    store.sql("CREATE TABLE total AS SELECT sum(n) AS n FROM stock")
+    QueryRunner(store).run(until="end")
+    stock.append_many([{"n": 5}, None], keys=[b"tea", b"jam"])
+    QueryRunner(store).run(until="end")
+    assert list(store.sql("SELECT n FROM total")) == [(5,)]
+    assert [(row["name"], row["read"], row["lag"]) for row in store.sql("SHOW QUERIES")] == [("total", 4, 0)]
+    store.sql("DROP TABLE total DELETE TOPIC")
+    assert list(store.sql("SHOW QUERIES")) == []
+
+
 @only(*LOCAL)
 def test_a_local_store_has_operations_on_files(store: kafkalite.Store, tmp_path: Path) -> None:
     store.topic("t").append(b"x")

@@ -53,6 +53,14 @@ def test_the_users_and_acls_of_the_server_apply(store: kafkalite.Store, url: str
         assert status(registry, "admin:admin-secret") == 503
 
 
+def test_a_user_who_may_not_see_declared_columns_can_query(store: kafkalite.Store, url: str) -> None:
+    pytest.importorskip("duckdb")
+    store.topic("orders").append(b'{"n":1}')
+    store.add_acls(Acl("User:bob", "ALL", "TOPIC", "orders"))
+    with kafkalite.connect(url, config=login("bob")) as remote:
+        assert list(remote.sql("SELECT n FROM orders")) == [(1,)]
+
+
 def test_a_user_sees_only_the_topics_that_it_may_describe(store: kafkalite.Store, url: str) -> None:
     store.topic("orders").append(b"tea")
     store.topic("salaries")

@@ -1,6 +1,7 @@
 """Queries with EMIT CHANGES."""
 
 import datetime as dt
+import pickle
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -124,17 +125,71 @@ def test_a_joined_topic_may_be_empty_at_first(store: kafkalite.Store, shop: Any)
     prices = store.topic("prices", value=kafkalite.JSON, cleanup_policy="compact")
     found = store.sql("""
         SELECT n, city, price FROM orders JOIN customers USING (_key) LEFT JOIN prices ON n = prices._key::INT
-        EMIT CHANGES LIMIT 2
+        EMIT CHANGES
     """)
-    with on_wait(lambda: prices.append({"price": 30}, key=b"2")):
-        assert list(found) == [(1, "Oslo", None), (2, "Rome", 30)]
+    assert take(found, 2) == [(1, "Oslo", None), (2, "Rome", None)]
+    prices.append({"price": 30}, key=b"2")
+    shop[0].append({"n": 2}, key=b"bob")
+    assert next(found) == (2, "Rome", 30)
 
 
-def test_a_compacted_topic_is_joined_with_itself(store: kafkalite.Store) -> None:
-    staff = store.topic("staff", value=kafkalite.JSON, cleanup_policy="compact")
-    staff.append_many([{"name": "Eva"}, {"name": "Ali", "boss": "1"}], keys=[b"1", b"2"])
-    text = "SELECT a.name, b.name AS boss FROM staff a LEFT JOIN staff b ON a.boss = b._key EMIT CHANGES"
-    assert take(store.sql(text), 2) == [("Eva", None), ("Ali", "Eva")]
+def test_a_joined_table_widens(store: kafkalite.Store, shop: Any) -> None:
+    orders, customers = shop
+    customers.append({"city": "Oslo", "rate": None}, key=b"alice")
+    found = store.sql("SELECT n * rate FROM orders JOIN customers USING (_key) EMIT CHANGES")
+    assert take(found, 2) == [(None,), (None,)]
+    for rate in (2, 0.5):
+        customers.append({"rate": rate}, key=b"bob")
+        orders.append({"n": 3}, key=b"bob")
+        assert next(found) == (3 * rate,)
+
+
+def test_a_row_that_leaves_the_result_is_retracted_once(store: kafkalite.Store, shop: Any) -> None:
+    _, customers = shop
+    found = store.sql("SELECT _key AS name, city FROM customers WHERE city = 'Oslo' EMIT CHANGES")
+    assert found.may_retract
+    row = next(found)
+    assert (row, row.key, row.deleted) == (("alice", "Oslo"), b"alice", False)
+    customers.append_many([{"city": "Bergen"}, None], keys=[b"alice", b"bob"])  # bob was never in the result
+    row = pickle.loads(pickle.dumps(next(found)))
+    assert (row, row.key, row.deleted) == (("alice", None), b"alice", True)
+    customers.append_many([None, {"city": "Oslo"}], keys=[b"alice", b"carol"])
+    assert next(found) == ("carol", "Oslo")
+
+
+def test_a_deleted_row_leaves_no_rounding_error(store: kafkalite.Store) -> None:
+    table = store.topic("t", value=kafkalite.optional(kafkalite.JSON), cleanup_policy="compact")
+    table.append_many([{"x": 1e300}, {"x": 0.1}], keys=[b"large", b"small"])
+    found = store.sql("SELECT sum(x), avg(x), count(*) FROM t EMIT CHANGES")
+    assert next(found) == (1e300, 5e299, 2)
+    table.append(None, key=b"large")
+    assert next(found) == (0.1, 0.1, 1)
+    table.append(None, key=b"small")
+    assert next(found) == (None, None, 0)
+
+
+def test_a_new_field_adds_a_column_to_a_star(store: kafkalite.Store) -> None:
+    orders = store.topic("orders", value=kafkalite.JSON)
+    found = store.sql("SELECT * FROM orders EMIT CHANGES")
+    assert found.columns == ()
+    for value in ({"n": 1}, {"n": "many", "note": "late"}):
+        orders.append(value)
+        assert dict(next(found)).items() >= value.items()
+
+
+def test_the_rows_before_a_failing_record_come_first(store: kafkalite.Store) -> None:
+    store.topic("orders", value=kafkalite.JSON).append_many([{"n": n} for n in ("1", "2", "x", "4")])
+    found = store.sql("SELECT n::INT FROM orders EMIT CHANGES")
+    assert take(found, 2) == [(1,), (2,)]
+    with pytest.raises(kafkalite.QueryError, match="topic 'orders', partition 0, offset 2: Conversion Error"):
+        next(found)
+
+
+def test_records_that_the_condition_excludes_are_not_read(store: kafkalite.Store) -> None:
+    orders = store.topic("orders", value=kafkalite.JSON)
+    orders.append_many([{"n": n} for n in range(9)])
+    progress = next(store.sql("INSERT INTO last SELECT n FROM orders WHERE _offset >= 7 EMIT CHANGES"))
+    assert progress["lag"] == 2
 
 
 def test_columns_have_the_names_of_other_queries(store: kafkalite.Store) -> None:
@@ -163,8 +218,11 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
         ("SELECT n FROM orders ORDER BY n", "ORDER BY"),
         ("SELECT DISTINCT n FROM orders", "DISTINCT"),
         ("SELECT n FROM orders LIMIT 3", "LIMIT"),
-        ("SELECT a.n FROM orders a JOIN orders b ON a.n = b.n", "JOIN orders b"),
-        ("SELECT a.n FROM orders a JOIN stock b ON a.n = b.n JOIN orders c ON a.n = c.n", "JOIN orders c"),
+        ("SELECT a.n FROM orders a JOIN orders b ON a.n = b.n", "Quix Streams"),
+        (
+            "SELECT a.n FROM orders a JOIN stock b ON a.n = b.n JOIN orders c ON a.n = c.n",
+            "JOIN orders, which is not compacted",
+        ),
         ("SELECT a.n FROM orders a FULL JOIN stock b ON a.n = b.n", "FULL JOIN stock b"),
         ("SELECT a.n FROM orders a, stock b", ", stock b"),
         ("SELECT a.n FROM orders a JOIN (SELECT 1 AS n) b ON a.n = b.n", "(SELECT 1 AS n)"),
@@ -178,6 +236,19 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
         ("SELECT max(n, 2) FROM orders", "max(n, 2)"),
         ("SELECT n FROM orders GROUP BY ROLLUP (n)", "GROUP BY"),
         ("SELECT * FROM orders GROUP BY ALL", "SELECT *"),
+        ("SELECT a.n FROM stock a JOIN stock b ON a.n = b.n", "a join of two tables"),
+        ("SELECT a.n FROM orders a JOIN orders b WITHIN 1 HOUR ON a.n = b.n", "Flink"),
+        ("SELECT max(n) FROM stock", "max(n)"),
+        ("SELECT unnest([n, n]) FROM stock", "unnest"),
+        ("SELECT count(*) FROM stock WINDOW TUMBLING (SIZE 1 HOUR)", "time_bucket"),
+        ("SELECT count(*) FROM orders WINDOW SESSION (1 HOUR)", "Quix Streams"),
+        ("SELECT n FROM orders WINDOW TUMBLING (SIZE 1 HOUR)", "without an aggregate"),
+        ("SELECT n FROM orders WHERE random() < 0.5", "random()"),
+        ("SELECT n FROM orders WHERE _timestamp > ago(INTERVAL 1 HOUR)", "now()"),
+        ("SELECT geomean(n) FROM orders", "geomean(n)"),
+        ("SELECT latest_by_offset(n) FROM orders", "arg_max"),
+        ("SELECT n FROM orders TABLESAMPLE 10%", "orders"),
+        ("SELECT n FROM orders PARTITION BY n", "AS _key"),
         ("INSERT INTO x (n) SELECT n FROM orders", "list of columns"),
     ],
 )

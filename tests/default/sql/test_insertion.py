@@ -11,7 +11,6 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.local.groups.admin import STATEMENT_GROUP
-from kafkalite.sql.insertion import name_of
 
 pytest.importorskip("duckdb")
 
@@ -34,10 +33,12 @@ def store(open_store: Open) -> kafkalite.Store:
 
 
 def catch_up(store: kafkalite.Store, text: str, *parameters: object, **options: Any) -> dict[str, Any]:
-    """Run a statement until it has read everything."""
+    """Run a statement until it has read everything. Return its progress, without the problems that are 0."""
     for progress in store.sql(text, parameters, **options):
         if progress["lag"] == 0:
-            return dict(progress)
+            return {
+                name: count for name, count in dict(progress).items() if count or name in ("read", "written", "lag")
+            }
     raise AssertionError
 
 
@@ -90,7 +91,7 @@ def test_other_columns_become_json(store: kafkalite.Store) -> None:
     assert [record.value for record in store.topic("raw").read()] == [b'{"x":[1,2],"n":0.0}']
 
 
-def test_groups_go_on_where_they_stopped(store: kafkalite.Store) -> None:
+def test_groups_continue_where_they_stopped(store: kafkalite.Store) -> None:
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append_many([{"item": "tea", "amount": 1}, {"item": "pot", "amount": 2}, {"item": "tea", "amount": 3}])
     catch_up(store, TOTALS)
@@ -101,7 +102,7 @@ def test_groups_go_on_where_they_stopped(store: kafkalite.Store) -> None:
         b"pot": {"item": "pot", "n": 1, "total": 2, "last": 1},
     }
     (group,) = store.groups()
-    assert (group.group_id in store.topics(), group.lag) == (True, 0)
+    assert (f"_{group.group_id}" in store.topics(), group.lag) == (True, 0)
 
 
 def test_records_are_joined_when_they_are_handled(store: kafkalite.Store) -> None:
@@ -126,20 +127,25 @@ def test_records_are_joined_when_they_are_handled(store: kafkalite.Store) -> Non
     assert sent[0].timestamp_ms == 5
 
 
-def test_a_deleted_group_begins_anew(store: kafkalite.Store) -> None:
+def test_a_query_survives_the_loss_of_its_group_but_not_of_its_state(store: kafkalite.Store) -> None:
+    """Apache Kafka deletes the offsets of a group that has not committed for a week."""
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append({"item": "tea", "amount": 1})
     catch_up(store, TOTALS)
-    store.delete_group(store.groups()[0].group_id)
-    catch_up(store, TOTALS)
-    assert latest(store, "totals")[b"tea"]["n"] == 1
-    store.delete_topic(store.groups()[0].group_id)  # which has the counts
+    (group,) = store.groups()
+    store.delete_group(group.group_id)
     orders.append({"item": "tea", "amount": 1})
-    catch_up(store, TOTALS)
+    assert catch_up(store, TOTALS)["read"] == 1
     assert latest(store, "totals")[b"tea"]["n"] == 2
+    store.alter_offsets(group.group_id, {kafkalite.TopicPartition("orders", 0): 1})
+    with pytest.raises(kafkalite.OffsetOutOfRangeError, match="count records twice"):
+        catch_up(store, TOTALS)
+    store.delete_topic(f"_{group.group_id}")
+    with pytest.raises(kafkalite.QueryError, match="was deleted: DROP the query"):
+        catch_up(store, TOTALS)
 
 
-@pytest.mark.real_time  # `now()` is DuckDB's clock
+@pytest.mark.real_time  # `now()` is the system's clock
 def test_now_is_when_a_statement_began_first(store: kafkalite.Store) -> None:
     """Or records that arrive while no process runs it would be left out."""
     orders = store.topic("orders", value=kafkalite.JSON)
@@ -154,7 +160,7 @@ def test_now_is_when_a_statement_began_first(store: kafkalite.Store) -> None:
 
 
 def test_a_group_without_a_name_has_a_key(store: kafkalite.Store) -> None:
-    """A compacted target refuses records without one, and the statement could never go on."""
+    """A compacted target refuses records without one, and the statement could never continue."""
     store.topic("orders", value=kafkalite.JSON).append_many([{"item": None, "amount": 1}, {"item": "tea", "amount": 2}])
     store.topic("totals", cleanup_policy="compact")
     catch_up(store, TOTALS)
@@ -165,7 +171,7 @@ def test_the_target_is_found_in_any_case(store: kafkalite.Store) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
     store.topic("large")
     catch_up(store, LARGE.replace("large", "LARGE"))
-    assert store.topics() == ["large", "orders"]
+    assert store.topics() == ["_sql", f"_{store.groups()[0].group_id}", "large", "orders"]
     with pytest.raises(kafkalite.ConfigError, match="own results"):
         store.sql("INSERT INTO Orders SELECT * FROM orders EMIT CHANGES")
 
@@ -239,5 +245,73 @@ def test_the_earliest_timestamp_of_a_kafka_client_can_be_queried(store: kafkalit
     assert catch_up(store, LARGE)["written"] == 1
 
 
-def test_the_group_of_a_statement_never_expires() -> None:
-    assert STATEMENT_GROUP.fullmatch(name_of("target", ["SELECT"], ()))
+def test_the_group_of_a_statement_never_expires(store: kafkalite.Store) -> None:
+    store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
+    catch_up(store, LARGE)
+    assert STATEMENT_GROUP.fullmatch(store.groups()[0].group_id)
+
+
+def test_the_syntax_tree_identifies_a_statement(store: kafkalite.Store) -> None:
+    store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
+    catch_up(store, LARGE)
+    assert (
+        catch_up(store, "insert into LARGE select * from Orders /* again */ where (AMOUNT > 50) emit changes;")["read"]
+        == 0
+    )
+    for other, parameters in ((LARGE.replace("50", "5"), ()), (LARGE.replace("50", "?"), (5,))):
+        with pytest.raises(kafkalite.QueryError, match=r'(?s)query_id.*DROP QUERY "insert_large_from_orders"'):
+            store.sql(other, parameters)
+    assert catch_up(store, LARGE.replace("large", "large WITH (query_id = 'second')"))["written"] == 1
+    store.sql("DROP QUERY insert_large_from_orders")
+    assert catch_up(store, LARGE.replace("50", "5"))["written"] == 1
+
+
+@pytest.mark.parametrize("select", ["_key, _headers, n", "*, 1 AS one", "o._key, o._headers, city"])
+def test_keys_and_headers_keep_their_bytes(store: kafkalite.Store, select: str) -> None:
+    keys, headers = [b"\xff", b"\\xff", b"", b"\0\0\0\0\x01\xc8"], (("h", b"\xfe"), ("h", None), ("g", b"\\x5c"))
+    store.topic("orders").append_many([b'{"n":1}'] * 4, keys=keys, headers=[headers] * 4)
+    store.topic("cities", cleanup_policy="compact").append(b'{"city":"Oslo"}', key=b"\xff")
+    join = "LEFT JOIN cities c ON o._key = c._key" if "city" in select else ""
+    catch_up(store, f"INSERT INTO out SELECT {select} FROM orders o {join} EMIT CHANGES")
+    assert [(record.key, record.headers) for record in store.topic("out").read()] == [(key, headers) for key in keys]
+
+
+def test_a_group_by_key_keeps_the_bytes_of_its_key(store: kafkalite.Store) -> None:
+    typed = store.topic("typed", key=int, value=kafkalite.JSON)
+    typed.append_many([{}, {}], keys=[200, 200])
+    store.topic("raw").append_many([b"{}"] * 5, keys=[b"\xff", b"\\xff", None, b"[null]", b'["[null]"]'])
+    for name in ("typed", "raw"):
+        catch_up(
+            store, f"INSERT INTO {name}_n SELECT _key, count(*) n FROM {name} GROUP BY 1 EMIT CHANGES", topics=[typed]
+        )
+    assert latest(store, "typed_n") == {(200).to_bytes(8, "big"): {"n": 2}}
+    assert len(latest(store, "raw_n")) == 5
+    assert latest(store, "raw_n").keys() > {b"\xff", b"\\xff"}
+
+
+def test_headers_keep_their_bytes_when_one_is_added(store: kafkalite.Store) -> None:
+    store.topic("orders").append(b"{}", headers={"trace": b"\xff"})
+    catch_up(
+        store, "INSERT INTO out SELECT map_concat(_headers, map{'by': 'sql'}) AS _headers FROM orders EMIT CHANGES"
+    )
+    assert next(store.topic("out").read()).headers == (("trace", b"\xff"), ("by", b"sql"))
+
+
+@pytest.mark.parametrize(
+    ("select", "first", "later", "progress"),
+    [
+        ("* FROM t WHERE error IS NOT NULL", [{"id": 0}] * 600 + [{"error": "x"}], [{"id": 0}] * 600, {"written": 0}),
+        ("* FROM t WHERE level = 'error'", [{"level": "error"}], [{"level": 50}, {"level": "error"}], {"written": 1}),
+        ("* FROM t WHERE n > 100", [{"n": 500}], [{"n": "n/a"}, {"n": 900}], {"written": 1, "invalid": 1}),
+        ("* FROM t WHERE n > 9223372036854775807", [{"n": 1}], [{"n": 2**63}, {"n": 2**63 - 1}], {"written": 1}),
+        ("* FROM t WHERE before->>'id' = '7'", [{"before": None}], [{"before": {"id": 7}}], {"written": 1}),
+        ("name, count(*) AS n FROM t GROUP BY name", [{"name": "a"}], [{"name": 7}, {"name": "a"}], {"written": 2}),
+    ],
+)
+def test_later_records_do_not_keep_a_statement_from_restarting(
+    store: kafkalite.Store, select: str, first: list[Any], later: list[Any], progress: dict[str, int]
+) -> None:
+    for values in (first, later):
+        store.topic("t", value=kafkalite.JSON).append_many(values)
+        found = catch_up(store, f"INSERT INTO target SELECT {select} EMIT CHANGES")
+    assert found == {"read": len(later), "lag": 0} | progress

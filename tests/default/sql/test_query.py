@@ -119,7 +119,7 @@ def test_a_query_sees_what_was_there_at_the_call(store: kafkalite.Store) -> None
         ("SELECT id::DATE FROM orders", kafkalite.QueryError, "DATE"),
         ("SELECT 1; SELECT 2", kafkalite.QueryError, "2 statements"),
         ("", kafkalite.QueryError, "0 statements"),
-        ("DELETE FROM orders", kafkalite.UnsupportedError, "DELETE is not supported: queries are read-only"),
+        ("DELETE FROM orders", kafkalite.UnsupportedError, "DELETE is not supported: append a tombstone"),
         ("INSERT INTO copy SELECT * FROM orders", kafkalite.UnsupportedError, "ends in EMIT CHANGES"),
         ("SELECT * FROM read_text('/etc/passwd')", kafkalite.QueryError, "disabled"),
         ("SELECT * FROM '/etc/passwd'", kafkalite.QueryError, "does not exist"),

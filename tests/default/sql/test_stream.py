@@ -13,9 +13,10 @@ pytest.importorskip("duckdb")
 from kafkalite import OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.tables import chunk
 from kafkalite.local.groups.admin import read_offsets
-from kafkalite.sql.insertion import Insertion
+from kafkalite.sql.persistent import Run
 from tests.conftest import OpenStore
 from tests.default.sql.test_insertion import catch_up
+from tests.kit.manual_clock import ManualClock
 
 COPY = "INSERT INTO out SELECT * FROM t EMIT CHANGES"
 
@@ -44,7 +45,7 @@ def test_the_commit_for_a_replaced_log_is_refused(
     next(running), next(running)
     (name,) = [group.group_id for group in store.groups()]
     (before,) = read_offsets(engine_of(store), name).values()
-    commit = Insertion.commit
+    commit = Run._commit
 
     def late(*arguments: Any) -> None:
         if event == "repartition":
@@ -55,7 +56,7 @@ def test_the_commit_for_a_replaced_log_is_refused(
         commit(*arguments)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Insertion, "commit", late)
+        patch.setattr(Run, "_commit", late)
         with pytest.raises((OffsetOutOfRangeError, UnknownTopicError)):
             next(running)
     assert {one.metadata for one in read_offsets(engine_of(store), name).values()} <= {before.metadata}
@@ -76,17 +77,74 @@ def test_a_statement_that_would_repeat_records_after_a_repartition_stops(store: 
     assert len(copied(store)) == 6
 
 
-def test_a_statement_that_retention_overtakes_continues_and_logs_it(
-    store: kafkalite.Store, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.parametrize("is_running", [True, False])
+def test_a_statement_that_retention_overtakes_stops(store: kafkalite.Store, is_running: bool) -> None:
     add(store, range(2))
     running = iter(store.sql(COPY))
     next(running), next(running)
     add(store, range(2, 8))
     store.topic("t").delete_records({0: 6})
-    assert next(running)["lag"] == 0
+    with pytest.raises(OffsetOutOfRangeError, match="offsets 2 to 5 of topic 't', partition 0 were removed"):
+        next(running if is_running else store.sql(COPY))
+    assert next(store.sql("SHOW QUERIES"))["status"] == "failed"
+    store.alter_offsets(store.groups()[0].group_id, {kafkalite.TopicPartition("t", 0): 6})
+    catch_up(store, COPY)
     assert copied(store) == [0, 1, 6, 7]
-    assert "offsets 2 to 5 were removed" in caplog.text
+    assert next(store.sql("SHOW QUERIES"))["status"] == "ok"
+
+
+@pytest.mark.parametrize("deleted", [b"0", b"unknown"])
+@pytest.mark.parametrize("later", [range(0), range(5, 7)])
+def test_a_statement_that_has_missed_a_tombstone_stops(
+    store: kafkalite.Store, manual_clock: ManualClock, deleted: bytes, later: range
+) -> None:
+    table = store.topic("t", cleanup_policy="compact", delete_retention_ms=0)
+    add(store, range(2))
+    catch_up(store, COPY)
+    table.append(None, key=deleted)
+    add(store, later)
+    remove_tombstones(store, manual_clock, "t")
+    if deleted == b"unknown":
+        assert catch_up(store, COPY)["read"] == len(later)
+        return
+    for _ in range(2):
+        with pytest.raises(OffsetOutOfRangeError, match="missed a tombstone: the key b'0'"):
+            catch_up(store, COPY)
+
+
+def remove_tombstones(store: kafkalite.Store, clock: ManualClock, name: str) -> None:
+    for _ in range(2):
+        clock.advance(1)
+        store.compact()
+    assert all(record.value for record in store.topic(name).read())
+
+
+def test_a_joined_topic_is_loaded_again_if_a_tombstone_may_be_gone(
+    store: kafkalite.Store, manual_clock: ManualClock
+) -> None:
+    names = store.topic("names", cleanup_policy="compact", delete_retention_ms=0)
+    names.append_many([b'{"name":"old"}'] * 2, keys=[b"0", b"1"])
+    add(store, range(1))
+    rows = store.sql("SELECT n, name FROM t LEFT JOIN names USING (_key) EMIT CHANGES")
+    assert next(rows) == (0, "old")
+    names.append(None, key=b"0")
+    remove_tombstones(store, manual_clock, "names")
+    add(store, range(2))
+    assert [next(rows), next(rows)] == [(0, None), (1, "old")]
+
+
+def test_a_table_keeps_its_rows_across_a_repartition(store: kafkalite.Store) -> None:
+    statement = "INSERT INTO out SELECT count(*) AS n FROM t EMIT CHANGES"
+    store.topic("t", cleanup_policy="compact")
+    add(store, range(6))
+    catch_up(store, statement)
+    store.topic("t").repartition(3)
+    add(store, range(8))
+    catch_up(store, statement)
+    assert next(store.sql("SELECT n FROM out")) == (8,)
+    add(store, range(1), partition=(next(store.topic("t").read(key=b"0")).partition + 1) % 3)
+    with pytest.raises(kafkalite.QueryError, match="the table has two rows for it"):
+        catch_up(store, statement)
 
 
 def test_a_joined_topic_is_loaded_again_after_a_repartition(store: kafkalite.Store) -> None:
@@ -100,7 +158,7 @@ def test_a_joined_topic_is_loaded_again_after_a_repartition(store: kafkalite.Sto
     add(store, range(8))
     assert [tuple(next(rows)) for _ in range(8)] == [(n, "new" if n < 4 else "old") for n in range(8)]
     store.topic("t").repartition(2)
-    with pytest.raises(UnknownTopicError, match="repartitioned"):
+    with pytest.raises(OffsetOutOfRangeError, match="repartitioned"):
         next(rows)
 
 

@@ -6,9 +6,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from itertools import islice
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -30,32 +28,7 @@ def test_parameters_may_be_a_list_or_a_tuple(store: kafkalite.Store) -> None:
     for named in ({"a": 4, "b": 3}, {"b": 3, "a": 4}):
         rows = store.sql(text.format("$a AND n > $b"), named)
         assert next(row["lag"] for row in rows if row["lag"] == 0) == 0
-    assert len(list(store.topic("few").read())) == 2
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("group", ["t", "i", "i % 2", "_partition", "z"])
-def test_groups_are_those_of_a_stored_query(
-    store: kafkalite.Store, seed: int, group: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """However often the statement stops, and although the fields get values of new types meanwhile."""
-    chance = random.Random(seed)
-    monkeypatch.setattr("kafkalite.formats.tables.chunk.CHUNK_RECORDS", 3)
-    kinds: dict[str, list[Any]] = {"i": [None, 1, 2, 3], "t": [None], "z": [None]}
-    records = store.topic("records", partitions=2, value=kafkalite.JSON)
-    select = f"SELECT {group} AS g, count(*) AS n, sum(i) AS s, min(i) AS i, max(t) AS t, max(z) AS z FROM records"
-    text = f"INSERT INTO groups {select} GROUP BY {group} EMIT CHANGES"
-    for more in ({}, {"t": ["a", "b"]}, {"i": [0.5, -2]}, {"z": [7]}, {"z": [7.5]}, {}):
-        for name, values in more.items():
-            kinds[name] += values
-        for _ in range(20):
-            records.append({name: chance.choice(kinds[name]) for name in kinds})
-        for progress in islice(store.sql(text), chance.randrange(1, 8)):
-            if progress["lag"] == 0:
-                break
-    catch_up(store, text)
-    found = {row["g"]: row for row in latest(store, "groups").values()}
-    assert found == {row["g"]: dict(row) for row in store.sql(f"{select} GROUP BY {group}")}
+    assert len(list(store.topic("few").read())) == 1
 
 
 TURNS = 20

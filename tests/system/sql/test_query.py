@@ -28,7 +28,7 @@ def test_ctrl_c_ends_a_query(store: kafkalite.Store, seconds: float) -> None:
     assert list(store.sql("SELECT count(*) FROM orders")) == [(100,)]
 
 
-def test_a_fraction_behind_rows_that_were_returned(store: kafkalite.Store) -> None:
+def test_a_fraction_far_from_both_ends_of_a_large_result(store: kafkalite.Store) -> None:
     """DuckDB reads ahead, but not without end."""
     prices = store.topic("prices", value=kafkalite.JSON)
     for price in [1] * 70 + [2.5] + [1]:
@@ -37,6 +37,5 @@ def test_a_fraction_behind_rows_that_were_returned(store: kafkalite.Store) -> No
     assert [offset for offset, _ in rows] == list(range(72 * 4096))
     assert sum(price for _, price in rows) == 4096 * 73.5
     text = "SELECT a.price FROM prices a JOIN orders ON a._offset % 100 = id"
-    with pytest.raises(kafkalite.QueryError, match="price has a value"):  # a join has no fixed order
-        list(store.sql(text))
+    assert sum(price for (price,) in store.sql(text)) == 4096 * 73.5
     assert store.sql(text).arrow().num_rows == 72 * 4096

@@ -1,0 +1,318 @@
+"""CREATE, DROP, SHOW QUERIES, `on_error`, and windows of persistent queries."""
+
+import datetime as dt
+import json
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+import kafkalite
+
+pytest.importorskip("duckdb")
+
+from kafkalite import ConfigError, QueryError, UnsupportedError
+from kafkalite.formats.tables import chunk
+from kafkalite.sql.catalog import Catalog, read_latest
+from kafkalite.sql.runner import QueryRunner
+from tests.default.sql.test_insertion import latest, store
+
+__all__ = ["store"]  # fixtures
+
+MINUTE_MS = 60_000
+TOTALS = "TABLE totals AS SELECT item, sum(amount) AS total FROM orders GROUP BY item"
+
+
+def add(store: kafkalite.Store, *amounts: Any, item: str = "tea") -> None:
+    store.topic("orders", value=kafkalite.JSON).append_many([{"item": item, "amount": amount} for amount in amounts])
+
+
+def run(store: kafkalite.Store, **options: Any) -> dict[str, dict[str, Any]]:
+    """Run all queries until they have caught up, and return their rows of SHOW QUERIES."""
+    QueryRunner(store, **options).run(until="end")
+    return {row["name"]: dict(row) for row in store.sql("SHOW QUERIES")}
+
+
+def values(store: kafkalite.Store, name: str) -> list[Any]:
+    return [json.loads(record.value or b"null") for record in store.topic(name).read()]
+
+
+def test_queries_read_each_other_s_results_with_their_types(store: kafkalite.Store) -> None:
+    store.sql("CREATE STREAM orders (item STRING, amount DECIMAL(20, 2), time TIMESTAMP) WITH (value_format = 'json')")
+    store.sql("CREATE STREAM z AS SELECT * FROM orders WHERE amount > 1")
+    store.sql("CREATE TABLE y AS SELECT item, sum(amount) AS total, max(time) AS last FROM z GROUP BY item")
+    store.sql("CREATE TABLE x AS SELECT last, sum(total) AS total FROM y GROUP BY last")
+    assert [(row["name"], row["status"], row["lag"]) for row in store.sql("SHOW QUERIES")] == [
+        (name, "new", 0) for name in "xyz"
+    ]
+    for amount, day in (("123456789012345678.99", 1), ("0.02", 3), ("10.50", 2)):
+        store.topic("orders").append(
+            b'{"item":"tea","amount":%s,"time":"2026-01-0%d 00:00:00"}' % (amount.encode(), day)
+        )
+        run(store)
+    assert list(store.sql("SELECT last, total FROM x")) == [(dt.datetime(2026, 1, 2), Decimal("123456789012345689.49"))]  # noqa: DTZ001
+    assert [name for (name,) in store.sql("SHOW TABLES")] == ["orders", "x", "y", "z"]
+
+
+def test_a_query_may_be_created_before_its_source_has_records(store: kafkalite.Store) -> None:
+    store.topic("orders")
+    store.sql(f"CREATE {TOTALS}")
+    store.sql("CREATE TABLE n AS SELECT count(*) AS items FROM totals WHERE total > 2 AND item <> ''")
+    run(store)
+    assert latest(store, "n") == {b"[]": {"items": 0}}
+    add(store, 1, 2.5)
+    run(store)
+    assert (latest(store, "n"), latest(store, "totals")[b"tea"]["total"]) == ({b"[]": {"items": 1}}, 3.5)
+
+
+def test_replace_continues_at_the_same_offsets(store: kafkalite.Store) -> None:
+    add(store, 1, 7)
+    store.sql("CREATE STREAM large AS SELECT amount FROM orders WHERE amount > 5")
+    run(store)
+    with pytest.raises(QueryError, match="already exists: use CREATE OR REPLACE"):
+        store.sql("CREATE STREAM LARGE AS SELECT amount FROM orders")
+    store.sql("CREATE STREAM IF NOT EXISTS large AS SELECT 0 AS amount FROM orders")
+    add(store, 2, 8)
+    run(store)
+    store.sql("CREATE OR REPLACE STREAM large AS SELECT amount, item FROM orders")
+    add(store, 3)
+    assert run(store)["large"]["read"] == 5
+    assert values(store, "large") == [{"amount": 7}, {"amount": 8}, {"amount": 3, "item": "tea"}]
+
+
+def test_replace_emits_the_groups_again_if_the_state_fits(store: kafkalite.Store) -> None:
+    add(store, 1, 7)
+    add(store, 2, item="pot")
+    store.sql(f"CREATE {TOTALS}")
+    run(store)
+    for change in (("sum(", "max("), ("GROUP", "WHERE amount > 1 GROUP"), ("BY item", "BY item, amount")):
+        with pytest.raises(QueryError, match="does not fit the new text"):
+            store.sql(f"CREATE OR REPLACE {TOTALS.replace(*change)}")
+    store.sql(f"CREATE OR REPLACE {TOTALS.replace('sum(amount) AS total', 'avg(AMOUNT) AS mean')} HAVING count(*) > 1")
+    assert run(store)["totals"]["read"] == 3
+    assert latest(store, "totals") == {b"tea": {"item": "tea", "mean": 4}, b"pot": None}
+    assert next(store.sql("SELECT * FROM totals")).columns[:2] == ("item", "mean")
+
+
+def test_drop_removes_the_query_and_keeps_the_records(store: kafkalite.Store) -> None:
+    add(store, 1)
+    add(store, 2, item="pot")
+    store.sql(f"CREATE {TOTALS}")
+    store.sql("CREATE TABLE copy AS SELECT * FROM totals")
+    run(store)
+    with pytest.raises(QueryError, match="'copy' reads 'totals'"):
+        store.sql("DROP TABLE totals DELETE TOPIC")
+    store.sql("DROP TABLE totals")
+    assert len(latest(store, "totals")) == 2
+    store.sql(f"CREATE {TOTALS.replace('GROUP', 'WHERE amount > 1 GROUP')}")
+    run(store)
+    assert list(store.sql("SELECT item, total FROM copy")) == [("pot", 2)]
+    for name in ("copy", "totals"):
+        store.sql(f"DROP TABLE {name} DELETE TOPIC")
+    assert (store.topics(), store.groups(), read_latest(store, "_sql")) == (["_sql", "orders"], [], {})
+    with pytest.raises(QueryError, match="no query"):
+        store.sql("DROP TABLE totals")
+    store.sql("DROP TABLE IF EXISTS totals")
+
+
+def test_drop_fences_a_running_query(store: kafkalite.Store) -> None:
+    add(store, 1)
+    running = store.sql("INSERT INTO out SELECT * FROM orders EMIT CHANGES")
+    next(running)
+    store.sql("DROP STREAM out")
+    with pytest.raises(kafkalite.ProducerFencedError):
+        next(running)
+    assert values(store, "out") == []
+
+
+@pytest.mark.parametrize(
+    ("statement", "error", "text"),
+    [
+        ("CREATE STREAM x AS SELECT count(*) FROM orders", UnsupportedError, "use CREATE TABLE"),
+        ("CREATE STREAM x AS SELECT * FROM stock", UnsupportedError, "use CREATE TABLE"),
+        ("CREATE TABLE x AS SELECT * FROM orders", UnsupportedError, "use CREATE STREAM"),
+        ("INSERT INTO other SELECT count(*) FROM orders EMIT CHANGES", UnsupportedError, "not compacted"),
+        ("INSERT INTO other SELECT * FROM stock EMIT CHANGES", UnsupportedError, "not compacted"),
+        ("INSERT INTO stock SELECT item FROM orders EMIT CHANGES", QueryError, "need a key"),
+        ("CREATE STREAM other AS SELECT * FROM orders", QueryError, "already has records"),
+        ("CREATE TABLE x AS SELECT n AS _key FROM stock", UnsupportedError, "GROUP BY the new key"),
+        ("CREATE TABLE x AS SELECT _key, count(*) FROM orders GROUP BY _key, item", UnsupportedError, "_key AS id"),
+        ("CREATE STREAM x AS SELECT _offset, item FROM orders", QueryError, "rename it with AS"),
+        ("CREATE STREAM x AS SELECT _value, item FROM orders", QueryError, "no room for 'item'"),
+        ("CREATE STREAM x AS SELECT itme FROM orders", QueryError, "itme"),
+        ("CREATE STREAM x WITH (on_error = 'log') AS FROM orders", ConfigError, "raise, skip, dead_letter"),
+        ("CREATE STREAM x WITH (dead_letter = 'orders') AS FROM orders", ConfigError, "own results"),
+        ("CREATE STREAM x WITH (timestamp = 'at') AS FROM orders", UnsupportedError, "AS _timestamp"),
+        ("CREATE STREAM x WITH (value_format = 'AVRO') AS FROM orders", UnsupportedError, "write JSON"),
+        ("CREATE STREAM x-y AS FROM orders", QueryError, "double quotes"),
+        ("CREATE STREAM x AS FROM orders; DROP STREAM x", QueryError, "several statements"),
+        ("CREATE STREAM x AS SELECT item FROM orders EMIT FINAL", UnsupportedError, "needs a WINDOW"),
+        ("CREATE TABLE x AS SELECT count(*) FROM orders WINDOW TUMBLING (SIZE 0 DAYS)", QueryError, "positive"),
+        ("CREATE TABLE x AS SELECT count(*) FROM orders WINDOW TUMBLING (SIZE 1 MONTH)", QueryError, "HOURS, DAYS"),
+        ("SELECT count(*) FROM orders WINDOW TUMBLING (SIZE 1 DAY)", UnsupportedError, "time_bucket"),
+        ("CREATE TABLE orders (item VARCHAR)", QueryError, "use CREATE STREAM"),
+        ("CREATE VIEW x AS FROM orders", UnsupportedError, "CREATE VIEW"),
+        ("INSERT INTO orders VALUES (1)", UnsupportedError, "append"),
+        ("TERMINATE x", UnsupportedError, "DROP QUERY"),
+    ],
+)
+def test_a_refused_statement_changes_nothing(store: kafkalite.Store, statement: str, error: Any, text: str) -> None:
+    add(store, 1)
+    store.topic("other").append(b"{}")
+    store.topic("stock", cleanup_policy="compact").append(b'{"n":1}', key=b"k")
+    with pytest.raises(error, match=text):
+        store.sql(statement)
+    assert store.topics() == ["orders", "other", "stock"]
+
+
+def test_queries_cannot_form_a_cycle(store: kafkalite.Store) -> None:
+    add(store, 1)
+    store.sql("CREATE STREAM a AS FROM orders")
+    store.sql("CREATE STREAM b AS FROM a")
+    with pytest.raises(ConfigError, match="own results"):
+        store.sql("INSERT INTO orders SELECT * FROM b EMIT CHANGES")
+
+
+def test_a_query_that_needs_serdes_does_not_run_without_them(store: kafkalite.Store) -> None:
+    orders = store.topic("orders", value=kafkalite.MSGPACK)
+    orders.append({"item": "tea", "amount": 2})
+    store.sql(f"CREATE {TOTALS}", topics=[orders])
+    with pytest.raises(UnsupportedError, match="pass the same handle"):
+        run(store)
+    run(store, topics=[orders])
+    assert latest(store, "totals")[b"tea"]["total"] == 2
+
+
+def test_a_declaration_cannot_change_the_types_of_state(store: kafkalite.Store) -> None:
+    add(store, 1)
+    store.sql(f"CREATE {TOTALS}")
+    run(store)
+    with pytest.raises(QueryError, match="has state in which the column 'amount' is BIGINT"):
+        store.sql("CREATE STREAM orders (item VARCHAR, amount VARCHAR)")
+    store.sql("CREATE STREAM orders (item VARCHAR, amount BIGINT)")
+    add(store, 2.5, 2)
+    assert run(store)["totals"]["invalid"] == 1
+    assert latest(store, "totals")[b"tea"]["total"] == 3
+
+
+# Errors
+
+CAST = "STREAM out WITH (on_error = '{}') AS SELECT amount::INT AS n FROM orders"
+
+
+def test_a_failing_record_stops_only_its_query_until_it_is_replaced(store: kafkalite.Store) -> None:
+    add(store, "1", "x", "3")
+    store.sql(f"CREATE {CAST.format('raise')}")
+    store.sql("CREATE STREAM second AS FROM orders")
+    for _ in range(2):
+        with pytest.raises(QueryError, match="topic 'orders', partition 0, offset 1: Conversion Error"):
+            run(store)
+    out, second = store.sql("SHOW QUERIES")
+    assert (out["status"], out["lag"], second["status"], second["lag"]) == ("failed", 2, "ok", 0)
+    assert "offset 1" in out["error"]
+    store.sql(f"CREATE OR REPLACE {CAST.format('skip')}")
+    assert run(store)["out"].items() >= {"status": "ok", "read": 3, "written": 2, "failed": 1}.items()
+    assert values(store, "out") == [{"n": 1}, {"n": 3}]
+
+
+def test_an_aggregate_continues_with_try_cast(store: kafkalite.Store) -> None:
+    add(store, "1", "x", "3")
+    store.sql(f"CREATE {TOTALS.replace('(amount)', '(CAST(amount AS INT))')}")
+    with pytest.raises(QueryError, match="TRY_CAST"):
+        run(store)
+    store.sql(f"CREATE OR REPLACE {TOTALS.replace('(amount)', '(TRY_CAST(amount AS INT))')}")
+    run(store)
+    assert latest(store, "totals")[b"tea"]["total"] == 4
+
+
+def test_a_query_that_has_read_nothing_can_change_freely(store: kafkalite.Store) -> None:
+    store.topic("orders")
+    store.sql("CREATE TABLE totals AS SELECT max(amount) AS largest FROM orders")
+    run(store)
+    store.sql(f"CREATE OR REPLACE {TOTALS}")
+    add(store, 2)
+    run(store)
+    assert (list(store.sql("SELECT item, total FROM totals")), len(store.groups())) == ([("tea", 2)], 1)
+
+
+def test_dead_letters_say_where_they_come_from(store: kafkalite.Store) -> None:
+    add(store, "1", "x")
+    store.topic("orders").append(b"\0\0\0\0\x63\x02", key=b"\xff", headers={"h": b"1"})  # an unknown schema
+    add(store, "4")
+    store.sql(f"CREATE {CAST.format('dead_letter')}")
+    assert run(store)["out"]["failed"] == 2
+    assert values(store, "out") == [{"n": 1}, {"n": 4}]
+    first, second = store.topic("out.dlq").read()
+    assert (first.value, second.key, second.headers[0]) == (b'{"item":"tea","amount":"x"}', b"\xff", ("h", b"1"))
+    headers = dict(second.headers)
+    assert (headers["_dlq.errors.topic"], headers["_dlq.errors.offset"]) == (b"orders", b"2")
+    assert b"schema 99" in (headers["_dlq.errors.message"] or b"")
+
+
+def test_a_skipped_record_does_not_decide_the_type_of_a_column(store: kafkalite.Store) -> None:
+    add(store, None)
+    store.sql("CREATE " + TOTALS.replace("AS SELECT", "WITH (on_error = 'skip') AS SELECT"))
+    add(store, "n/a", 2, 3)
+    assert run(store)["totals"]["failed"] == 1
+    assert latest(store, "totals")[b"tea"]["total"] == 5
+
+
+# Windows
+
+HOURLY = """
+    CREATE TABLE hourly AS SELECT count(*) AS n
+    FROM clicks WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD 10 MINUTES) EMIT FINAL
+"""
+
+
+def click(store: kafkalite.Store, *minutes: int, partition: int = 0) -> None:
+    timestamps_ms = [minute * MINUTE_MS for minute in minutes]
+    store.topic("clicks").append_many([b"{}"] * len(minutes), timestamps_ms=timestamps_ms, partition=partition)
+
+
+def counts(store: kafkalite.Store) -> list[tuple[int, int]]:
+    return sorted((int(row["window_start"][11:13]), row["n"]) for row in values(store, "hourly"))
+
+
+def test_a_window_closes_after_its_grace_period_and_frees_its_state(store: kafkalite.Store) -> None:
+    click(store, 0, 69, 59)
+    store.sql(HOURLY)
+    run(store)
+    assert counts(store) == []
+    click(store, 70, 58)
+    assert run(store)["hourly"]["late"] == 1
+    click(store, 57)
+    assert run(store)["hourly"]["late"] == 2
+    assert values(store, "hourly") == [
+        {"n": 2, "window_start": "1970-01-01T00:00:00.000000Z", "window_end": "1970-01-01T01:00:00.000000Z"}
+    ]
+    assert len(read_latest(store, Catalog(store).queries["hourly"].state_topic)) == 2  # one window, and the checkpoint
+
+
+def test_a_backlog_in_one_partition_is_not_late(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nor does a partition without records keep windows open."""
+    monkeypatch.setattr(chunk, "CHUNK_RECORDS", 2)
+    store.topic("clicks", partitions=3)
+    for partition in (0, 1):
+        for minute in (0, 60, 120, 180, 250 * (1 - partition) or 181):
+            click(store, minute, partition=partition)
+    store.sql(HOURLY)
+    assert run(store)["hourly"]["late"] == 0
+    assert counts(store) == [(0, 2), (1, 2), (2, 2), (3, 3)]
+
+
+def test_a_record_from_the_far_future_closes_nothing(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> None:
+    click(store, 0, 10**8, 2**62 // MINUTE_MS, 1, 70)
+    store.sql(HOURLY)
+    assert run(store)["hourly"]["late"] == 0
+    assert counts(store) == [(0, 2)]
+    assert "topic 'clicks', partition 0, offset 1 is far in the future" in caplog.text
+
+
+def test_the_columns_of_a_window(store: kafkalite.Store) -> None:
+    click(store, 90)
+    rows = store.sql("""
+        SELECT WINDOWSTART, WindowEnd, hour(window_end) AS hour, count(*)
+        FROM clicks WINDOW HOPPING (SIZE 1 HOUR, ADVANCE BY 1 HOUR) GROUP BY window_start EMIT CHANGES
+    """)
+    assert dict(next(rows)) == {"WINDOWSTART": 3_600_000, "WindowEnd": 7_200_000, "hour": 2, "count_star()": 1}

@@ -1,0 +1,72 @@
+"""`QueryRunner` in the background: it follows the catalog, survives failures, and shares a store with other runners."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+
+pytest.importorskip("duckdb")
+
+from kafkalite.sql import runner
+from kafkalite.sql.runner import QueryRunner
+from tests.default.sql.test_persistent import add, values
+from tests.kit.manual_clock import until
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[kafkalite.Store]:
+    with kafkalite.connect(tmp_path / "shop.klite") as opened:
+        add(opened, "1")
+        yield opened
+
+
+def wait_for(store: kafkalite.Store, topic: str, numbers: list[int]) -> None:
+    until(lambda: len(values(store, topic)) >= len(numbers), f"{topic} has {numbers}")
+    assert sorted(value["n"] for value in values(store, topic)) == numbers
+
+
+def test_it_follows_create_replace_and_drop(store: kafkalite.Store) -> None:
+    with QueryRunner(store):
+        store.sql("CREATE STREAM out AS SELECT amount::INT AS n FROM orders")
+        wait_for(store, "out", [1])
+        add(store, "x", "2")
+        until(lambda: next(store.sql("SHOW QUERIES"))["status"] == "failed", "the query has failed")
+        store.sql("CREATE OR REPLACE STREAM out WITH (on_error = 'skip') AS SELECT amount::INT * 10 AS n FROM orders")
+        wait_for(store, "out", [1, 20])
+        store.sql("DROP STREAM out")
+        store.sql("CREATE STREAM other AS SELECT 0 AS n FROM orders")
+        add(store, "3")
+        wait_for(store, "other", [0] * 4)
+    assert len(values(store, "out")) == 2
+
+
+def test_it_continues_after_a_repartition(store: kafkalite.Store) -> None:
+    store.sql("CREATE STREAM out AS SELECT amount::INT AS n FROM orders")
+    with QueryRunner(store):
+        wait_for(store, "out", [1])
+        store.topic("orders").repartition(3)
+        add(store, "2", "3")
+        wait_for(store, "out", [1, 2, 3])
+
+
+def test_a_runner_takes_over_from_one_that_has_stopped(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(runner, "TAKEOVER_SECONDS", 0.2)
+    caplog.set_level("INFO", "kafkalite.sql")
+    store.sql("CREATE STREAM out AS SELECT amount::INT AS n FROM orders")
+    with QueryRunner(store):
+        wait_for(store, "out", [1])
+        QueryRunner(store).run(until="end")
+        add(store, "2")
+        wait_for(store, "out", [1, 2])
+    assert "standing by" in caplog.text
+
+
+def test_run_raises_when_every_query_has_failed(store: kafkalite.Store) -> None:
+    add(store, "x")
+    store.sql("CREATE STREAM out AS SELECT amount::INT AS n FROM orders")
+    with pytest.raises(kafkalite.QueryError, match="offset 1"):
+        QueryRunner(store).run()
