@@ -5,6 +5,7 @@ import os
 import signal
 import stat
 import sys
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -26,6 +27,8 @@ from kafkalite.errors import missing_extra
 
 TERMINATED: Final = 128 + signal.SIGTERM
 """The exit status when SIGTERM cuts a finite statement short."""
+STOP_SECONDS: Final = 8.0
+"""How long a service waits for its queries to stop. Docker sends SIGKILL after 10 seconds."""
 
 
 @click.command(
@@ -129,13 +132,31 @@ def _run_shell(session: Session) -> None:
     Shell(session).run()
 
 
+@contextlib.contextmanager
+def _exiting_if_stuck(signals: list[int]) -> Iterator[None]:
+    """Exit if the block continues long after a signal, waiting for a server. Commits are atomic, so that is safe."""
+    finished = threading.Event()
+
+    def watch() -> None:
+        while not finished.wait(STOP_SECONDS / 10):
+            if signals and not finished.wait(STOP_SECONDS):
+                output.note(f"the queries have not stopped within {STOP_SECONDS:g} s: exiting without them")
+                os._exit(TERMINATED)
+
+    threading.Thread(target=watch, name="kafkalite-sql-exit", daemon=True).start()
+    try:
+        yield
+    finally:
+        finished.set()
+
+
 def _run_service(session: Session, query: str | None) -> None:
     """Execute the script, if there is one, and then run the persistent queries."""
     runner_class = query_runner_class()
     if query is not None or _is_stdin_a_file():
         _run_script(replace(session, once=True), _script(query))  # the runner continues an INSERT
     signals: list[int] = []
-    with showing_log(Console(stderr=True)), open_store(session.store, write=True) as opened:
+    with showing_log(Console(stderr=True)), _exiting_if_stuck(signals), open_store(session.store, write=True) as opened:
         runner = runner_class(opened)
 
         def stop(number: int, _: object) -> None:

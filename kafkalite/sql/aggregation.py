@@ -23,7 +23,7 @@ import duckdb
 import msgspec
 import pyarrow as pa
 
-from kafkalite.errors import QueryError
+from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.sql.plan import EXTREMES, Plan, is_aggregate
 from kafkalite.sql.state import GROUP, State
@@ -80,6 +80,8 @@ class Aggregation:
         self.signature = [normalized(inputs, "try_cast"), plan.window, plan.select.is_final]
         self._types = [str(kind) for kind in database.sql(self._partial_select([])).types]
         self.width = len(self._groups)
+        if any("INTERVAL" in kind for kind in self._types[: self.width]):  # equal intervals may have different text
+            raise UnsupportedError("GROUP BY an INTERVAL is not supported in a streaming query: group by its epoch()")
         self._partial = self._partial_query()
         columns = ", ".join(f'{self._typed("texts", index)} AS "#{index}"' for index in range(len(self._types)))
         groups = parse(database, f'SELECT 0 FROM (SELECT id AS "#id", {columns} FROM "{GROUPS_TABLE}")')

@@ -11,7 +11,7 @@ The ID is new with each creation, so a query never finds what a dropped query of
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, Literal, Self
+from typing import Any, Final, Literal, NamedTuple, Self
 from weakref import WeakValueDictionary
 from zlib import crc32
 
@@ -64,6 +64,9 @@ class Definition(msgspec.Struct, frozen=True):
     """The column types when the query was created, by topic."""
     typed: list[str]
     """The topics that can be decoded only with the application's serdes."""
+    reads_table: bool
+    end_offsets: dict[int, int]
+    """The source's end offsets when the query was created. It must not miss a record after them."""
     clears_target: bool
     """Whether the first run deletes the rows that a dropped query has left in the target."""
     revision: int = 0
@@ -80,6 +83,14 @@ class Definition(msgspec.Struct, frozen=True):
         return f"_{self.group_id}"
 
 
+class TargetVersion(NamedTuple):
+    """What decides where a key of the target is. A repartition moves the keys, and the start offset far up."""
+
+    topic_id: str
+    partitions: int
+    start_offset: int
+
+
 class Checkpoint(msgspec.Struct):
     """The progress of a query, as of a commit."""
 
@@ -87,6 +98,7 @@ class Checkpoint(msgspec.Struct):
     revision: int
     types: dict[str, dict[str, str]]
     positions: dict[int, int] = {}
+    target: TargetVersion | None = None
     stream_times_ms: dict[int, int] = {}
     watermark_ms: int = NO_TIME
     may_have_missed_tombstone: bool = False

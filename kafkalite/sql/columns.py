@@ -5,6 +5,7 @@ DuckDB would run these queries, with a result that the user does not expect:
     SELECT t …                   if there are fields `t` and `T`
     SELECT max(amount) …         if `amount` has numbers and strings, and is therefore text: '9' > '10'
     SELECT max(item->>'price') … if `price` is a decimal
+    SELECT max(item.count) …    if `item` is JSON and not a struct, so that its parts are text with quotes
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -37,6 +38,8 @@ SELECTING: Final = {
 }
 """Functions that return their first argument, or a part of it."""
 NUMERIC: Final = {"+", "-", "*", "/", "//", "%", "abs", "round", "sum", "avg", "count", "count_star", "length"}
+LIST_FUNCTIONS: Final = ("len", "length", "contains", "array_extract", "list_extract", "array_slice", "list_slice")
+"""Functions for lists that would treat JSON as text."""
 EQUALITIES: Final = {"EQUAL", "NOTEQUAL", "DISTINCT_FROM", "NOT_DISTINCT_FROM", "IN", "NOT_IN"}
 
 
@@ -135,7 +138,7 @@ def check(tree: Node, layouts: Mapping[str, Layout], parameters: Sequence[object
     values = parameters if isinstance(parameters, Mapping) else dict(enumerate(parameters, 1))
     numbers = {str(name).lower() for name, value in values.items() if hasattr(value, "as_integer_ratio")}
     tables = {fold(name): list(_topic_columns(layout)) for name, layout in layouts.items()}
-    if any(one.problem or one.ambiguity for columns in tables.values() for one in columns):
+    if any(one.problem or one.ambiguity or one.json_column for columns in tables.values() for one in columns):
         _Scope(tables, numbers, []).query(tree)
     for layout in layouts.values():
         if layout.omitted_field is not None and usage(tree, ()).has_star:
@@ -154,6 +157,10 @@ class _Value(NamedTuple):
     problem: str | None = None
     """Why its numbers are text, and what to do."""
     ambiguity: str | None = None
+    json_column: str | None = None
+    """The JSON column that it is, or is a part of."""
+    is_member: bool = False
+    """Whether it was taken from that column with the syntax for structs, as in `address.city`."""
 
 
 def _topic_columns(layout: Layout) -> Iterator[_Value]:
@@ -166,6 +173,8 @@ def _topic_columns(layout: Layout) -> Iterator[_Value]:
             is_text = column.kind.family in ("mixed", "json")
             problem = f"{_why(layout, column)}. {_remedy(layout, column)}" if is_text else None
             value = value._replace(is_number=not is_text, problem=problem)
+        if column is not None and column.kind.family == "json" and name in layout.named:
+            value = value._replace(json_column=name)
         if len(rivals) + (name in METADATA_COLUMNS) > 1:
             value = value._replace(ambiguity=_ambiguity(layout, name, rivals))
         yield value
@@ -302,10 +311,17 @@ class _Scope(NamedTuple):
         name, arguments = node["function_name"].lower(), self.visit(node["arguments"])
         self.visit([part for key, part in node.items() if key != "arguments"])
         _refuse_order(arguments[ORDERED_ARGUMENTS.get(name, slice(0))])
+        if not name.startswith(("json", "to_json", "from_json", "->")):
+            _refuse_json([one for one in arguments if one.is_member or name in LIST_FUNCTIONS])
         return _merged(arguments[:1]) if name in SELECTING else _Value(is_number=name in NUMERIC)
 
     def operation(self, node: Node) -> _Value:
         values = self.visit(list(node.values()))
+        if node["type"] in ("ARRAY_EXTRACT", "STRUCT_EXTRACT", "ARRAY_SLICE") and values[0].json_column:
+            _refuse_json(values[:1] if any(value.is_number for value in values[1:]) else [])  # JSON counts from 0
+            return values[0]._replace(is_member=True)
+        if node["class"] not in ("CAST", "LAMBDA"):
+            _refuse_json([value for value in values if value.is_member])
         if node["type"].startswith("COMPARE_"):
             _refuse_comparison(node["type"], values)
         elif node["class"] == "CAST":
@@ -316,10 +332,9 @@ class _Scope(NamedTuple):
         return _Value()
 
     def column(self, path: list[str]) -> _Value:
-        qualified = (one for one in self.values if [one.table, one.name] == path[:2])
-        return _unambiguous(
-            next(qualified, None) or next((one for one in self.values if one.name == path[0]), _Value())
-        )
+        qualified = next((one for one in self.values if [one.table, one.name] == path[:2]), None)
+        value = _unambiguous(qualified or next((one for one in self.values if one.name == path[0]), _Value()))
+        return value._replace(is_member=True) if value.json_column and len(path) > 1 + bool(qualified) else value
 
 
 def _unambiguous(value: _Value) -> _Value:
@@ -339,9 +354,19 @@ def _merged(values: Sequence[_Value]) -> _Value:
     return _Value(is_number=not problem and bool(values) and all(value.is_number for value in values), problem=problem)
 
 
+def _refuse_json(values: Sequence[_Value]) -> None:
+    if name := next((quoted(value.json_column) for value in values if value.json_column), None):
+        raise QueryError(
+            f"column {name} is JSON, so it does not behave like a struct or a list. Use JSON's functions and a cast, "
+            f"as in ({name}->>'price')::DOUBLE, {name}->>0 or json_array_length({name}); or declare it as a STRUCT "
+            "or an ARRAY with CREATE STREAM"
+        )
+
+
 def _refuse_order(values: Sequence[_Value]) -> None:
     if problem := _merged(values).problem:
         raise QueryError(f"the query would order numbers as text, where '9' is greater than '10'. {problem}")
+    _refuse_json([value for value in values if value.is_member])
 
 
 def _refuse_comparison(operator: str, values: Sequence[_Value]) -> None:

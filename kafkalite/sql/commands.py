@@ -89,7 +89,8 @@ class Creation:
         typed = [topic.name for topic in plan.topics.values() if topic.needs_handle]
         self.definition = Definition(
             name, secrets.token_hex(6), statement.kind, sql.strip(), statement.body, literals, now, sources,
-            self._target, on_error, dead_letter, {}, typed, clears_target=False,
+            self._target, on_error, dead_letter, {}, typed, plan.source.is_compacted, plan.source.raw.end_offsets(),
+            clears_target=False,
         )  # fmt: skip
         self._check_kind()
 
@@ -211,7 +212,7 @@ class Creation:
 
     def _state_mismatch(self, old: Definition, new: Compiled, types: Types) -> str | None:
         """Return why the new query cannot continue with the state and the offsets of the old one, if it cannot."""
-        if old.sources[0] != self.definition.sources[0] or old.kind != self.definition.kind:
+        if len({(one.sources[0], one.kind, one.reads_table) for one in (old, self.definition)}) > 1:
             return "its source or its kind has changed"
         if self._is_same(old, "try_cast"):
             return None

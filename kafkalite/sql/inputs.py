@@ -53,6 +53,8 @@ class Input:
         self._database, self._words = database, words
         self._named = {word.lower() for word in words} | set(POSITION)
         self._has_star, self._is_pinned = has_star, is_pinned
+        if is_pinned and known is None and (has_star or self.layout.named):  # the types are about to be stored
+            topic.scan_fields(self.layout, None if has_star else self.layout.named)
         self._viewed: tuple[object, int] | None = None
 
     @property

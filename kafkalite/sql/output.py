@@ -5,7 +5,7 @@ after other parts of a record: `_key`, `_timestamp`, `_headers`, and `_value` fo
 query selects without converting it keeps its bytes.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 import duckdb
@@ -51,6 +51,10 @@ class Output(Protocol):
     def is_stored(self) -> bool:
         """Whether the changes are written to a topic."""
 
+    @property
+    def merges_partitions(self) -> bool:
+        """Whether records of several source partitions may end up in one partition, so that their order matters."""
+
     def bind(self, database: duckdb.DuckDBPyConnection, node: Node, ids: list[Node], groups: Aggregation | None) -> str:
         """Return the SQL to run for a result, with the select items `ids` last."""
 
@@ -64,7 +68,7 @@ class Output(Protocol):
 class RowOutput:
     """Changes as `RowChange` objects."""
 
-    is_stored = False
+    is_stored = merges_partitions = False
 
     def __init__(self) -> None:
         self._width = 0
@@ -85,7 +89,7 @@ class RowOutput:
 
 
 class RecordOutput:
-    """Changes as tuples of a record's value, key, timestamp and headers.
+    """Changes as tuples of a record's value, key, timestamp and headers, and the partition of its source record.
 
     Attributes:
         members: The SQL type of each member of the JSON values.
@@ -93,9 +97,15 @@ class RecordOutput:
 
     is_stored = True
 
-    def __init__(self, plan: Plan, *, needs_key: bool, max_bytes: int) -> None:
-        """`needs_key` and `max_bytes` are the limits of the target topic."""
-        self._plan, self._needs_key, self._max_bytes = plan, needs_key, max_bytes
+    def __init__(self, plan: Plan, settings: Mapping[str, Any], partitions: int) -> None:
+        """`settings` and `partitions` describe the target topic."""
+        self._plan = plan
+        self._needs_key = "compact" in settings["cleanup_policy"]
+        self._max_bytes: int = settings["max_message_bytes"]
+        names = {item["alias"].lower() for item in plan.node["select_list"]}
+        names |= {one["key"].lower() for item in plan.node["select_list"] for one in item.get("replace_list", ())}
+        is_moved = "_key" in names or partitions != plan.source.raw.partition_count
+        self.merges_partitions = is_moved and not plan.is_stateful
         self.members: dict[str, str] = {}
         self._copied: set[str] = set()
         """The parts that are those of the source record."""
@@ -108,6 +118,8 @@ class RecordOutput:
             return text_of(database, node | {"select_list": ids})
         names = database.sql(text_of(database, node)).columns
         parts = self._parts(database, node, names)
+        if groups is not None and self._plan.window is not None and "_timestamp" not in parts:
+            parts["_timestamp"] = expression(database, f'epoch_ms(greatest("#{groups.width - 1}", 0))')
         self._check_key(parts.get("_key"), groups)
         self._copied = {name for name, part in parts.items() if groups is None and self._is_source_column(part, name)}
         self._copied |= {"_timestamp"} - set(parts) if groups is None else set()
@@ -188,14 +200,15 @@ class RecordOutput:
             parts["_headers"] = [self._headers(headers) if headers else () for headers in parts["_headers"]]
             if (earliest_ms := min(parts["_timestamp"])) < NO_TIMESTAMP:
                 raise QueryError(f"_timestamp is {-earliest_ms} ms before 1970, which a record cannot have")
-        if rows.records is not None and self._copied:
-            source = rows.records().columns
+        partitions: Sequence[int] = [0] * len(rows.rows)
+        if rows.records is not None:
+            partitions, source = rows.records()
             originals = zip(PARTS, (source.values, source.keys, source.timestamps_ms, source.headers), strict=True)
             parts |= {name: column for name, column in originals if name in self._copied}
         if rows.keys is not None:
             parts["_key"] = rows.keys
         self._check_limits(parts["_key"], parts["_value"])
-        return list(zip(*(parts[name] for name in PARTS), strict=True))
+        return list(zip(*(parts[name] for name in PARTS), partitions, strict=True))
 
     def _headers(self, headers: dict[Any, Any]) -> list[tuple[str, bytes | None]]:
         return [
@@ -212,7 +225,7 @@ class RecordOutput:
 
     def retractions(self, keys: Sequence[bytes], _: Callable[[], Sequence[Any]]) -> list[Any]:
         """See `Output`."""
-        return [(None, key, NO_TIMESTAMP, ()) for key in keys]
+        return [(None, key, NO_TIMESTAMP, (), 0) for key in keys]
 
 
 def _part(name: str, column: str, kind: str) -> str:

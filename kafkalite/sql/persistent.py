@@ -29,10 +29,10 @@ from kafkalite import (
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.formats.tables.chunk import Chunk
 from kafkalite.formats.tables.kinds import UNKNOWN
-from kafkalite.model import REPEATS
+from kafkalite.model import REPARTITION_GAP, REPEATS
 from kafkalite.sql import catalog
 from kafkalite.sql.aggregation import NULL_TYPE
-from kafkalite.sql.catalog import CHECKPOINT, Catalog, Checkpoint, Claim, Definition
+from kafkalite.sql.catalog import CHECKPOINT, Catalog, Checkpoint, Claim, Definition, TargetVersion
 from kafkalite.sql.changes import refuse_table
 from kafkalite.sql.columns import type_name
 from kafkalite.sql.database import Guard, connect
@@ -65,10 +65,11 @@ class Compiled:
         )
         self._store_catalog = Catalog(store)
         settings = {**plan.source.raw.settings, "cleanup_policy": "delete"}
+        partitions = plan.source.raw.partition_count
         with suppress(UnknownTopicError):
-            settings = dict(store.topic(definition.target, create=False).settings)
-        needs_key = "compact" in settings["cleanup_policy"]
-        self.output = RecordOutput(plan, needs_key=needs_key, max_bytes=settings["max_message_bytes"])
+            target = store.topic(definition.target, create=False)
+            settings, partitions = dict(target.settings), target.partition_count
+        self.output = RecordOutput(plan, settings, partitions)
         declared = {topic.name for topic in plan.topics.values() if self._store_catalog.is_declared(topic.raw)}
         known = {name: columns for name, columns in types.items() if name not in declared}
         self.pipeline = Pipeline(database, plan, self.output, known)
@@ -155,7 +156,7 @@ class Run:
         entry = current.columns(self._target)
         self._columns = entry["types"] if entry and not entry["fixed"] and definition.kind != "INSERT" else None
         positions = self._positions(checkpoint, committed)
-        pipeline.start(positions, saved)
+        pipeline.start(positions, saved, has_results=bool(checkpoint.counts.get("read")))
         pipeline.stream.may_have_missed_tombstone = checkpoint.may_have_missed_tombstone
         if pipeline.event_time is not None:
             pipeline.event_time.watermark_ms = checkpoint.watermark_ms
@@ -178,11 +179,20 @@ class Run:
                 "process some records twice. To start over, DROP the query. To accept the duplicates, commit the "
                 f"offsets of the group {self._definition.group_id!r} again with store.alter_offsets()"
             )
+        if plan.source.is_compacted != self._definition.reads_table:
+            raise QueryError(
+                f"the cleanup policy of {plan.source.name!r} has changed, and with it the meaning of the query "
+                f"{name!r}: change it back, or DROP the query"
+            )
         is_same_topic = checkpoint.source_id in ("", plan.source.raw.topic_id)
         if not committed and not is_same_topic and plan.source.is_compacted:
             raise QueryError(f"the table {plan.source.name!r} was deleted and created again: DROP the query {name!r}")
         before = checkpoint.positions if is_same_topic else {}
         positions = before | {one.partition: one.committed or 0 for one in committed}
+        if not positions and not plan.source.is_compacted:  # `seek` raises if later records were removed
+            starts, ends = plan.source.raw.beginning_offsets(), self._definition.end_offsets
+            if any(0 < start - ends.get(partition, start) < REPARTITION_GAP for partition, start in starts.items()):
+                return {partition: min(start, ends.get(partition, start)) for partition, start in starts.items()}
         is_rewound = any(positions[partition] < offset for partition, offset in before.items())
         if is_rewound and plan.is_aggregated and not plan.source.is_compacted:
             raise OffsetOutOfRangeError(
@@ -190,6 +200,25 @@ class Run:
                 f"twice: move it to the offsets {before} again, or DROP the query to start over"
             )
         return positions
+
+    def _target_version(self) -> TargetVersion:
+        """Describe the target. Raise if it is a table in which new rows would no longer replace the old ones."""
+        assert self._checkpoint is not None
+        target, before = self._target, self._checkpoint.target
+        if before is not None and (target.topic_id, target.partition_count) == before[:2]:
+            return before
+        now = TargetVersion(target.topic_id, target.partition_count, min(target.beginning_offsets().values()))
+        is_repartitioned = before is None or now.start_offset - before.start_offset >= REPARTITION_GAP // 2
+        if is_repartitioned or not self._compiled.plan.is_updating or not self._checkpoint.counts.get("written"):
+            return now
+        if before is not None and now.topic_id != before.topic_id:
+            raise QueryError(
+                f"the table {target.name!r} was deleted with its rows: DROP the query, and create it again"
+            )
+        raise QueryError(
+            f"partitions were added to the table {target.name!r}, so new rows would not replace the old ones: move "
+            f"those with `kafkalite topic repartition`, to more than {now.partitions} partitions"
+        )
 
     def step(self) -> bool:
         """Process and commit the next chunk, if one arrives soon. Return whether there was anything to commit.
@@ -241,7 +270,7 @@ class Run:
         (offset,), (timestamp_ms,), (key,), (value,), (headers,) = chunk.columns
         source, message = (self._definition.sources[0], chunk.partitions[0]), str(error)[:MAX_MESSAGE_CHARACTERS]
         added = letter_headers(source, offset, self._definition.group_id, 1, message)
-        return [(value, key, timestamp_ms, [*headers, *added])]
+        return [(value, key, timestamp_ms, [*headers, *added], chunk.partitions[0])]
 
     def _commit(self, records: Sequence[Any], letters: Sequence[Any], counts: Counter[str]) -> bool:
         """Atomically commit records with the state and the positions, unless nothing has changed."""
@@ -254,6 +283,7 @@ class Run:
             definition.revision,
             pipeline.types,
             dict(stream.positions),
+            target=self._target_version(),
             may_have_missed_tombstone=stream.may_have_missed_tombstone,
             counts=dict(Counter(self._checkpoint.counts) + counts),
             error=None if counts["read"] or not pipeline.lag else self._checkpoint.error,
@@ -284,12 +314,19 @@ class Run:
 
 
 def _send(transaction: Transaction, topic: RawTopic, records: Sequence[Any]) -> None:
-    """Send records in order. Those without a timestamp get the current time."""
-    for is_missing, run in groupby(records, lambda record: record[2] <= NO_TIMESTAMP):
-        values, keys, timestamps_ms, headers = zip(*run, strict=True)
-        transaction.send_many(
-            topic, values, keys=keys, timestamps_ms=None if is_missing else timestamps_ms, headers=headers
-        )
+    """Send records in order. One without a timestamp gets the current time.
+
+    A record without a key goes to the partition of its source record, so that event time stays in order there.
+    """
+    count = topic.partition_count if records else 0
+    by_partition: dict[int | None, list[Any]] = {}
+    for record in records:
+        by_partition.setdefault(record[4] % count if record[1] is None else None, []).append(record)
+    for partition, part in by_partition.items():
+        for is_missing, run in groupby(part, lambda record: record[2] <= NO_TIMESTAMP):
+            values, keys, timestamps_ms, headers, _ = zip(*run, strict=True)
+            times = None if is_missing else timestamps_ms
+            transaction.send_many(topic, values, keys=keys, partition=partition, timestamps_ms=times, headers=headers)
 
 
 class Insertion:

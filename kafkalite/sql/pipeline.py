@@ -11,6 +11,7 @@ found.
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeVar
 
 import duckdb
@@ -30,7 +31,7 @@ from kafkalite.sql.plan import Plan
 from kafkalite.sql.state import GROUP, ROW, State
 from kafkalite.sql.stored import prune
 from kafkalite.sql.stream import TopicStream
-from kafkalite.sql.syntax import Node, expression, parse, qualified, text_of, walk
+from kafkalite.sql.syntax import Node, expression, qualified, text_of, walk
 from kafkalite.sql.table import Condition, TopicTable
 from kafkalite.sql.window import START_COLUMN, TIME_COLUMN, EventTime
 
@@ -100,7 +101,7 @@ class Pipeline:
         self._windows: dict[int, list[bytes]] = {}
         """The groups of each open window, by its start."""
         self._query = ""
-        self._has_warned = False
+        self._has_warned = self._has_results = False
         self._guard(self._prepare)
 
     @property
@@ -161,8 +162,6 @@ class Pipeline:
             node, ids = self.aggregation.result, ['"#id"']
         else:
             ids = [f"{quoted(plan.alias)}.{name}" for name in POSITION]
-            if self._joined:  # a join may change the order
-                node |= {"modifiers": parse(database, f"SELECT 0 ORDER BY {', '.join(ids)}")["modifiers"]}
         self._query = self._output.bind(database, node, [expression(database, one) for one in ids], self.aggregation)
         database.sql(self._query)
         is_open = plan.has_star and any(
@@ -192,8 +191,9 @@ class Pipeline:
 
     # Starting
 
-    def start(self, positions: Mapping[int, int], saved: Mapping[bytes, bytes]) -> None:
+    def start(self, positions: Mapping[int, int], saved: Mapping[bytes, bytes], *, has_results: bool = False) -> None:
         """Continue with the positions and the state of an earlier run, if there was one."""
+        self._has_results = has_results
         self.state.load(saved)
         for group_id in self.state.keys(GROUP) if self.event_time is not None else ():
             self._index_window(group_id, self.state.get(group_id)[2])
@@ -236,7 +236,8 @@ class Pipeline:
             QueryError: The query cannot continue, whichever record comes next.
             OffsetOutOfRangeError: Records or a tombstone were removed before the query read them.
         """
-        chunk = self.stream.poll() if waits else None
+        poll = self.stream.poll_merged if self._output.merges_partitions else self.stream.poll
+        chunk = poll() if waits else None
         if chunk is not None:
             self._guard(self._update_inputs)
             for step in self._divided(range(len(chunk.partitions)), lambda indexes: self._of_records(chunk, indexes)):
@@ -265,7 +266,10 @@ class Pipeline:
         if self._source.is_provisional:
             self._source.reset()
             self._prepare()
-        if [joined for joined in self._joined if joined.update()]:
+        types = self.types
+        if changed := [joined.input for joined in self._joined if joined.update()]:
+            for one in changed:
+                self._check_widening(one, types.get(one.topic.name, {}))
             try:
                 self._bind()
             except duckdb.BinderException as error:
@@ -274,6 +278,16 @@ class Pipeline:
             if joined.warnings:
                 log.warning("a joined row has a value that does not fit its column: %s", joined.warnings[0])
                 joined.warnings.clear()
+
+    def _check_widening(self, columns: Input, before: Mapping[str, str]) -> None:
+        """Raise if earlier results would have been different with a column's new type, as 1 becomes '1.0' in text."""
+        for name, kind in columns.layout.types().items() if self._has_results else ():
+            is_fractional = kind.startswith(("DOUBLE", "DECIMAL")) and before.get(name, kind) not in (kind, "NULL")
+            if is_fractional and name.lower() in self._plan.type_dependent_names:
+                raise QueryError(
+                    f"column {quoted(name)} of topic {columns.topic.name!r} would change from {before[name]} to "
+                    f"{kind}, and with it the results so far: cast it before you use it, as in {quoted(name)}::{kind}"
+                )
 
     def _divided(self, items: Sequence[T], attempt: Callable[[Sequence[T]], Step]) -> Iterator[Step]:
         """Yield the step of all items or, if that has an error, the steps of each half."""
@@ -286,12 +300,12 @@ class Pipeline:
 
     def _of_records(self, whole: Chunk, indexes: Sequence[int]) -> Step:
         chunk = whole if len(indexes) == len(whole.partitions) else whole.pick(indexes)
-        types = self._source.layout.types()
+        types, version = self._source.layout.types(), self._source.layout.version
         try:
             return self._apply(chunk)
         except (*DATA_ERRORS, QueryError, UnsupportedError) as cause:
             error = self._explained(cause)
-        if self._source.layout.types() != types:  # a record that is left out must not widen a column
+        if self._source.layout.version != version:  # a record that is left out must not widen a column
             self._source.reset(types)
             self._bind()
         name = record_name(self._plan.source.name, chunk, 0)
@@ -302,8 +316,10 @@ class Pipeline:
         source = self._plan.source
         current = self._latest_rows(chunk) if source.is_compacted else chunk
         observed = None if self.event_time is None else self.event_time.observe(chunk)
+        types = self._source.layout.types()
         table, invalid = self._source.decode(current)
         if self._source.is_changed:
+            self._check_widening(self._source, types)
             self._bind()
         live = [value is not None for value in current.columns.values] if source.is_compacted else None
         self._register(table if live is None else table.filter(pa.array(live)), observed.times_ms if observed else [])
@@ -313,6 +329,8 @@ class Pipeline:
             changes = self._group_changes(self.aggregation.merge(self.state, self.aggregation.partial_rows(), ()))
         else:
             rows = self._database.execute(self._query).fetchall()
+            if self._joined:  # a join may change the order
+                rows = [row for _, row in sorted(zip(_indexes(chunk, rows), rows, strict=True), key=itemgetter(0))]
             changes = self._output.changes(Rows(rows, None, lambda: chunk.pick(_indexes(chunk, rows))))
         if self.event_time is not None and observed is not None:
             self.event_time.stream_times_ms = observed.stream_times_ms
@@ -320,6 +338,7 @@ class Pipeline:
                 self._has_warned = True
                 name = record_name(source.name, chunk, observed.future[0])
                 log.warning("%s is far in the future: it counts in its window, but closes no other window", name)
+        self._has_results = True
         messages = [f"{record_name(source.name, current, index)}: {why}" for index, why in sorted(invalid.items())]
         return Step(changes, chunk, observed.late if observed else 0, messages)
 

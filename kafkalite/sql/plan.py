@@ -8,12 +8,12 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import duckdb
 
 from kafkalite import QueryError, Store, UnknownTopicError, UnsupportedError
-from kafkalite.sql.columns import usage
+from kafkalite.sql.columns import type_name, usage
 from kafkalite.sql.database import Guard, connect
 from kafkalite.sql.statement import OTHER_SYSTEMS, Parameters, Select
 from kafkalite.sql.syntax import Node, expression, normalized, parse, replace, string_literal, walk, with_aliases
@@ -42,6 +42,8 @@ CLOCK_KEYWORDS: Final = ("current_timestamp", "current_date", "current_time", "l
 ADDITIVE: Final = ("count_star", "count", "sum", "avg", "mean")
 """The aggregates from which a row can be subtracted."""
 EXTREMES: Final = ("min", "max")
+TYPE_DEPENDENT: Final = ("//", "divide", "||", "concat", "concat_ws", "format", "printf", "hash", "typeof", "to_json")
+"""The functions that have different results for 1 and 1.0."""
 KSQL_FUNCTIONS: Final = {
     "latest_by_offset": "insert the records into a compacted topic with the group AS _key, or use arg_max(x, _offset) "
     "in a plain query",
@@ -162,6 +164,21 @@ class Plan:
     def is_stateful(self) -> bool:
         """Whether the result for a record depends on earlier records of the source."""
         return self.is_aggregated or self.source.is_compacted
+
+    @property
+    def type_dependent_names(self) -> set[str]:
+        """The names, in lowercase, whose numeric type matters: those that become text, for example."""
+
+        def names(tree: Any, *, matters: bool) -> Iterator[str]:
+            if isinstance(tree, dict):
+                if tree.get("class") == "CAST":
+                    matters = type_name(tree["type_expr"].get("type_name", "")) in ("VARCHAR", "JSON")
+                matters = (matters and tree.get("class") != "COMPARISON") or tree.get("function_name") in TYPE_DEPENDENT
+                yield from map(str.lower, tree.get("column_names", ()) if matters else ())
+            for part in tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else ():
+                yield from names(part, matters=matters)
+
+        return set(names(self.node, matters=False))
 
     def is_same(self, other: "Plan", *ignored: str) -> bool:
         """Return whether two queries differ at most in spacing, comments, case, and the `ignored` keys of the tree."""

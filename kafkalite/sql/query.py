@@ -15,7 +15,7 @@ from kafkalite.sql.database import Guard, add_table, connect
 from kafkalite.sql.persistent import Insertion
 from kafkalite.sql.statement import Create, Drop, Parameters, Select, ShowQueries, ShowTables, parse_statement, tokenize
 from kafkalite.sql.stored import StoredRecords
-from kafkalite.sql.syntax import Node, parse
+from kafkalite.sql.syntax import Node, parse, walk
 from kafkalite.sql.table import Condition, TopicTable
 from kafkalite.sql.topics import AnyTopic, SourceTopic, infer, referenced_topics, visible_topics, with_hint
 
@@ -134,7 +134,16 @@ class StoredQuery:
         for name in referenced_topics(store, tokens):
             if self._tree is None or name.lower() in self._usage.tables:
                 self._sources[name] = _Source(SourceTopic(store, name, handles), self._usage)
+        if any(part["class"] == "SUBQUERY" for part in walk(self._tree)):
+            self._find_shadowing_fields()
         self._bind()
+
+    def _find_shadowing_fields(self) -> None:
+        """Search for fields that the sample may have missed, because a subquery would use the outer query's instead."""
+        names = {name for source in self._sources.values() for name in source.layout.named}
+        for source in self._sources.values():
+            if not source.layout.is_declared and not all(map(source.layout.column, names)):
+                source.verify(all_fields=True)
 
     def _parse(self) -> Node | None:
         """Return the syntax tree. EXPLAIN has none."""

@@ -1,11 +1,16 @@
 """A topic that a streaming query follows, and the query's positions in it."""
 
+import heapq
 import time
-from collections import Counter
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Mapping
-from typing import Final
+from itertools import islice
+from operator import itemgetter
+from typing import Any, Final
 
 from kafkalite import CorruptRecordError, OffsetOutOfRangeError
+from kafkalite.formats.records.native import Columns
+from kafkalite.formats.tables import chunk as chunks
 from kafkalite.formats.tables.chunk import Chunk, Follower, from_batches
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.model import REPARTITION_GAP
@@ -13,6 +18,9 @@ from kafkalite.sql.topics import SourceTopic
 
 PROBE_OFFSETS: Final = 100
 """How close to the end of a partition `lags` first searches for an unread record."""
+MAX_HELD_BYTES: Final = 64 << 20
+HELD_RECORD_BYTES: Final = 250
+"""The memory that a held record needs besides its value."""
 
 
 class TopicStream:
@@ -31,6 +39,9 @@ class TopicStream:
         self._tombstone_seconds: float = topic.raw.settings["delete_retention_ms"] / 1000
         self._caught_up_at: float | None = None
         self._follower: Follower | None = None
+        self._held: defaultdict[int, deque[Any]] = defaultdict(deque)
+        """The records that `poll_merged` has read ahead, by partition: each a partition and a row of `Columns`."""
+        self._held_bytes = 0
         self._unread: dict[int, int] = {}
         """The offset of a record that `lags` has found, by partition."""
 
@@ -41,7 +52,8 @@ class TopicStream:
             is_added = offsets and available.start < REPARTITION_GAP
             positions[partition] = offsets.get(partition, 0 if is_added else available.start)
             self._check(partition, available, positions[partition])
-        self.positions, self._follower = positions, None
+        self.positions, self._follower, self._held_bytes = positions, None, 0
+        self._held.clear()
 
     def _check(self, partition: int, available: range, offset: int) -> None:
         where = f"topic {self._topic.name!r}, partition {partition}"
@@ -73,6 +85,32 @@ class TopicStream:
         except OffsetOutOfRangeError:
             self.seek(self.positions)  # raises, unless the removed offsets had no records
             return None
+
+    def poll_merged(self) -> Chunk | None:
+        """Like `poll`, but interleave the partitions by timestamp, as far as reading `MAX_HELD_BYTES` ahead allows."""
+        held = self._held
+        while (held and self._held_bytes < MAX_HELD_BYTES and not self.lags().keys() <= held.keys()) or not held:
+            chunk = self.poll()
+            if chunk is None or len(self.positions) == 1:
+                if not held:
+                    return chunk
+                break
+            self._held_bytes += _size_of(chunk)
+            for row in zip(chunk.partitions, *chunk.columns, strict=True):
+                held[row[0]].append(row)
+        rows = []
+        for row in islice(heapq.merge(*held.values(), key=itemgetter(2)), chunks.CHUNK_RECORDS):
+            rows.append(row)
+            if row is held[row[0]][-1] and self._unread.get(row[0], -1) > row[1]:
+                break  # the partition's next record may be earlier than all that are held
+        for partition, *_ in rows:
+            held[partition].popleft()
+            if not held[partition]:
+                del held[partition]
+        partitions, *columns = zip(*rows, strict=True)
+        chunk = Chunk(partitions, Columns(*columns))
+        self._held_bytes -= _size_of(chunk)
+        return chunk
 
     def catch_up(self) -> Iterator[Chunk]:
         """Yield the chunks up to the end of the topic, and advance past each."""
@@ -129,3 +167,7 @@ class TopicStream:
         except (CorruptRecordError, OffsetOutOfRangeError):  # `poll` reports it
             return []
         return [partition for partition, offsets in ranges.items() if self._unread[partition] not in offsets]
+
+
+def _size_of(chunk: Chunk) -> int:
+    return sum(map(len, filter(None, chunk.columns.values))) + HELD_RECORD_BYTES * len(chunk.partitions)

@@ -55,21 +55,22 @@ class SourceTopic:
         return Layout(self._store, self.name, serdes, self._declaration, words, known)
 
     def layout(self, words: Collection[str], known: Mapping[str, str] | None = None) -> Layout:
-        """Infer the columns for a query with these words. Those in `known`, from `Layout.types`, keep their types."""
+        """Infer the columns for a query with these words. `known`, from `Layout.types`, replaces the inference."""
         layout = self.initial_layout(words, known)
-        infer(layout, sample(self.raw), self._chunks(), known or ())
+        if known is None:
+            infer(layout, sample(self.raw), self._chunks())
         return layout
 
-    def scan_fields(self, layout: Layout) -> None:
-        """Read the whole topic, to add the fields and types that the sample missed."""
+    def scan_fields(self, layout: Layout, names: Sequence[str] | None = None) -> None:
+        """Read the whole topic, to add the fields that the sample missed, or only to widen these columns."""
         for chunk in self._chunks():
-            layout.learn(chunk)
+            layout.learn(chunk, names)
 
     def _chunks(self) -> Iterator[Chunk]:
         yield from from_batches(read_ranges(self.raw, offset_ranges(self.raw)))
 
 
-def infer(layout: Layout, sampled: Iterable[Chunk], chunks: Iterable[Chunk], known: Collection[str] = ()) -> None:
+def infer(layout: Layout, sampled: Iterable[Chunk], chunks: Iterable[Chunk]) -> None:
     """Guess the columns from a sample. Then read `chunks` until every column that the query names has had a value.
 
     DuckDB folds an expression over a column of type NULL to a constant, so that type must not be a guess.
@@ -77,7 +78,7 @@ def infer(layout: Layout, sampled: Iterable[Chunk], chunks: Iterable[Chunk], kno
     for chunk in sampled:
         layout.learn(chunk)
     remaining = iter(chunks)
-    while (names := layout.unknown.intersection(layout.named).difference(known)) and (more := next(remaining, None)):
+    while (names := layout.unknown.intersection(layout.named)) and (more := next(remaining, None)):
         layout.learn(more, names)
 
 

@@ -44,8 +44,8 @@ class Column:
     """What caused each change of the type."""
 
     def widen(self, kind: Kind, reason: str, *, pinned: bool) -> bool:
-        """Change the type, and return whether it changed. With `pinned`, it does not become mixed."""
-        if kind == self.kind or (pinned and kind.family == "mixed" and self.kind is not UNKNOWN):
+        """Change the type, and return whether it changed. With `pinned`, only text becomes mixed."""
+        if kind == self.kind or (pinned and kind.family == "mixed" and self.kind.name not in ("NULL", "VARCHAR")):
             return False
         self.kind = kind
         self.evidence.append(reason)
@@ -58,7 +58,7 @@ class Column:
         converted: list[Any] = [None] * len(values)
         misfits: dict[int, str] = {}
         convert = self.kind.convert
-        if pinned or not widens:
+        if not widens or (pinned and self.kind.family == "json"):
             convert = {"VARCHAR": kinds.ANY_TEXT, "JSON": kinds.ANY_JSON}.get(self.kind.name, self.kind).convert
         for index, value in enumerate(values):
             if type(value) is Broken:

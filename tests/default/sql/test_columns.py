@@ -341,3 +341,19 @@ def test_known_types_are_restored_without_the_handle(store: kafkalite.Store) -> 
     (chunk,) = from_batches(store.topic("t").batches())
     assert layout.types() == known
     assert layout.read(chunk, ["_key", "n"], pinned=True).batch.to_pydict() == {"_key": [7, 8], "n": [1, None]}
+
+
+def test_a_subquery_finds_a_field_that_the_sample_missed(store: kafkalite.Store) -> None:
+    """Otherwise the name would refer to the outer query's column."""
+    store.topic("t", value=kafkalite.JSON).append_many([{"a": 1}] * 600 + [{"b": 5}] + [{"a": 1}] * 600)
+    store.topic("u", value=kafkalite.JSON).append_many([{"b": 7}, {"b": 5}])
+    assert list(store.sql("SELECT b FROM u WHERE b IN (SELECT b FROM t)")) == [(5,)]
+
+
+def test_json_is_not_used_as_a_struct_or_a_list(store: kafkalite.Store) -> None:
+    store.topic("t", value=kafkalite.JSON).append_many([{"o": {"p": p, "s": "abc"}, "l": [p, 0]} for p in (9, 10)])
+    for item in ("max(o.p)", "count(t.o.p)", "o.p IS NULL", "o.s LIKE 'a%'", "max(o['p'])", "len(l)", "l[1]"):
+        with pytest.raises(kafkalite.QueryError, match="is JSON, so it does not behave like a struct or a list"):
+            store.sql(f"SELECT {item} FROM t")
+    query = "SELECT max(o.p::INT), max((l->>0)::INT), max(json_array_length(l)), count(o), max(o.s->>'$') FROM t"
+    assert list(store.sql(query)) == [(10, 10, 2, 2, "abc")]

@@ -2,6 +2,7 @@
 
 import datetime as dt
 import json
+from contextlib import nullcontext
 from decimal import Decimal
 from typing import Any
 
@@ -153,6 +154,7 @@ def test_drop_fences_a_running_query(store: kafkalite.Store) -> None:
         ("CREATE TABLE orders (item VARCHAR)", QueryError, "use CREATE STREAM"),
         ("CREATE VIEW x AS FROM orders", UnsupportedError, "CREATE VIEW"),
         ("INSERT INTO orders VALUES (1)", UnsupportedError, "append"),
+        ("CREATE TABLE x AS SELECT 1 AS n FROM orders GROUP BY to_hours(amount)", UnsupportedError, "epoch"),
         ("TERMINATE x", UnsupportedError, "DROP QUERY"),
     ],
 )
@@ -257,6 +259,64 @@ def test_a_skipped_record_does_not_decide_the_type_of_a_column(store: kafkalite.
     assert latest(store, "totals")[b"tea"]["total"] == 5
 
 
+@pytest.mark.parametrize(
+    ("select", "first", "odd", "text"),
+    [
+        ("amount::VARCHAR AS a", 1, {"amount": 1.5}, "would change from BIGINT to DOUBLE"),
+        ("amount // 2 AS a", 1, {"amount": 1.5}, "would change from BIGINT to DOUBLE"),
+        ("amount > '5' AS a", "9", {"amount": 10}, "order numbers as text"),
+        ("amount", 1, {"Amount": 1}, "ambiguous"),
+    ],
+)
+def test_a_record_that_would_change_the_meaning_of_a_column_fails(
+    store: kafkalite.Store, select: str, first: Any, odd: dict[str, Any], text: str
+) -> None:
+    add(store, first)
+    store.sql(f"CREATE STREAM out WITH (dead_letter = 'dead') AS SELECT {select} FROM orders")
+    run(store)
+    store.topic("orders", value=kafkalite.JSON).append_many([odd, {"amount": first}])
+    assert run(store)["out"]["failed"] == 1
+    assert values(store, "out") == values(store, "out")[:1] * 2
+    assert text.encode() in (dict(next(store.topic("dead").read()).headers)["_dlq.errors.message"] or b"")
+
+
+def test_the_types_of_a_new_query_come_from_all_records(store: kafkalite.Store) -> None:
+    add(store, *[1] * 600, "x", *[1] * 600)
+    store.sql("CREATE TABLE out AS SELECT amount, count(*) AS n FROM orders GROUP BY amount")
+    run(store)
+    assert {key: row["n"] for key, row in latest(store, "out").items()} == {b"1": 1200, b"x": 1}
+
+
+def test_a_query_stops_when_its_topics_no_longer_mean_the_same(store: kafkalite.Store) -> None:
+    add(store, 1)
+    store.sql(f"CREATE {TOTALS}")
+    run(store)
+    store.topic("totals").alter(partitions=3)
+    add(store, 2)
+    with pytest.raises(QueryError, match="partitions were added to the table 'totals'"):
+        run(store)
+    store.topic("totals").repartition(4)
+    run(store)
+    assert list(store.sql("SELECT total FROM totals")) == [(3,)]
+    store.delete_topic("totals")
+    store.topic("totals", cleanup_policy="compact")
+    with pytest.raises(QueryError, match="was deleted with its rows"):
+        run(store)
+    store.topic("orders").alter(cleanup_policy="compact")
+    with pytest.raises(QueryError, match="cleanup policy of 'orders' has changed"):
+        run(store)
+
+
+@pytest.mark.parametrize("removed", [1, 2])
+def test_records_after_create_must_not_be_removed_before_the_first_run(store: kafkalite.Store, removed: int) -> None:
+    add(store, 1)
+    store.sql(f"CREATE {TOTALS}")
+    add(store, 2, 3)
+    store.topic("orders").delete_records({0: removed})
+    with pytest.raises(kafkalite.OffsetOutOfRangeError) if removed == 2 else nullcontext():
+        assert run(store)["totals"]["read"] == 2
+
+
 # Windows
 
 HOURLY = """
@@ -299,6 +359,22 @@ def test_a_backlog_in_one_partition_is_not_late(store: kafkalite.Store, monkeypa
     store.sql(HOURLY)
     assert run(store)["hourly"]["late"] == 0
     assert counts(store) == [(0, 2), (1, 2), (2, 2), (3, 3)]
+
+
+@pytest.mark.parametrize("query", ["AS SELECT n", "AS SELECT n % 5 AS _key, n", "WITH (partitions = 1) AS SELECT *"])
+def test_a_derived_stream_keeps_event_time_in_order(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, query: str
+) -> None:
+    monkeypatch.setattr(chunk, "CHUNK_RECORDS", 16)
+    source = store.topic("source", partitions=3, value=kafkalite.JSON)
+    for partition in range(3):
+        for minute in range(partition, 60, 3):
+            source.append({"n": minute}, timestamp_ms=minute * 10 * MINUTE_MS, partition=partition)
+    store.sql(f"CREATE STREAM clicks {query} FROM source")
+    store.sql(HOURLY)
+    assert run(store)["hourly"]["late"] == 0
+    assert counts(store) == [(hour, 6) for hour in range(9)]
+    assert sorted(record.timestamp_ms for record in store.topic("hourly").read())[1] == 60 * MINUTE_MS
 
 
 def test_a_record_from_the_far_future_closes_nothing(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> None:
