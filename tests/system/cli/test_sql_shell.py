@@ -144,6 +144,17 @@ def test_a_service_routes_records_until_a_signal(shop: Path, arguments: list[str
         assert "large" in log or not options[0].startswith("--")
 
 
+@pytest.mark.full
+def test_a_service_stops_while_its_server_does_not_answer(shop: Path) -> None:
+    with kafkalite.connect(shop) as store, kafkalite.serve(store, port=0) as server:
+        store.sql(f"CREATE STREAM large AS {LARGE}")
+        with started("sql", f"kafka://127.0.0.1:{server.port}", "--run") as process:
+            until(lambda: len(list(store.topic("large").read())) == 1)
+            server.close()
+            process.terminate()
+            assert process.wait(30) in (0, 143)
+
+
 def test_run_reads_a_script_from_a_file(shop: Path, tmp_path: Path) -> None:
     script = tmp_path / "queries.sql"
     script.write_text(f"CREATE STREAM large AS {LARGE};")
