@@ -2,6 +2,8 @@
 
 All three get the same flights in the order of their time: the store as JSON in three partitions, Parquet and SQLite as
 columns. Each query runs a few times, in turn; printed is the shortest time, since others may use the machine as well.
+
+With `--windows`, it measures a persistent query with hourly windows over ten replays of the flights instead.
 """
 
 import argparse
@@ -10,6 +12,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,8 +21,10 @@ import duckdb
 import kafkalite
 from examples.flights.flights import COLUMN, MISSING, Flight, read_flights
 from kafkalite.cli import output
+from tests.benchmarks import windows
 
 ROUNDS: Final = 5
+YEARS: Final = 10
 TEXTS: Final = ("carrier", "tailnum", "origin", "dest", "time_hour")
 BY_HOUR: Final = "SELECT carrier, hour, count(*) FROM {flights} {where} GROUP BY carrier, hour ORDER BY carrier, hour"
 LAST_DAY: Final = "2013-12-31 00:00:00"
@@ -34,21 +39,26 @@ def as_object(flight: Flight) -> dict[str, Any]:
     }
 
 
+def as_records(flights: Iterable[Flight]) -> windows.Records:
+    """Return the flights as records, in the order of their time."""
+    ordered = sorted(flights, key=lambda flight: flight.timestamp_ms)
+    times = [flight.timestamp_ms for flight in ordered]
+    return windows.Records(list(map(as_object, ordered)), [flight.key for flight in ordered], times)
+
+
 def fill(folder: Path, flights: Iterable[Flight]) -> None:
     """Write the flights into a store, a file of Parquet and a database of SQLite."""
-    ordered = sorted(flights, key=lambda flight: flight.timestamp_ms)
-    objects = list(map(as_object, ordered))
+    objects, keys, times = as_records(flights)
     with kafkalite.connect(folder / "flights.klite") as store, store.producer() as producer:
         topic = store.topic("flights", partitions=3, value=kafkalite.JSON)
-        times = [flight.timestamp_ms for flight in ordered]
-        producer.send_many(topic, objects, keys=[flight.key for flight in ordered], timestamps_ms=times).result()
+        producer.send_many(topic, objects, keys=keys, timestamps_ms=times).result()
     with kafkalite.connect(folder / "flights.klite") as store:
         table = store.sql("SELECT * EXCLUDE _headers FROM flights ORDER BY _timestamp").arrow()
     with duckdb.connect() as database:
         database.from_arrow(table).write_parquet(str(folder / "flights.parquet"))
     with sqlite3.connect(folder / "flights.sqlite") as lite:
         lite.execute(f"CREATE TABLE flights ({', '.join(COLUMN)}, _timestamp INTEGER)")
-        rows = ((*one.values(), flight.timestamp_ms) for one, flight in zip(objects, ordered, strict=True))
+        rows = ((*one.values(), time_ms) for one, time_ms in zip(objects, times, strict=True))
         lite.executemany(f"INSERT INTO flights VALUES ({', '.join('?' * (len(COLUMN) + 1))})", rows)
         lite.execute("CREATE INDEX by_time ON flights (_timestamp)")
     lite.close()
@@ -103,11 +113,33 @@ def timed(run: Callable[[], object]) -> tuple[float, float]:
     return min(wall for wall, _ in times), min(cpu for _, cpu in times)
 
 
+def print_windows(records: windows.Records, mode: str) -> None:
+    """Print the rate, the memory and the size of the state for each year of a replay."""
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder, "flights.klite")
+        years = windows.replay(path, records, YEARS, backlog=mode != "live", remote=mode == "remote")
+    rows = []
+    for number, (before, year) in enumerate(pairwise([windows.Year(0, 0, 0, 0), *years]), 1):
+        rate = (year.records - before.records) / max(year.cpu_seconds - before.cpu_seconds, 0.01)
+        rows.append((str(number), f"{rate:,.0f}", f"{year.memory_mib:.0f}", str(year.state_entries)))
+    rows.append(("all", f"{years[-1].records / years[-1].cpu_seconds:,.0f}", "", ""))
+    names = ["YEAR", "RECORDS PER CPU SECOND", "ANONYMOUS MIB", "STATE ENTRIES"]
+    output.print_table(names, rows, right=names)
+
+
 def main(arguments: list[str]) -> None:
     """Measure, and print a table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("flights", nargs="?", help="flights.csv of nycflights13, also packed; otherwise January")
+    parser.add_argument(
+        "--windows",
+        choices=["live", "backlog", "remote"],
+        help="write the years while the query runs, or before it starts, or before it starts over kafka://",
+    )
     given = parser.parse_args(arguments)
+    if given.windows:
+        print_windows(as_records(read_flights(given.flights).rows), given.windows)
+        return
     with tempfile.TemporaryDirectory() as folder:
         fill(Path(folder), read_flights(given.flights).rows)
         found = measure(Path(folder))
