@@ -80,7 +80,7 @@ class Pipeline:
         """`types` are those of an earlier run. Raises `QueryError` or `UnsupportedError`."""
         self._database, self._plan, self._output = database, plan, output
         self._guard = Guard(database)
-        self.stream, self.state = TopicStream(plan.source), State()
+        self.stream, self.state = TopicStream(plan.source, by_time=plan.window is not None), State()
         self.event_time = None if plan.window is None else EventTime(plan.window)
         self.columns: tuple[str, ...] = ()
         self.aggregation: Aggregation | None = None
