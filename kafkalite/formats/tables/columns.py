@@ -7,7 +7,8 @@ metadata column: `_1`, `_key_1`. This module needs pyarrow (extra `sql`).
 
 import dataclasses
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cache
 from itertools import count
 from operator import attrgetter
 from typing import Any, Final
@@ -126,9 +127,9 @@ class FastDecoder:
             gc=False,
         )
         self._decode: Callable[[Any], Any] = msgspec.json.Decoder(row, float_hook=msgspec.Raw).decode
-        self._getters = [attrgetter(f"c{number}") for number in range(len(wanted))]
+        self._count = len(wanted)
 
-    def __call__(self, values: Sequence[bytes | None]) -> list[Iterator[Any]] | None:
+    def __call__(self, values: Sequence[bytes | None]) -> list[list[Any]] | None:
         """Return the values of each wanted field, or None if a value is not as expected."""
         if not self._is_usable:
             return None
@@ -139,4 +140,12 @@ class FastDecoder:
                 rows = [self._decode(b"{}" if data is None else data) for data in values]
         except MALFORMED:
             return None
-        return [map(getter, rows) for getter in self._getters]
+        return [_column_getter(number)(rows) for number in range(self._count)]
+
+
+@cache
+def _column_getter(number: int) -> Callable[[Sequence[Any]], list[Any]]:
+    """Return a function that collects one member of all rows. It is almost three times as fast as `attrgetter`."""
+    source = f"lambda rows: [row.c{number:d} for row in rows]"
+    getter: Callable[[Sequence[Any]], list[Any]] = eval(source)  # noqa: S307  (only a number is inserted)
+    return getter

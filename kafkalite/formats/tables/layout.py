@@ -86,7 +86,7 @@ class _Reading:
         self.chunk, self.find_fields, self.pinned = chunk, find_fields, pinned
         self.kept = kept
         """The fields whose types must not change."""
-        self.values: dict[Column, Iterable[Any]] = {}
+        self.values: dict[Column, Sequence[Any]] = {}
         self.invalid: dict[int, str] = {}
         self.unreadable: dict[int, str] = {}
 
@@ -307,7 +307,7 @@ class Layout:
         if decoded is None:
             return False
         for column, values in zip(wanted, decoded, strict=True):
-            reading.values[column] = values if column.kind.checked else self._convert(reading, column, [*values])
+            reading.values[column] = values if column.kind.checked else self._convert(reading, column, values)
         return True
 
     def _decode_slowly(self, reading: _Reading, wanted: Sequence[Column]) -> None:
@@ -383,7 +383,7 @@ class Layout:
         chunk, arrow = reading.chunk, self._arrow_type(name)
         if (column := self.column(name)) is not None:
             values = reading.values[column]
-            return values if isinstance(values, pa.Array) else pa.array(list(values), arrow)
+            return values if isinstance(values, pa.Array) else pa.array(values, arrow)
         match name:
             case "_timestamp":
                 return _times(chunk.columns.timestamps_ms)
