@@ -10,6 +10,7 @@ import random
 import subprocess
 import sys
 import time
+import uuid
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -47,7 +48,8 @@ QUERIES: Final = {
         FROM "{TABLE}" WHERE op <> 'd' GROUP BY customer HAVING count(*) > 20""",
     "net": f"""
         SELECT count(*) FILTER (op IN ('r', 'c')) - count(*) FILTER (op = 'd') AS n,
-            sum((after->>'id')::INT) FILTER (op IN ('r', 'c')) - sum((before->>'id')::INT) FILTER (op = 'd') AS ids
+            sum((after->>'id')::INT) FILTER (op IN ('r', 'c'))
+                - coalesce(sum((before->>'id')::INT) FILTER (op = 'd'), 0) AS ids
         FROM "{STREAM}" """,
 }
 SETUP: Final = """
@@ -58,10 +60,10 @@ SETUP: Final = """
 """
 CHANGES: Final = """
     INSERT INTO orders (customer, amount)
-        SELECT 'c' || floor(random() * 100), CASE WHEN random() < 0.9 THEN random() * 1000 - 100 END
-        FROM generate_series(1, 500);
+        SELECT 'c' || floor(random() * 20), CASE WHEN random() < 0.9 THEN random() * 1000 - 100 END
+        FROM generate_series(1, 100);
     UPDATE orders SET amount = amount + 0.01 WHERE id > 36 AND random() < 0.25;
-    UPDATE orders SET customer = 'c' || floor(random() * 100) WHERE id > 36 AND random() < 0.25;
+    UPDATE orders SET customer = 'c' || floor(random() * 20) WHERE id > 36 AND random() < 0.25;
     UPDATE orders SET id = DEFAULT WHERE id > 36 AND random() < 0.1;
     DELETE FROM orders WHERE id > 36 AND random() < 0.2;
 """
@@ -76,11 +78,11 @@ def in_postgres(database: str, query: str) -> list[dict[str, Any]]:
     return list(json.loads(psql(database, f"SELECT json_agg(t) FROM ({query}) t"), parse_float=Decimal))
 
 
-def wait_until(condition: Callable[[], object], pause: Callable[[], object] = lambda: time.sleep(0.01)) -> None:
+def wait_until(condition: Callable[[], object], pause_seconds: float = 0.2) -> None:
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         assert time.monotonic() < deadline, "there is no progress"
-        pause()
+        time.sleep(pause_seconds)
 
 
 @contextmanager
@@ -96,7 +98,9 @@ def debezium(database: str, bootstrap: str, directory: Path, monkeypatch: pytest
     with apache_kafka.running(command, port, directory / "connect.log"):
         common = change_capture.source(database) | {"tombstones.on.delete": True}
         change_capture.configure("table", common | TABLE_SETTINGS)
-        change_capture.configure("stream", common | {"topic.prefix": "log", "slot.name": "log", "publication.name": "log"})
+        change_capture.configure(
+            "stream", common | {"topic.prefix": "log", "slot.name": "log", "publication.name": "log"}
+        )
         yield
 
 
@@ -108,6 +112,13 @@ def has_record(store: kafkalite.Store, topic: str, text: bytes) -> bool:
         return False
     start = {partition: max(0, end - 50) for partition, end in handle.end_offsets().items()}
     return any(text in (record.value or b"") for record in handle.read(start=start))
+
+
+def wait_for_debezium(store: kafkalite.Store, database: str) -> None:
+    """Wait until both topics have all changes so far. The lock waits for a writer that is still running."""
+    marker = uuid.uuid4().hex
+    psql(database, f"LOCK orders; INSERT INTO orders (customer) VALUES ('{marker}')")
+    wait_until(lambda: all(has_record(store, topic, marker.encode()) for topic in (TABLE, STREAM)))
 
 
 def ends(store: kafkalite.Store) -> dict[str, int]:
@@ -124,25 +135,26 @@ def positions(store: kafkalite.Store) -> dict[str, int]:
 def kill_runner(store: kafkalite.Store, location: str, database: str, name: str, delay_seconds: float) -> bool:
     """Kill a runner soon after the first commit of one query. Return whether that query was still in its backlog."""
     before = positions(store)
-    wait_until(lambda: ends(store)[name] - before[name] >= BACKLOG, lambda: psql(database, CHANGES))
+    while ends(store)[name] - before[name] < BACKLOG:
+        psql(database, CHANGES * 5)
+        wait_for_debezium(store, database)
     backlog_end = ends(store)[name]
     with (
         Child([sys.executable, "-m", "kafkalite", "sql", location, "--run"]) as runner,
         Child(["psql", "-q", "-v", "ON_ERROR_STOP=1", database]) as writer,
     ):
         writer.say(f"DO $$ BEGIN {CHANGES} END $$ \\watch 0.5")
-        wait_until(lambda: positions(store)[name] > before[name] or not runner.is_running())
+        wait_until(lambda: positions(store)[name] > before[name] or not runner.is_running(), 0.01)
         time.sleep(delay_seconds)
         assert runner.is_running(), runner.complaints
         runner.kill()
-        assert writer.is_running(), writer.complaints
+        assert not writer.complaints
     return positions(store)[name] < backlog_end
 
 
-def catch_up_and_compare(store: kafkalite.Store, path: Path, database: str, marker: str) -> None:
+def catch_up_and_compare(store: kafkalite.Store, path: Path, database: str) -> None:
     """Wait for all changes so far, and compare each table with PostgreSQL."""
-    psql(database, f"LOCK orders; INSERT INTO orders (customer) VALUES ('{marker}')")
-    wait_until(lambda: all(has_record(store, topic, marker.encode()) for topic in (TABLE, STREAM)))
+    wait_for_debezium(store, database)
     with Child([sys.executable, "-m", "kafkalite", "sql", str(path), "--run", "--once"]) as runner:
         runner.succeed(timeout=TIMEOUT_SECONDS)
 
@@ -177,7 +189,7 @@ def test_tables_equal_postgres_after_twenty_kills(
             wait_until(lambda: all(has_record(store, topic, b"unpriced") for topic in (TABLE, STREAM)))
             for name, query in QUERIES.items():
                 store.sql(f"CREATE TABLE {name} AS {query} EMIT CHANGES")
-            catch_up_and_compare(store, path, database, "first marker")
+            catch_up_and_compare(store, path, database)
             assert "disappears" in customers("totals")
             assert "leaves" in customers("regulars")
 
@@ -187,9 +199,12 @@ def test_tables_equal_postgres_after_twenty_kills(
                 assert attempts <= 5 * KILLS, f"only {kills} kills have interrupted a query"
                 location = f"kafka://{server.bootstrap}" if kills % 2 else str(path)
                 kills += kill_runner(store, location, database, list(QUERIES)[kills % 3], delays.uniform(0, 0.1))
-                psql(database, f"DELETE FROM orders WHERE id = {kills} OR (customer = 'disappears' AND {kills} > 9)")
+                psql(
+                    database,
+                    f"LOCK orders; DELETE FROM orders WHERE id = {kills} OR (customer = 'disappears' AND {kills} > 9)",
+                )
 
-            catch_up_and_compare(store, path, database, "last marker")
+            catch_up_and_compare(store, path, database)
         assert "disappears" not in customers("totals")
         assert "leaves" in customers("totals") - customers("regulars")
         queries = list(store.sql("SHOW QUERIES"))
