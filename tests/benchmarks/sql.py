@@ -7,6 +7,7 @@ With `--windows`, it measures a persistent query with hourly windows over ten re
 """
 
 import argparse
+import math
 import sqlite3
 import sys
 import tempfile
@@ -23,7 +24,7 @@ from examples.flights.flights import COLUMN, MISSING, Flight, read_flights
 from kafkalite.cli import output
 from tests.benchmarks import windows
 
-ROUNDS: Final = 5
+ROUNDS: Final = 15
 YEARS: Final = 10
 TEXTS: Final = ("carrier", "tailnum", "origin", "dest", "time_hour")
 BY_HOUR: Final = "SELECT carrier, hour, count(*) FROM {flights} {where} GROUP BY carrier, hour ORDER BY carrier, hour"
@@ -94,7 +95,7 @@ def measure(folder: Path) -> dict[str, dict[str, tuple[float, float]]]:
             "SQLite": lambda: in_sqlite(in_ms),
         },
     }
-    found = {name: {program: timed(run) for program, run in runs.items()} for name, runs in queries.items()}
+    found = {name: timed(runs) for name, runs in queries.items()}
     for runs in queries.values():
         results = [run() for run in runs.values()]
         assert [list(map(tuple, result)) for result in results] == [results[-1]] * len(results)
@@ -103,14 +104,16 @@ def measure(folder: Path) -> dict[str, dict[str, tuple[float, float]]]:
     return found
 
 
-def timed(run: Callable[[], object]) -> tuple[float, float]:
-    """The shortest time, and the least CPU time, of a few runs."""
-    times = []
+def timed(runs: dict[str, Callable[[], list[Any]]]) -> dict[str, tuple[float, float]]:
+    """Return each program's shortest time and least CPU time. They take turns, because the machine's speed varies."""
+    best = dict.fromkeys(runs, (math.inf, math.inf))
     for _ in range(ROUNDS):
-        start, used = time.perf_counter(), time.process_time()
-        run()
-        times.append((time.perf_counter() - start, time.process_time() - used))
-    return min(wall for wall, _ in times), min(cpu for _, cpu in times)
+        for program, run in runs.items():
+            start, used = time.perf_counter(), time.process_time()
+            run()
+            wall, cpu = best[program]
+            best[program] = min(wall, time.perf_counter() - start), min(cpu, time.process_time() - used)
+    return best
 
 
 def print_windows(records: windows.Records, mode: str) -> None:
