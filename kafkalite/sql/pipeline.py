@@ -80,7 +80,7 @@ class Pipeline:
         """`types` are those of an earlier run. Raises `QueryError` or `UnsupportedError`."""
         self._database, self._plan, self._output = database, plan, output
         self._guard = Guard(database)
-        self.stream, self.state = TopicStream(plan.source, by_time=plan.window is not None), State()
+        self.stream, self.state = TopicStream(plan.source), State()
         self.event_time = None if plan.window is None else EventTime(plan.window)
         self.columns: tuple[str, ...] = ()
         self.aggregation: Aggregation | None = None
@@ -236,7 +236,9 @@ class Pipeline:
             QueryError: The query cannot continue, whichever record comes next.
             OffsetOutOfRangeError: Records or a tombstone were removed before the query read them.
         """
-        poll = self.stream.poll_merged if self._output.merges_partitions else self.stream.poll
+        # If a partition ran ahead in time, all windows between it and the others would stay open.
+        is_merged = self._output.merges_partitions or self.event_time is not None
+        poll = self.stream.poll_merged if is_merged else self.stream.poll
         chunk = poll() if waits else None
         if chunk is not None:
             self._guard(self._update_inputs)

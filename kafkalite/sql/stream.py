@@ -32,8 +32,7 @@ class TopicStream:
             for compaction to have removed a tombstone there. The caller resets it.
     """
 
-    def __init__(self, topic: SourceTopic, *, by_time: bool = False) -> None:
-        """With `by_time`, the partitions of a backlog are read in the order of time. Not for `poll_merged`."""
+    def __init__(self, topic: SourceTopic) -> None:
         self._topic, self._raw = topic, topic.raw
         self.positions: dict[int, int] = {}
         self.may_have_missed_tombstone = False
@@ -43,8 +42,6 @@ class TopicStream:
         self._held: defaultdict[int, deque[Any]] = defaultdict(deque)
         """The records that `poll_merged` has read ahead, by partition: each a partition and a row of `Columns`."""
         self._held_bytes = 0
-        self._by_time = by_time
-        self._backlog: Iterator[Chunk] | None = None
         self._unread: dict[int, int] = {}
         """The offset of a record that `lags` has found, by partition."""
 
@@ -57,7 +54,6 @@ class TopicStream:
             self._check(partition, available, positions[partition])
         self.positions, self._follower, self._held_bytes = positions, None, 0
         self._held.clear()
-        self._backlog = None
 
     def _check(self, partition: int, available: range, offset: int) -> None:
         where = f"topic {self._topic.name!r}, partition {partition}"
@@ -84,9 +80,6 @@ class TopicStream:
         if self._follower is not None and self._raw.partition_count > len(self.positions):
             self.seek(self.positions)
         try:
-            if self._backlog is not None and (chunk := next(self._backlog, None)) is not None:
-                return chunk
-            self._backlog = None
             self._follower = self._follower or Follower(self._raw, self.positions)
             return self._follower.poll()
         except OffsetOutOfRangeError:
@@ -160,14 +153,7 @@ class TopicStream:
         lags = {partition: len(offsets) for partition, offsets in ranges.items() if offsets}
         if not lags:
             self._caught_up_at = started_at
-        elif self._by_time and self._backlog is None and len(lags) > 1 and max(lags.values()) > chunks.CHUNK_RECORDS:
-            self._follower, self._backlog = None, self._merged_by_time(ranges)
         return lags
-
-    def _merged_by_time(self, ranges: dict[int, range]) -> Iterator[Chunk]:
-        """Keep the partitions level in time. Otherwise, all windows between the first and the last stay open."""
-        readers = [read_ranges(self._raw, {partition: offsets}) for partition, offsets in ranges.items()]
-        yield from from_batches(heapq.merge(*readers, key=lambda batch: min(batch.timestamps_ms)))
 
     def _without_records(self, ranges: dict[int, range]) -> list[int]:
         """Search near the ends first: a record there answers all calls until the stream has read it."""
