@@ -92,6 +92,7 @@ if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
+    from kafkalite.server.controlled import ControlledServer
     from kafkalite.server.server import Server, serve
     from kafkalite.storage.maintenance.backup import BackupReport
     from kafkalite.storage.maintenance.check import Report
@@ -113,6 +114,7 @@ __all__ = [
     "ConcurrentUseError",
     "ConfigError",
     "ConsumerGroup",
+    "ControlledServer",
     "CopiedTopic",
     "CorruptRecordError",
     "Delivery",
@@ -202,6 +204,7 @@ _LAZY = {
     "BackupReport": "kafkalite.storage.maintenance.backup",
     "CompactReport": "kafkalite.storage.maintenance.cleaner",
     "ConsumerGroup": "kafkalite.api.consumer_group",
+    "ControlledServer": "kafkalite.server.controlled",
     "CopiedTopic": "kafkalite.storage.maintenance.copy_topics",
     "PartitionStats": "kafkalite.storage.maintenance.stats",
     "RepairReport": "kafkalite.storage.maintenance.repair",

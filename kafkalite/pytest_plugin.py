@@ -2,14 +2,19 @@
 
 It is part of the wheel, and pytest finds it by its entry point (`pytest11`): no import or configuration is needed. A
 test that requests the fixture `kafkalite_store` gets its own store; other tests open none. `kafkalite_server` serves
-that store to Kafka clients. `-p no:kafkalite` disables the plugin.
+that store to Kafka clients, and `kafkalite_registry` is its schema registry.
+`-p no:kafkalite` disables the plugin.
 """
 
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import pytest
 
 import kafkalite
+
+if TYPE_CHECKING:
+    from kafkalite.registry import Registry
 
 
 @pytest.fixture
@@ -34,14 +39,30 @@ def kafkalite_store() -> Iterator[kafkalite.Store]:
 
 
 @pytest.fixture
-def kafkalite_server(kafkalite_store: kafkalite.Store) -> Iterator[kafkalite.Server]:
+def kafkalite_server(kafkalite_store: kafkalite.Store) -> "Iterator[kafkalite.ControlledServer]":
     """Serve the test's store to Kafka clients, on a free port.
 
     Args:
         kafkalite_store: The store to serve.
 
     Yields:
-        The running server. Pass its `bootstrap` to clients as `bootstrap.servers`.
+        The running server. Pass its `bootstrap` to clients as `bootstrap.servers`. It can fail on demand.
     """
-    with kafkalite.serve(kafkalite_store, port=0) as server:
+    with kafkalite.ControlledServer(kafkalite_store) as server:
         yield server
+
+
+@pytest.fixture
+def kafkalite_registry(kafkalite_store: kafkalite.Store) -> "Iterator[Registry]":
+    """Run a schema registry on the test's store, on a free port. It needs the extra `registry`.
+
+    Args:
+        kafkalite_store: The store that holds the schemas.
+
+    Yields:
+        The running registry. Pass its `url` to clients.
+    """
+    from kafkalite.registry import Registry  # noqa: PLC0415  (it needs the extra)
+
+    with Registry(kafkalite_store, port=0) as registry:
+        yield registry

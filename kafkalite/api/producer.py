@@ -55,7 +55,6 @@ MAX_TARGETS: Final = 10_000
 UNEXPECTED_RETRY_SECONDS: Final = 1.0
 SHOWN_FAILURES: Final = 3
 
-_wall_ns = clock.wall_ns
 _main = lifecycle.main
 
 
@@ -257,7 +256,7 @@ class Producer:
             size += len(key) if key is not None else 0
         if key is None and target.buffer.topic.is_compacted:
             target.encoder.refuse_missing_key()
-        now = _wall_ns() // 1_000_000 if timestamp_ms is None else check_timestamp(timestamp_ms)
+        now = clock.wall_ns() // 1_000_000 if timestamp_ms is None else check_timestamp(timestamp_ms)
         pairs = header_tuple(headers) if headers else None
         if pairs or size > target.max_bytes or not now:
             self._check_record(target, size, now, pairs)

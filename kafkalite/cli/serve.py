@@ -18,6 +18,7 @@ from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import connect, is_url, settings_option, store_or_url_argument
 from kafkalite.cli.service import query_runner_class, showing_log
+from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
 
 if TYPE_CHECKING:
     from kafkalite.registry import Registry
@@ -32,6 +33,9 @@ class Access(TypedDict):
     tls_cert: str | None
     tls_key: str | None
     insecure: bool
+
+
+PYTHON_CHECK: Final = "records are checked in Python, which is slower: install a C compiler, and reinstall kafkalite"
 
 
 @click.command(
@@ -106,6 +110,7 @@ def serve(
         if runner_class is not None:
             stack.enter_context(runner_class(stack.enter_context(connect(store))))
         if server is not None:
+            output.note("records are checked in C" if HAS_C_CHECK else PYTHON_CHECK)
             output.note(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop")
         try:
             _watch(server, screen)

@@ -15,6 +15,7 @@ from kafkalite.server.brokers import Replication
 from kafkalite.server.commits import Commits
 from kafkalite.server.coordinator import GroupCoordinator
 from kafkalite.server.error_code import NOT_COORDINATOR, RefusalError
+from kafkalite.server.faults import Faults
 from kafkalite.server.leader_epoch import NOT_LEADING
 from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.share_groups import ShareGroups
@@ -56,6 +57,7 @@ class Broker:
         self.advertised = _address(settings["advertised_listeners"])
         """The host and port advertised to clients, or None for the address that they connected to."""
         self.request_count = 0
+        self.faults = Faults()
         self.cluster = cluster
         """The other brokers, if the store is replicated."""
         self.leader_epoch = self.engine.positions().era if is_leading else NOT_LEADING

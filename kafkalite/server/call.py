@@ -14,6 +14,7 @@ from kafkalite.server.broker import Broker
 from kafkalite.server.brokers import NODE_ID, Brokers
 from kafkalite.server.classic_events import Event
 from kafkalite.server.error_code import RefusalError
+from kafkalite.server.faults import Injection
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.rights import OPERATIONS, REFUSALS, Rights
 from kafkalite.server.topics import MAX_QUOTED
@@ -36,6 +37,8 @@ class Call(NamedTuple):
     """The permissions that the request's API requires."""
     pool: str = COMMITS
     """The threads for this request; see `limits`."""
+    injection: Injection | None = None
+    """Set while a test has faults pending."""
 
     @property
     def address(self) -> tuple[str, int]:
@@ -91,6 +94,8 @@ class Call(NamedTuple):
         self, kind: ResourceType, name: str = CLUSTER, operation: AclOperation | None = None, epoch: int | None = None
     ) -> None:
         """Raise `RefusalError` unless the client is authorized for a resource; see `allows`."""
+        if self.injection is not None:
+            self.injection.check(kind, name)
         if not self.allows(kind, name, operation, epoch):
             what = f"{operation or self.rights[kind]} on {kind} {repr(name)[:MAX_QUOTED]}"
             raise RefusalError(
@@ -110,6 +115,8 @@ class Call(NamedTuple):
 
     def check_creation(self, topic: str) -> None:
         """Raise `RefusalError` unless the client has CREATE on the cluster or on this topic."""
+        if self.injection is not None:
+            self.injection.check("TOPIC", topic)
         if not self.allows("CLUSTER", operation="CREATE"):
             self.check("TOPIC", topic, "CREATE")
 

@@ -116,7 +116,12 @@ class Tick:
     """Time has passed: check the deadlines."""
 
 
-Event = Join | Sync | Heartbeat | Leave | Tick
+@dataclass(frozen=True, slots=True)
+class Rebalance:
+    """A test asks for a rebalance."""
+
+
+Event = Join | Sync | Heartbeat | Leave | Tick | Rebalance
 
 
 # Responses
@@ -201,6 +206,7 @@ _FOLLOWING: Final[dict[tuple[State, type[Event]], tuple[State, ...]]] = {
     **{(state, Sync): (state,) for state in (_E, _P, _S)},
     **{(state, Heartbeat): (state,) for state in State},
     (_E, Leave): (_E,),
+    **{(state, Rebalance): (_E,) if state is _E else (_P,) for state in State},
 }
 
 TRANSITIONS: Final[Mapping[tuple[State, type[Event]], frozenset[State]]] = {

@@ -43,6 +43,7 @@ from kafkalite.server.classic_events import (
     Leaving,
     Left,
     Protocol,
+    Rebalance,
     State,
     Sync,
     Synced,
@@ -345,12 +346,17 @@ class ClassicGroup:
     def _is_expired(self, now_ms: int) -> bool:
         return self._deadline_ms is not None and self._deadline_ms <= now_ms
 
+    def _rebalance(self, _: Rebalance, now_ms: int) -> None:
+        if self.state in (State.COMPLETING, State.STABLE):
+            self._start_rebalance(now_ms)
+
     HANDLERS: ClassVar[Mapping[type[Event], Callable[["ClassicGroup", Any, int], None]]] = {
         Join: _join,
         Sync: _sync,
         Heartbeat: _heartbeat,
         Leave: _leave,
         Tick: _tick,
+        Rebalance: _rebalance,
     }
 
     # Consequences

@@ -23,6 +23,7 @@ from kafkalite.server.authentication import Authentication
 from kafkalite.server.broker import Broker
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.faults import Injection
 from kafkalite.server.limits import without_repeats
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.storage.quotas import PRODUCER
@@ -44,6 +45,7 @@ class _Pending(NamedTuple):
     correlation_id: int
     client_id: str
     request_size: int
+    injection: Injection | None
 
     def encode(self, response: Any) -> list[Chunk]:
         """Encode the response."""
@@ -95,9 +97,12 @@ class ClientConnection:
         message, pool = self._decode(endpoint, request, at, version) if is_known else (ApiVersionsRequest(), READS)
         if not endpoint.is_pipelined:
             await self._respond()
+        client_id, faults = header.client_id or "", self._broker.faults
+        injection = Injection(faults, api.key) if faults.pending else None
         try:
-            client_id = header.client_id or ""
-            call = Call(self._broker, self._stream, self._authentication, version, client_id, endpoint.rights, pool)
+            call = Call(
+                self._broker, self._stream, self._authentication, version, client_id, endpoint.rights, pool, injection
+            )
             response = await forwarding.handle(endpoint, message, call)
             if endpoint.is_long_poll:
                 await self._authentication.check(api.request.__name__, may_expire=False)
@@ -108,7 +113,9 @@ class ClientConnection:
         self._broker.request_count += 1
         if response is not None:
             version = version if is_known else 0
-            self._pending.append(_Pending(response, endpoint, version, header.correlation_id, client_id, len(request)))
+            self._pending.append(
+                _Pending(response, endpoint, version, header.correlation_id, client_id, len(request), injection)
+            )
 
     async def _check_login(self, endpoint: Endpoint) -> None:
         if endpoint.needs_login:
@@ -137,6 +144,12 @@ class ClientConnection:
         while self._pending:
             one = self._pending.popleft()
             response = await one.response() if callable(one.response) else one.response
+            fault = one.injection and one.injection.response_fault
+            if fault is not None and fault.drops_response:
+                self._stream.drop("a test has dropped a response")
+                continue
+            if fault is not None:
+                await self._pause(fault.delay_seconds * 1000)
             chunks = [] if response is None else one.encode(response)
             wait_ms = self._wait_ms(one, chunks)
             if wait_ms and response is not None:
@@ -156,7 +169,7 @@ class ClientConnection:
         user = self._authentication.client.user
         return self._broker.throttle.wait_ms(quota, user, one.client_id, size)
 
-    async def _pause(self, wait_ms: int) -> None:
+    async def _pause(self, wait_ms: float) -> None:
         """Handle no requests for `wait_ms`, or until the client disconnects or the server stops."""
         try:
             with self._stream.cancelable():

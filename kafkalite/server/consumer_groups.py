@@ -328,10 +328,18 @@ class ConsumerGroups:
         """Have the next tick remove a client."""
         self._clients[key].heartbeat_ms -= self._session_timeout_ms + 1
 
-    def tick(self) -> None:
+    def remove_clients(self, group_id: str) -> int:
+        """Remove a group's clients, which then rejoin. Return their number."""
+        keys = [key for key in self._clients if key[0] == group_id]
+        for key in keys:
+            self._evict(key)
+        self.tick(may_be_late=False)
+        return len(keys)
+
+    def tick(self, *, may_be_late: bool = True) -> None:
         """Remove the clients whose heartbeats timed out, unless this process itself was stopped."""
         now = clock.boot_ms()
-        is_late, self._ticked_ms = now - self._ticked_ms > LATE_MS, now
+        is_late, self._ticked_ms = may_be_late and now - self._ticked_ms > LATE_MS, now
         for client in list(self._clients.values()):
             if is_late:
                 client.heartbeat_ms = now

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from kafkalite.aio.threads import GROUPS, Threads, call_in_loop, outcome
 from kafkalite.log import Guard
 from kafkalite.server.admission import Peer
-from kafkalite.server.classic_events import Answer, Event
+from kafkalite.server.classic_events import Answer, Event, Rebalance
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.consumer_groups import ConsumerGroups
 from kafkalite.server.transactions import Transactions
@@ -73,6 +73,24 @@ class GroupCoordinator:
     async def run(self, work: Callable[[Groups], T]) -> T:
         """Call a function with the groups, in their thread."""
         return await outcome(self._threads.start(lambda: work(self.groups), GROUPS))
+
+    async def rebalance(self, group_id: str) -> bool:
+        """Make the clients of a group rejoin. Return whether it has any."""
+        if await self.run(lambda groups: groups.consumer.remove_clients(group_id)):
+            return True
+        self._submit(lambda: self.groups.classic.step(group_id, Rebalance()))
+        return await self.run(lambda groups: bool(groups.classic.get(group_id).members))
+
+    async def jump(self, move_clock: Callable[[], object]) -> None:
+        """Move the clock, and expire what is due before any member can send another heartbeat."""
+
+        def work() -> list[Answer]:
+            move_clock()
+            self.groups.consumer.tick(may_be_late=False)
+            return self._tick_all()
+
+        self._submit(work)
+        await self.run(bool)
 
     def close(self) -> None:
         """Stop checking deadlines, and close the groups once their thread has finished its queued work."""

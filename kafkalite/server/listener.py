@@ -71,6 +71,12 @@ class SocketListener:
             task.cancel()
         self._sweeper.cancel()
 
+    def disconnect(self, reason: str) -> None:
+        """Close all connections at once, without responding to their requests."""
+        for stream in self._streams.values():
+            if hasattr(stream, "transport"):  # otherwise it is still connecting
+                stream.drop(reason)
+
     def abandon(self) -> None:
         """Close the parent's sockets in a forked child."""
         for inherited in self._sockets:

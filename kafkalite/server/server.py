@@ -10,6 +10,7 @@ import os
 import socket
 import ssl
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future
 from ipaddress import ip_address
 from typing import Any, Final, Self, Unpack
@@ -107,6 +108,7 @@ class Server:
         insecure: bool,
         closes_store: bool = False,
         cluster: Replication | None = None,
+        on_start: Callable[[Broker, SocketListener], None] = lambda *_: None,
     ) -> None:
         check_writable(store)
         crc32c(b"", b"")  # raises without the extra `wire`: no client could read a record
@@ -116,6 +118,7 @@ class Server:
         self._is_closed = False
         self._tls = tls
         self._cluster = cluster
+        self._on_start = on_start
         listening = listen(host, port, has_tls=tls is not None, has_users=bool(store.users()), insecure=insecure)
         self.host, self.port = listening.getsockname()[:2]
         started: Future[None] = Future()
@@ -200,6 +203,7 @@ class Server:
         self._broker = Broker(self._store, settings, versions, self._cluster)
         try:
             self._listener = SocketListener(listening, self._broker, self._tls)
+            self._on_start(self._broker, self._listener)  # in the event loop, before it accepts a client
             started.set_result(None)
             await self._ending.wait()
             await self._listener.close()

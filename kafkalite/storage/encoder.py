@@ -38,7 +38,6 @@ JOINED_VALUES: Final = 4096
 """Up to this many values, joining them counts their bytes in half the time, at the price of a copy."""
 INT64_LIMIT: Final = 2**63
 
-_wall_ns = clock.wall_ns
 _Plan = tuple[dict[str, Any], int, int, int | None]
 """The settings that the plan is for, `max_message_bytes`, a batch's attributes, and its codec if the topic has one."""
 
@@ -219,7 +218,7 @@ class TopicEncoder(Generic[K, V]):
         else:
             partition = self.next_turn()
         if timestamp_ms is None:
-            timestamp_ms = _wall_ns() // 1_000_000
+            timestamp_ms = clock.wall_ns() // 1_000_000
         else:
             check_timestamp(timestamp_ms)
             if attributes:

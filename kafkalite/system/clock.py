@@ -6,6 +6,7 @@ timeouts inside a process. Tests replace them here.
 """
 
 import time
+from collections.abc import Callable
 from typing import Final
 
 from kafkalite.errors import ConfigError
@@ -31,6 +32,19 @@ def boot_ns() -> int:
 def boot_ms() -> int:
     """Return the milliseconds since boot. Members, groups and locks use this clock."""
     return boot_ns() // 1_000_000
+
+
+def advance(seconds: float) -> Callable[[], None]:
+    """Move this process's wall clock and boot clock ahead, for a test. Return a function that undoes it."""
+    global wall_ns, boot_ns
+    before, shift_ns = (wall_ns, boot_ns), round(seconds * 1e9)
+    wall_ns, boot_ns = (lambda: before[0]() + shift_ns), (lambda: before[1]() + shift_ns)
+
+    def undo() -> None:
+        global wall_ns, boot_ns
+        wall_ns, boot_ns = before
+
+    return undo
 
 
 def check_timeout(timeout: object, name: str = "timeout") -> None:

@@ -31,7 +31,7 @@ def test_a_store_works_and_is_sound(kafkalite_store: kafkalite.Store) -> None:
 
 
 def test_a_server_lets_kafkas_clients_work_on_the_store(
-    kafkalite_store: kafkalite.Store, kafkalite_server: kafkalite.Server
+    kafkalite_store: kafkalite.Store, kafkalite_server: kafkalite.ControlledServer
 ) -> None:
     confluent_kafka = pytest.importorskip("confluent_kafka", reason="needs the extra `test`")
     producer = confluent_kafka.Producer({"bootstrap.servers": kafkalite_server.bootstrap})

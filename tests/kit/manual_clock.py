@@ -25,8 +25,6 @@ from typing import ClassVar, Final, NamedTuple
 
 import pytest
 
-from kafkalite.api import producer
-from kafkalite.storage import encoder
 from kafkalite.system import clock
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.wakeup import Sleeper
@@ -82,8 +80,6 @@ class ManualClock:
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(ManualClock, "current", self)
                 patch.setattr(clock, "wall_ns", wall_ns)
-                for module in (producer, encoder):  # these bind the function at import, for speed
-                    patch.setattr(module, "_wall_ns", wall_ns)
                 patch.setattr(clock, "boot_ns", lambda: boot + self._now_ns)
                 patch.setattr(clock, "monotonic", lambda: (monotonic + self._now_ns) / 1e9)
                 patch.setattr(clock, "sleep", self._sleep)

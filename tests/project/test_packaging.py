@@ -20,13 +20,14 @@ from tests.project.test_tidy import PACKAGE, ROOT, text_files
 
 EXTRAS = set(tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["optional-dependencies"])
 INSTALL_BY_NAME = re.compile(r"""\b(?:pip[3x]? install|uv add) (?:[^`&|;#\n]* )?['"]?kafkalite(?![\w/-]| checkout)""")
-INSTALL_BY_PATH = re.compile(r"pip install [^\n]*?(?:'\.|/kafkalite|\.whl)\[([\w,]+)\]")
+INSTALL_BY_PATH = re.compile(r"pip install [^\n]*?(?:'\.|/kafkalite|\.tar\.gz)\[([\w,]+)\]")
 SDIST_CONTENTS = {
     *("kafkalite", "docs", "examples", "tests", ".ci"),
     *("CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "README.md"),
-    *(".gitignore", "PKG-INFO", "pyproject.toml", "zensical.toml"),
+    *(".gitignore", "MANIFEST.in", "pyproject.toml", "zensical.toml"),
+    *("PKG-INFO", "kafkalite.egg-info", "setup.cfg"),  # setuptools adds these
 }
-GENERATED = re.compile(r"/(\.venv|build|dist|jars|__pycache__|\.\w+_cache|\.hypothesis)/|\.pyc$|\.klite(-|$)")
+GENERATED = re.compile(r"/(\.venv|build|dist|jars|__pycache__|\.\w+_cache|\.hypothesis)/|\.(pyc|so)$|\.klite(-|$)")
 
 
 def find_in_project(pattern: re.Pattern[str]) -> list[tuple[Path, str]]:
@@ -106,7 +107,7 @@ def test_the_sdist_has_no_stray_files(dist: Path) -> None:
     (sdist,) = dist.glob("*.tar.gz")
     with tarfile.open(sdist) as archive:
         names = archive.getnames()
-    assert {name.split("/")[1] for name in names} == SDIST_CONTENTS
+    assert {name.split("/")[1] for name in names if "/" in name} == SDIST_CONTENTS
     assert [name for name in names if GENERATED.search(name)] == []
 
 
@@ -115,7 +116,29 @@ def test_the_wheel_has_the_package_with_its_data_and_no_tests(dist: Path) -> Non
     with zipfile.ZipFile(wheel) as archive:
         names = {name for name in archive.namelist() if ".dist-info/" not in name}
     expected = [*PACKAGE.rglob("*.py"), *(PACKAGE / "console" / "static").iterdir(), PACKAGE / "py.typed"]
+    expected += [PACKAGE / "formats" / "records" / name for name in ("_v2_scan.pyi", "_v2_scan.abi3.so")]
     assert names == {path.relative_to(ROOT).as_posix() for path in expected}
+    assert "-cp311-abi3-" in wheel.name
+
+
+def test_it_installs_without_a_compiler(dist: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CC", "false")
+    (sdist,) = dist.glob("*.tar.gz")
+    run(
+        sys.executable,
+        "-m",
+        "pip",
+        "install",
+        "-q",
+        "--no-deps",
+        "--no-cache-dir",
+        "--target",
+        tmp_path,
+        sdist,
+        cwd=dist,
+    )
+    assert not list(tmp_path.rglob("*.so"))
+    assert (tmp_path / "kafkalite" / "formats" / "records" / "kafka_v2.py").exists()
 
 
 def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -> None:

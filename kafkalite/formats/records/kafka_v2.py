@@ -39,6 +39,13 @@ from kafkalite.formats.records.envelope import (
 )
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 
+try:
+    from kafkalite.formats.records._v2_scan import scan
+except ImportError:  # the package was installed without a C compiler
+    HAS_C_CHECK = False
+else:
+    HAS_C_CHECK = True
+
 MIN_HEADER_SIZE: Final = 2
 MAX_HEADERS: Final = 100_000
 """Maximum number of headers in a client's record."""
@@ -188,7 +195,7 @@ class Budget:
 
 
 def check(batch: SealedBatch, max_bytes: int = compression.MAX_PAYLOAD_BYTES, budget: Budget | None = None) -> Checked:
-    """Check that `decode` can decode a client's batch, at half its cost.
+    """Check that `decode` can decode a client's batch: in C if `HAS_C_CHECK`, and otherwise at half its cost.
 
     Raises `InvalidRecordError`, and `RecordTooLargeError` if decompressed records take more than `max_bytes`, or the
     budget is used up.
@@ -201,7 +208,9 @@ def check(batch: SealedBatch, max_bytes: int = compression.MAX_PAYLOAD_BYTES, bu
         budget.decompressed_bytes -= charged
         payload = compression.decompress(codec, batch.payload, max_bytes)
         budget.decompressed_bytes += charged and charged - len(payload)
-        return _check(bytes(payload), batch.count, FIELDS.unpack(batch.fields)[2], budget)
+        base_timestamp = FIELDS.unpack(batch.fields)[2]
+        checked = _check_in_c(payload, batch.count, base_timestamp, budget) if HAS_C_CHECK else None
+        return checked or _check(bytes(payload), batch.count, base_timestamp, budget)
     except RecordTooLargeError:
         raise
     except IndexError:
@@ -221,6 +230,16 @@ def _spend(budget: Budget, entries: int) -> None:
     if entries > budget.entries:
         raise _over_budget("records and headers")
     budget.entries -= entries
+
+
+def _check_in_c(data: bytes | memoryview, count: int, base_timestamp: int, budget: Budget) -> Checked | None:
+    """Return what `_check` returns for a valid batch. For any other, return None, so that `_check` says why."""
+    found = scan(data, count, MAX_HEADERS) if count <= budget.entries else None
+    if found is None:
+        return None
+    have_keys, min_delta, max_delta, headers = found
+    _spend(budget, count + headers)
+    return Checked(have_keys, _max_timestamp(base_timestamp, (min_delta, max_delta)))
 
 
 def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Checked:  # noqa: PLR0915  (as `_records`)
@@ -289,11 +308,11 @@ def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Chec
             raise ValueError(f"has a record whose length differs from the declared {length >> 1} bytes")
     if at != len(data):
         raise ValueError(f"has {len(data) - at} bytes after its {count} records")
-    return Checked(have_keys, _max_timestamp(base_timestamp, timestamp_deltas))
+    return Checked(have_keys, _max_timestamp(base_timestamp, [one >> 1 ^ -(one & 1) for one in timestamp_deltas]))
 
 
-def _max_timestamp(base_timestamp: int, zigzag_deltas: Iterable[int]) -> int:
-    timestamps = [base_timestamp + (number >> 1 ^ -(number & 1)) for number in zigzag_deltas]
+def _max_timestamp(base_timestamp: int, deltas: Iterable[int]) -> int:
+    timestamps = [base_timestamp + delta for delta in deltas]
     extreme = max(base_timestamp, *timestamps, key=abs)
     if abs(extreme) > LATEST_TIMESTAMP:
         raise ValueError(f"has the timestamp {extreme}, which is beyond {LATEST_TIMESTAMP}")

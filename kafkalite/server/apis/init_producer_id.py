@@ -16,9 +16,8 @@ from kafkalite.formats.schemas.apis.init_producer_id import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import fencing_code_of
+from kafkalite.server.error_code import RefusalError, fencing_code_of
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
-from kafkalite.server.rights import REFUSALS
 from kafkalite.storage.commit import new_producer_id
 
 INVALID_TRANSACTION_TIMEOUT: Final = 50
@@ -51,12 +50,16 @@ def _refusal(name: str | None, call: Call) -> int:
 
     Without a transactional id, WRITE on any topic is enough (KIP-679).
     """
-    if name is not None:
-        return 0 if call.allows("TRANSACTIONAL_ID", name) else REFUSALS["TRANSACTIONAL_ID"]
-    is_allowed = call.allows("CLUSTER") or call.broker.authorizer.rules().allows_some(
-        call.client, call.rights["TOPIC"], "TOPIC"
-    )
-    return 0 if is_allowed else REFUSALS["CLUSTER"]
+    try:
+        if name is not None:
+            call.check("TRANSACTIONAL_ID", name)
+        elif call.allows("CLUSTER") or not call.broker.authorizer.rules().allows_some(
+            call.client, call.rights["TOPIC"], "TOPIC"
+        ):
+            call.check("CLUSTER")
+    except RefusalError as error:
+        return error.kafka_code
+    return 0
 
 
 ENDPOINT = Endpoint(
