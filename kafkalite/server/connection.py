@@ -144,7 +144,7 @@ class ClientConnection:
         while self._pending:
             one = self._pending.popleft()
             response = await one.response() if callable(one.response) else one.response
-            fault = one.injection and one.injection.response_fault
+            fault = None if one.injection is None else one.injection.response_fault
             if fault is not None and fault.drops_response:
                 self._stream.drop("a test has dropped a response")
                 continue

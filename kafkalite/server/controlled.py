@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 API_KEYS: Final = {one.api.request.__name__.removesuffix("Request"): key for key, one in ENDPOINTS.items()}
 TOPIC_APIS: Final = (
-    *("Produce", "Fetch", "ListOffsets", "Metadata", "OffsetCommit", "TxnOffsetCommit", "AddPartitionsToTxn"),
+    *("Produce", "Fetch", "ListOffsets", "Metadata", "OffsetCommit", "AddPartitionsToTxn"),
     *("CreateTopics", "DeleteTopics", "CreatePartitions", "DeleteRecords", "DescribeConfigs"),
 )
 """The APIs for which a fault can name a topic."""
@@ -28,7 +28,7 @@ ERROR_APIS: Final = (
     *TOPIC_APIS,
     *("FindCoordinator", "JoinGroup", "SyncGroup", "Heartbeat", "LeaveGroup", "OffsetFetch", "ConsumerGroupHeartbeat"),
     *("InitProducerId", "AddOffsetsToTxn", "EndTxn", "ShareGroupHeartbeat", "ShareFetch", "ShareAcknowledge"),
-    *("DescribeGroups", "DeleteGroups"),
+    *("TxnOffsetCommit", "DescribeGroups", "DeleteGroups"),
 )
 """The APIs that can return an injected error."""
 
