@@ -47,6 +47,11 @@ class BatchQueue(Generic[T, R]):
         self._is_running = False
         self._scheduled_in: asyncio.AbstractEventLoop | None = None
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether all items have been processed."""
+        return not self._entries and not self._is_running
+
     def submit(self, item: T, size: int) -> "asyncio.Future[R]":
         """Queue an item of `size` bytes, and return its future outcome. Canceling that does not withdraw the item."""
         loop = asyncio.get_running_loop()

@@ -79,6 +79,11 @@ class Broker:
         """Return whether the event loop can read the index without blocking."""
         return self.engine.can_read_now()
 
+    def can_append_now(self) -> bool:
+        """Return whether the event loop may try an append itself: it needs no flush, and overtakes no other batch."""
+        is_unflushed = self.cluster is None and self.engine.committer.publishes_at_once
+        return is_unflushed and self.produce_queue.is_idle and self.can_read()
+
     async def until_readable(self) -> None:
         """Wait until `can_read` is true."""
         for _ in range(READ_TURNS):

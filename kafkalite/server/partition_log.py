@@ -90,6 +90,15 @@ class Produced(NamedTuple):
     may_begin: bool = False
     checked: "tuple[SealedBatch, Checked] | KafkaliteError | None" = None
     """Set by `check_all`."""
+    attempt: tuple[SealedBatch, Operation] | None = None
+    """What an append without waiting has begun. The operation may or may not be done."""
+
+
+class WouldWaitError(Exception):
+    """An append with a timeout of 0 has not finished. Appending `batches` continues it, and repeats no record."""
+
+    def __init__(self, batches: Sequence[Produced]) -> None:
+        self.batches = batches
 
 
 class Appended(NamedTuple):
@@ -185,22 +194,30 @@ class PartitionLogs:
     ) -> list[Appended | KafkaliteError]:
         """Append batches; return when they are as durable as the store promises, and visible.
 
-        If an idempotent producer sends a batch again, it is appended once, and keeps its first offset.
+        If an idempotent producer sends a batch again, it is appended once, and keeps its first offset. With a
+        timeout of 0, this raises `WouldWaitError` if the commit does not succeed at once.
         """
-        sealed = [_outcome(_seal, one) for one in batches]
+        sealed = [one.attempt[0] if one.attempt else _outcome(_seal, one) for one in batches]
         sequenced = [Sequenced.of(one.topic.name, one.partition, one.batch) for one in batches]
         operations: dict[int, Operation] = {}
         added: dict[ProducerOf, list[TopicPartition]] = {}
         for number, (one, batch, sequence) in enumerate(zip(batches, sealed, sequenced, strict=True)):
             is_next = sequence is None or self.order.receive(sequence)
             if isinstance(batch, SealedBatch):
-                operations[number] = self._operation(one, batch, added)
+                operations[number] = one.attempt[1] if one.attempt else self._operation(one, batch, added)
                 operations[number].may_start_sequence = is_next
         failures: dict[int, KafkaliteError] = {}
         try:
             if operations:
                 self._engine.commit_all(list(operations.values()), timeout)
         except KafkaliteError as error:
+            if timeout == 0:
+                attempts = {
+                    at: (batch, operations[at]) for at, batch in enumerate(sealed) if isinstance(batch, SealedBatch)
+                }
+                raise WouldWaitError(
+                    [one._replace(attempt=attempts.get(at)) for at, one in enumerate(batches)]
+                ) from error
             is_refusal = isinstance(error, (NotLeaderError, NotEnoughReplicasError))  # earlier outcomes stand
             failures = {number: error for number, one in operations.items() if not (is_refusal and one.is_done)}
         outcomes = [
@@ -226,7 +243,7 @@ class PartitionLogs:
         self, produced: Produced, batch: SealedBatch, added: dict[ProducerOf, list[TopicPartition]]
     ) -> Operation:
         """Build a batch's operation. `added` collects the partitions that one commit adds to each transaction."""
-        topic, number, _, transactional_id, may_begin, _ = produced
+        topic, number, _, transactional_id, may_begin, *_ = produced
         append = Append(topic.log_id(number), batch, topic)
         if transactional_id is None or not batch.fields[1] & TRANSACTIONAL:
             return Operation([append])

@@ -2,8 +2,8 @@
 
 Both servers run at the same time and take turns, so that a slow minute of the machine meets both. The client is
 confluent-kafka, on the same machine, with records of 100 bytes in one partition. Apache Kafka has a heap of 512 MB.
-It leaves flushing to the system; a store does so too with `--durability none`. Only the topic with many partitions is
-flushed by both, before each acknowledgement, unless the store is not.
+With `--durability commit`, both flush before each acknowledgment (Kafka: `flush.messages=1`). Otherwise Kafka leaves
+flushing to the system.
 Needs `java` and `mvn`; `KAFKALITE_KAFKA_JARS` names a directory that keeps the jars.
 
 `--startup` measures only how long the broker of the pytest fixture takes to start, and needs no Java.
@@ -121,16 +121,26 @@ def print_startup() -> None:
     print(f"Load {load:.1f} at the start.")
 
 
-def round_of(broker: Broker, count: int) -> dict[str, float]:
-    """One round's figures, by their names."""
-    topic = f"benchmark-{uuid.uuid4().hex}"
+def cpu_seconds(broker: Broker) -> float:
+    """Return the CPU time that a broker's process has used."""
+    fields = Path(f"/proc/{broker.pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def round_of(broker: Broker, count: int, settings: Mapping[str, str]) -> dict[str, float]:
+    """Return one round's measurements, by their names. `settings` are those of the topic."""
+    topic, admin = f"benchmark-{uuid.uuid4().hex}", AdminClient({"bootstrap.servers": broker.bootstrap})
+    admin.create_topics([NewTopic(topic, 1, 1, config=dict(settings))])[topic].result(PATIENCE_S)
+    used = cpu_seconds(broker)
     produced = produce(broker.bootstrap, topic, count)
+    used = cpu_seconds(broker) - used
     consumed = consume(broker.bootstrap, topic, count)
     singles = acknowledge(broker.bootstrap, topic)
     transacted = transact(broker.bootstrap, topic)
     return {
         "start, ms": broker.start_s * 1000,
         "produce, records/s": produced,
+        "produce, broker CPU ns/record": max(used, 0.01) / count * 1e9,
         "consume, records/s": consumed,
         "one record acknowledged, median, µs": statistics.median(singles),
         "one record acknowledged, p99, µs": percentile(singles, 0.99),
@@ -156,10 +166,14 @@ def main() -> None:
         home, port = Path(directory), free_port()
         kafkalite.connect(home / "shop.klite", durability=options.durability).close()
         serve = [sys.executable, "-m", "kafkalite", "serve", str(home / "shop.klite"), "--port", str(port)]
-        with running(serve, port, home / "kafkalite.log") as own, apache_kafka(home, 1) as kafka:
-            create_many(own.bootstrap, {})
-            create_many(kafka.bootstrap, {"flush.messages": "1"} if options.durability == "commit" else {})
-            rounds = [[round_of(each, options.records) for each in (own, kafka)] for _ in range(options.rounds)]
+        with running(serve, port, home / "kafkalite.log") as own, apache_kafka(home, 1, version="4.3.2") as kafka:
+            brokers = [(own, {}), (kafka, {"flush.messages": "1"} if options.durability == "commit" else {})]
+            for broker, settings in brokers:
+                create_many(broker.bootstrap, settings)
+            rounds = [
+                [round_of(broker, options.records, settings) for broker, settings in brokers]
+                for _ in range(options.rounds)
+            ]
     print(f"{'':36} {'kafkalite':>12} {'Apache Kafka':>12} {'ratio':>7}")
     for name in rounds[0][0]:
         own_figure, kafka_figure = (statistics.median(one[side][name] for one in rounds) for side in (0, 1))

@@ -7,9 +7,10 @@ to 2 have record formats that are refused. Version 13 names topics by id.
 A batch of a transaction belongs to a partition that the client has added. From version 12 on, the batch adds it.
 """
 
+import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from kafkalite.aio.threads import READS, SCANS
 from kafkalite.errors import (
@@ -32,7 +33,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_PRODUCE_ITEMS, Limits
-from kafkalite.server.partition_log import Appended, Produced, check_all, check_quickly
+from kafkalite.server.partition_log import Appended, Produced, WouldWaitError, check_all, check_quickly
 from kafkalite.server.producer_order import Sequenced
 from kafkalite.storage.catalog import check_name
 from kafkalite.storage.quotas import PRODUCER
@@ -54,13 +55,28 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
     refusal = _refusal(request, call)
     found = [one for topic in request.topic_data for one in _produced(call, topic, refusal, request.transactional_id)]
     batches = await _checked([one for one in found if isinstance(one, Produced)], call)
-    appending = broker.produce_queue.submit(batches, sum(len(one.batch) for one in batches))
+    appending = _append(batches, call)
 
     async def response() -> ProduceResponse | None:
         appended = iter(await appending)
         return _response(request, [next(appended) if isinstance(one, Produced) else one for one in found])
 
     return response
+
+
+def _append(batches: Sequence[Produced], call: Call) -> "asyncio.Future[Any]":
+    """Start the append. For one small batch without a flush, switching threads costs more than appending."""
+    broker, size = call.broker, sum(len(one.batch) for one in batches)
+    if len(batches) == 1 and size <= INLINE_BYTES and not call.stream.has_next() and broker.can_append_now():
+        try:
+            outcomes = broker.logs.append(batches, timeout=0)
+        except WouldWaitError as unfinished:
+            batches = unfinished.batches
+        else:
+            done = asyncio.get_running_loop().create_future()
+            done.set_result(outcomes)
+            return done
+    return broker.produce_queue.submit(batches, size)
 
 
 async def _checked(batches: Sequence[Produced], call: Call) -> list[Produced]:
