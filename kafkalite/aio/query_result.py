@@ -30,7 +30,6 @@ class QueryResult(AsyncIterator[sync.Row]):
     Canceling a task that is waiting for the next row does not skip any row.
 
     Attributes:
-        columns: The column names. Empty for EMIT CHANGES on a topic that has neither records nor a value type.
         is_endless: Whether the query has EMIT CHANGES, and therefore waits for new records.
         may_retract: Whether a row can be `deleted`, because the streaming query has HAVING or reads a table.
     """
@@ -38,10 +37,14 @@ class QueryResult(AsyncIterator[sync.Row]):
     def __init__(self, feed: ThreadFeed[sync.QueryResult], result: sync.QueryResult) -> None:
         self.is_endless = result.is_endless
         self.may_retract = result.may_retract
-        self.columns = result.columns
         self._feed = feed
         self._result = result
         self._rows: Iterator[sync.Row] = iter(())
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        """The column names. Empty for EMIT CHANGES on a topic that has neither records nor a value type."""
+        return self._result.columns
 
     @property
     def warnings(self) -> list[str]:

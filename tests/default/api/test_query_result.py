@@ -8,7 +8,7 @@ from kafkalite.api.query_result import row_type
 
 
 def test_a_row_is_a_tuple_with_names() -> None:
-    row = row_type(["item", "n"])(("tea", 3))
+    row = row_type(("item", "n"))(("tea", 3))
     assert tuple(row) == ("tea", 3)
     assert (row[0], row["n"], row[:1], dict(row)) == ("tea", 3, ("tea",), {"item": "tea", "n": 3})
     assert repr(row) == "Row(item='tea', n=3)"

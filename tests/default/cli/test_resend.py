@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.cli.resend import PREFIX
+from kafkalite.formats.records.dead_letter import HEADER_PREFIX as PREFIX
 from tests.default.cli.conftest import Run
 
 
