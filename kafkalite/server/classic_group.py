@@ -28,6 +28,7 @@ from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
+from kafkalite.formats.schemas.consumer_protocol import has_to_revoke
 from kafkalite.formats.schemas.group_records import ClassicMember, GroupMetadata
 from kafkalite.server.classic_events import (
     TRANSITIONS,
@@ -268,8 +269,13 @@ class ClassicGroup:
         self.members = {one.member_id: one for one in self.members.values()}
         if is_leader:
             self.leader = event.new_member_id
+        # In a cooperative rebalance, a revoked partition gets its new owner only when the old one rejoins. Apache Kafka
+        # forgets that if the old one restarts instead, and leaves the partition unread.
+        owes_rejoin = self.protocol_type == "consumer" and has_to_revoke(
+            former.metadata(self.protocol), former.assignment
+        )
         self._update(former, event, now_ms)
-        if self.state is not State.STABLE or self._vote() != self.protocol:
+        if self.state is not State.STABLE or self._vote() != self.protocol or owes_rejoin:
             self._start_rebalance(now_ms)
             return
         self.is_changed = True

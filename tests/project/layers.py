@@ -65,6 +65,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "msgspec": {
         "formats.serde": "typed JSON and MessagePack, imported when a typed topic is first used",
         "formats.tables": "infers fields, and decodes those that a query needs",
+        "sql": "the definitions, checkpoints and state of persistent queries",
     },
     "pyarrow": {
         "formats.tables.layout": "converts records to Arrow (extra `sql`)",
@@ -160,6 +161,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "registry.api": "limits the CPU time of a compatibility check",
         "system.clock": "the only module that reads the time",
         "cli": "prints durations",
+        "sql": "`now()`, records from the future, the age of tombstones, and polling",
         "mirror": "looks for new topics now and then",
         "console": "rates, and limits of searches and queries",
     },

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.server.classic_events import (
     Answer,
     Code,
@@ -257,6 +258,18 @@ def test_a_static_member_comes_back_to_its_assignment(script: Script) -> None:
     assert script.beat(b, instance_id="two") is Code.FENCED_INSTANCE_ID
     assert script.beat(b) is Code.UNKNOWN_MEMBER_ID
     assert script.group.commit_code(b, 2, "two") is Code.FENCED_INSTANCE_ID
+
+
+@pytest.mark.parametrize(("kept", "state"), [([0, 1], State.STABLE), ([0], State.COMPLETING)])
+def test_a_static_member_that_restarts_instead_of_revoking_causes_a_rebalance(
+    script: Script, kept: list[int], state: State
+) -> None:
+    """Otherwise the second half of a cooperative rebalance never happens, and partition 1 has no owner."""
+    owned = "0001 00000001 000174 ffffffff 00000001 000174 00000002 00000000 00000001"  # version 1: t-0 and t-1
+    member = script.join("a", protocols=(Protocol("range", bytes.fromhex(owned)),), instance_id="one").member_id
+    script.sync(member, {member: ConsumerProtocolAssignment(partitions={"t": kept}).write()}, instance_id="one")
+    script.join("a", instance_id="one")
+    assert script.group.state is state
 
 
 def test_a_static_leader_comes_back_and_assigns_nothing(script: Script) -> None:

@@ -14,6 +14,6 @@ def test_a_missing_package_is_named_and_not_what_that_needs(method: str, package
     def without(_: str) -> Any:
         raise ModuleNotFoundError("No module named 'numpy'")
 
-    source: Any = SimpleNamespace(columns=["n"], is_endless=False, table=without)
+    source: Any = SimpleNamespace(columns=["n"], is_endless=False, may_retract=False, table=without)
     with pytest.raises(kafkalite.UnsupportedError, match=f"pip install {package}"):
         getattr(QueryResult(source), method)()

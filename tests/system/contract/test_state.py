@@ -56,6 +56,10 @@ def test_competing_processes_that_are_killed_count_every_record(store: kafkalite
             assert workers[victim].is_running(), workers[victim].complaints
             workers[victim].kill()
             workers[victim] = start(victim)
-        until(lambda: not store.groups("counter")[0].lag)
+        try:
+            until(lambda: not store.groups("counter")[0].lag)
+        except AssertionError as error:
+            error.add_note(f"{store.groups('counter')}\n{[(one.lines[-3:], one.complaints) for one in workers]}")
+            raise
     assert as_dict(counts) == Counter(PAGES)
     print(f"kills: {KILLS}, counted: {len(PAGES)},", dict(Counter(line for one in started for line in one.lines)))
