@@ -6,7 +6,8 @@ batch before it waits.
 
 import json
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain
 from queue import Queue
 from threading import Thread
@@ -18,6 +19,7 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
 from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.decoding import Decoder
 from kafkalite.cli.options import (
     complete_topic,
     get_topic,
@@ -77,6 +79,7 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
     r"%K and %V lengths; \n \t \xNN; modifiers %v{hex}, {base64}, {json}, {int}, %d{iso}, %o{big8}.",
 )
 @click.option("-Z", "--nulls", is_flag=True, help="Print a null key or value as NULL instead of an empty string.")
+@click.option("--raw", "is_raw", is_flag=True, help="Do not decode keys and values that have a registered schema.")
 @json_option
 def consume(
     store: str,
@@ -91,6 +94,7 @@ def consume(
     latest: bool,
     template: str,
     nulls: bool,
+    is_raw: bool,
     as_json: bool,
 ) -> None:
     r"""Print the records of topics.
@@ -98,7 +102,11 @@ def consume(
     Prints all records from the first to the last, unless --offset, --until, --count or --follow change that. Records
     are in order within a partition. The default format is the value and a newline.
 
-    In JSON, a key or value that is not UTF-8 becomes key_base64 or value_base64; `produce --json` can read it.
+    Keys and values in Avro, JSON Schema or Protobuf are decoded with the store's schema registry and printed as JSON,
+    unless the format asks for their length or their bytes: %V, {hex}, {base64} or {int}.
+
+    In JSON, a key or value that is not UTF-8 becomes key_base64 or value_base64; `produce --json` can read it. One that
+    has a schema also appears as key_decoded or value_decoded.
     """  # fmt: skip
     if follow and until is not None:
         raise click.UsageError("--follow and --until cannot be combined: omit one")
@@ -118,11 +126,14 @@ def consume(
         else:
             scans = list(_scans(opened, topics, partitions, start, until, raw, follow=follow))
             batches = _all(scans, follow=follow)
-        _print(batches, show, count, flush_each=follow or output.is_terminal())
+        decoder = None if is_raw else Decoder(opened, template)
+        _print(
+            batches, partial(_render, show, decoder, as_json=as_json), count, flush_each=follow or output.is_terminal()
+        )
 
 
-def as_json_line(record: kafkalite.Record[Any, Any], _: int) -> bytes:
-    """Format a record as one line of JSON, which `produce --json` can read."""
+def as_json_line(record: kafkalite.Record[Any, Any], _: int, decoded: Mapping[str, bytes] | None = None) -> bytes:
+    """Format a record as one line of JSON, which `produce --json` can read. `decoded` has its key or value in JSON."""
     members: dict[str, object] = {
         "topic": record.topic,
         "partition": record.partition,
@@ -133,7 +144,22 @@ def as_json_line(record: kafkalite.Record[Any, Any], _: int) -> bytes:
     }
     if record.headers:
         members["headers"] = [{"key": name, **output.plain("value", value)} for name, value in record.headers]
-    return json.dumps(members, ensure_ascii=False).encode() + b"\n"
+    line = json.dumps(members, ensure_ascii=False).encode()
+    if decoded:  # inserted as text, so that numbers keep all of their digits
+        line = line[:-1] + b"".join(b', "%s_decoded": %s' % (part.encode(), decoded[part]) for part in decoded) + b"}"
+    return line + b"\n"
+
+
+def _render(
+    show: Printer, decoder: Decoder | None, records: Sequence[RawRecord], first: int, *, as_json: bool
+) -> bytes:
+    """Format a batch, given the number of records before it."""
+    numbered = enumerate(records, first)
+    if decoder is None or not decoder.start_batch(records):
+        return b"".join([show(record, number) for number, record in numbered])
+    if as_json:
+        return b"".join([as_json_line(record, number, decoder.decode(record)) for number, record in numbered])
+    return b"".join([show(record._replace(**decoder.decode(record)), number) for number, record in numbered])
 
 
 class Scan(NamedTuple):
@@ -220,14 +246,20 @@ def _arriving(arrived: "Queue[Batch | BaseException]") -> Iterator[Batch]:
         yield found
 
 
-def _print(batches: Iterator[Sequence[RawRecord]], show: Printer, limit: int | None, *, flush_each: bool) -> None:
+def _print(
+    batches: Iterator[Sequence[RawRecord]],
+    render: Callable[[Sequence[RawRecord], int], bytes],
+    limit: int | None,
+    *,
+    flush_each: bool,
+) -> None:
     """Write at most `limit` records to standard output. With `flush_each`, flush after each batch."""
     stream = sys.stdout.buffer
     write, flush = stream.write, stream.flush
     done = 0
     for batch in batches if limit != 0 else ():
         found = batch if limit is None else batch[: limit - done]
-        write(b"".join([show(record, number) for number, record in enumerate(found, done)]))
+        write(render(found, done))
         done += len(found)
         if flush_each:
             flush()

@@ -294,6 +294,7 @@ def _shown(text: bytes) -> str:
 
 _MEMBERS: Final = {
     *("key", "key_base64", "value", "value_base64", "headers", "partition", "topic", "timestamp_ms", "offset"),
+    *("key_decoded", "value_decoded"),
 }
 
 
@@ -301,7 +302,8 @@ def read_json(line: bytes) -> Line:
     """Read a record from the JSON that `consume --json` prints; raises `FormatError`.
 
     `value` and `key` are strings, null, or any other JSON, which is sent in its compact form; `…_base64` are bytes.
-    Topic, partition and offset are ignored: the command and the key determine where the record goes.
+    Topic, partition and offset are ignored: the command and the key determine where the record goes. So are
+    `…_decoded`, which repeat the bytes in another form.
     """
     try:
         found = json.loads(line)
@@ -311,6 +313,9 @@ def read_json(line: bytes) -> Line:
         raise FormatError('it is not a JSON object: write {"key": …, "value": …}')
     if unknown := sorted(set(found) - _MEMBERS):
         raise FormatError(f"it has the unknown member {unknown[0]!r}: there are {', '.join(sorted(_MEMBERS))}")
+    for part in ("key", "value"):
+        if f"{part}_decoded" in found and not found.keys() & {part, f"{part}_base64"}:
+            raise FormatError(f"it has only {part}_decoded, which cannot be encoded: add {part} or {part}_base64")
     return Line(
         _json_bytes(found, "value"),
         _json_bytes(found, "key"),

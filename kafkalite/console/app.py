@@ -24,7 +24,7 @@ from kafkalite.console.access import Access
 from kafkalite.console.display import render
 from kafkalite.console.live import Live
 from kafkalite.console.query import Config, Queries
-from kafkalite.formats.tables.registered import Schemas, is_registered
+from kafkalite.formats.tables.registered import Schemas
 
 STATIC: Final = Path(__file__).parent / "static"
 MAX_RECORDS: Final = 100
@@ -120,14 +120,7 @@ class _Console:
 
     def _filter(self, request: Request) -> messages.Filter:
         params = request.query_params
-        return messages.Filter(params.get("key", ""), params.get("text", ""), params.get("type", "auto"), self._unpack)
-
-    def _unpack(self, data: bytes | None, kind: str) -> bytes | None:
-        """Convert a value with a schema id to JSON, unless the user has chosen a type."""
-        if kind == "auto" and is_registered(data):
-            with contextlib.suppress(Exception):  # the header is a coincidence, or the schema is missing
-                return self._schemas.to_json(data)
-        return data
+        return messages.Filter(params.get("key", ""), params.get("text", ""), params.get("type", "auto"), self._schemas)
 
     # Overview
 
@@ -191,11 +184,13 @@ class _Console:
     def record(self, request: Request) -> Response:
         """Return one record with its headers."""
         record, kind = self._record(request), request.query_params.get("type", "auto")
+        self._schemas.expire()
+        shown = self._filter(request).decode(record)
         return _json(
             {
                 "time": record.timestamp_ms,
-                "key": render(record.key, "auto", MAX_CHARACTERS, pretty=True),
-                "value": render(self._unpack(record.value, kind), kind, MAX_CHARACTERS, pretty=True),
+                "key": render(shown.key, "auto", MAX_CHARACTERS, pretty=True),
+                "value": render(shown.value, kind, MAX_CHARACTERS, pretty=True),
                 "headers": [[name, render(value, "auto", MAX_CHARACTERS)] for name, value in record.headers],
                 "size": len(record.value or b""),
             }

@@ -5,7 +5,8 @@ the next call resumes from, so the page can show the progress of a long search a
 the forward search.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+import contextlib
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from heapq import merge
 from itertools import islice
@@ -14,6 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import kafkalite
 from kafkalite.console.display import render
+from kafkalite.formats.tables.registered import Schemas, is_registered
 from kafkalite.model import REPARTITION_GAP
 
 SEARCH_SECONDS: Final = 1.0
@@ -40,8 +42,19 @@ class Filter(NamedTuple):
     """A case-insensitive substring of the key, the value or a header."""
     type: str = "auto"
     """How keys and values are decoded."""
-    unpack: Callable[[bytes | None, str], bytes | None] = lambda data, _: data
-    """Converts a value before it is displayed as a type."""
+    schemas: Schemas | None = None
+
+    def decode(self, record: RawRecord) -> RawRecord:
+        """Convert a key with a schema id to JSON, and likewise the value unless the user has chosen a type."""
+        if not (is_registered(record.key) or is_registered(record.value)):
+            return record
+        value = self._to_json(record.value, None) if self.type == "auto" else record.value
+        return record._replace(key=self._to_json(record.key, record.topic), value=value)
+
+    def _to_json(self, data: bytes | None, key_of: str | None) -> bytes | None:
+        with contextlib.suppress(Exception):  # the header is a coincidence, or the schema is missing
+            return data if self.schemas is None else self.schemas.to_json(data, key_of)
+        return data
 
     def matches(self, record: RawRecord) -> bool:
         """Return whether a record matches."""
@@ -121,9 +134,13 @@ def _matches(
     """Return the matches between these offsets by partition, and the number of records searched."""
     matches: dict[int, list[Row]] = {number: [] for number in starts}
     count = 0
+    if record_filter.schemas is not None:
+        record_filter.schemas.expire()
     for batch in topic.batches(start=starts, until=ends):
         count += len(batch)
-        matches[batch.partition] += (_row(record, record_filter) for record in batch if record_filter.matches(record))
+        for record in batch:
+            if record_filter.matches(shown := record_filter.decode(record)):
+                matches[batch.partition].append(_row(shown, record_filter.type, len(record.value or b"")))
     return matches, count
 
 
@@ -145,14 +162,12 @@ def _resume_positions(
     return {number: positions[number] for number, records in matches.items() if counts[number] < len(records)}
 
 
-def _row(record: RawRecord, record_filter: Filter) -> Row:
+def _row(record: RawRecord, kind: str, size: int) -> Row:
     return {
         "partition": record.partition,
         "offset": record.offset,
         "time": record.timestamp_ms,
         "key": render(record.key, "auto", MAX_PREVIEW_CHARACTERS),
-        "value": render(
-            record_filter.unpack(record.value, record_filter.type), record_filter.type, MAX_PREVIEW_CHARACTERS
-        ),
-        "size": len(record.value or b""),
+        "value": render(record.value, kind, MAX_PREVIEW_CHARACTERS),
+        "size": size,
     }

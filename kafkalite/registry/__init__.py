@@ -1,4 +1,4 @@
-"""A schema registry: Confluent's REST API for Avro and JSON Schema, kept in the topic `_schemas` of a store.
+"""A schema registry: Confluent's REST API for Avro, JSON Schema and Protobuf, kept in a store's topic `_schemas`.
 
     from kafkalite.registry import Registry
 

@@ -46,7 +46,7 @@ class Request(NamedTuple):
 
 
 Outcome = tuple[Any, Sequence[Change]]
-"""The JSON response, and the records to append before it is sent."""
+"""The JSON response, or bytes to send as they are, and the records to append before it is sent."""
 
 
 def route(method: str, path: str) -> tuple[Callable[[Subjects, Request], Outcome], list[str]]:
@@ -94,41 +94,55 @@ def _version_of(subjects: Subjects, request: Request, *, deleted: bool = False) 
 
 
 def _get_version(subjects: Subjects, request: Request) -> Outcome:
-    return _describe(_version_of(subjects, request)), ()
+    return _describe(subjects, request, _version_of(subjects, request)), ()
 
 
 def _get_text(subjects: Subjects, request: Request) -> Outcome:
-    return schema.document(_version_of(subjects, request).fields["schema"]), ()
+    return _text(subjects, request, _version_of(subjects, request)), ()
 
 
 def _get_referrers(subjects: Subjects, request: Request) -> Outcome:
     return subjects.referrers_of(_version_of(subjects, request)), ()
 
 
-def _describe(version: Version) -> dict[str, Any]:
-    return {"schemaType": schema.AVRO, **version.as_json()}
+def _describe(subjects: Subjects, request: Request, version: Version) -> dict[str, Any]:
+    return {"schemaType": schema.AVRO, **version.as_json(_fields(subjects, request, version))}
+
+
+def _fields(subjects: Subjects, request: Request, version: Version) -> Fields:
+    """Return a version's schema. Protobuf is text, unless the client asked for a descriptor or sent one."""
+    fields = {name: value for name, value in version.fields.items() if name != schema.DESCRIPTOR}
+    has_descriptor = isinstance(request.body, dict) and schema.is_serialized(request.body)
+    if fields.get("schemaType") == schema.PROTOBUF and (has_descriptor or request.query.get("format") == "serialized"):
+        fields["schema"] = schema.compiled(version.fields, subjects.dependencies_of)[schema.DESCRIPTOR]
+    return fields
+
+
+def _text(subjects: Subjects, request: Request, version: Version) -> Any:
+    fields = _fields(subjects, request, version)
+    return (
+        fields["schema"].encode() if fields.get("schemaType") == schema.PROTOBUF else schema.document(fields["schema"])
+    )
 
 
 def _look_up_schema(subjects: Subjects, request: Request) -> Outcome:
     """Return the version of a subject that has the request's schema."""
     (subject,) = request.path
-    identity = schema.identity(schema.from_request(request.body))
+    fields = schema.from_request(request.body, subjects.dependencies_of)
     subjects.version(subject, None, deleted=request.flag("deleted"))
-    for version in reversed(subjects.versions(subject, deleted=request.flag("deleted"))):
-        if version.identity == identity:
-            return _describe(version), ()
-    raise ApiError(api_error.SCHEMA_NOT_FOUND, "Schema not found")
+    version = subjects.find(fields, reversed(subjects.versions(subject, deleted=request.flag("deleted"))))
+    if version is None:
+        raise ApiError(api_error.SCHEMA_NOT_FOUND, "Schema not found")
+    return _describe(subjects, request, version), ()
 
 
 def _register(subjects: Subjects, request: Request) -> Outcome:
     (subject,) = request.path
     _check_subject(subject)
-    fields = schema.from_request(request.body)
-    identity = schema.identity(fields)
+    fields = schema.from_request(request.body, subjects.dependencies_of)
     versions = subjects.versions(subject)
-    for version in reversed(versions):
-        if version.identity == identity:
-            return _describe(version), ()
+    if version := subjects.find(fields, reversed(versions)):
+        return _describe(subjects, request, version), ()
     _check_writable(subjects, subject)
     schema.check(fields, subjects.dependencies_of(fields))
     differences = _differences(subjects, subject, fields, versions)
@@ -138,10 +152,10 @@ def _register(subjects: Subjects, request: Request) -> Outcome:
             f"Schema being registered is incompatible with an earlier schema for subject '{subject}', "
             f"compatibility {_level(subjects, subject)}: {'; '.join(differences)}",
         )
-    known = next((each.schema_id for each in subjects.all_versions() if each.identity == identity), None)
+    known = subjects.find(fields, subjects.all_versions())
     number = max((each.number for each in subjects.versions(subject, deleted=True)), default=0) + 1
-    version = new_version(subject, number, known or subjects.next_id(), fields)
-    return _describe(version), [version.change(is_deleted=False)]
+    version = new_version(subject, number, subjects.next_id() if known is None else known.schema_id, fields)
+    return _describe(subjects, request, version), [version.change(is_deleted=False)]
 
 
 def _check_subject(subject: str) -> None:
@@ -219,11 +233,11 @@ def _live_with_id(subjects: Subjects, request: Request) -> list[Version]:
 
 
 def _get_schema(subjects: Subjects, request: Request) -> Outcome:
-    return _with_id(subjects, request)[0].fields, ()
+    return _fields(subjects, request, _with_id(subjects, request)[0]), ()
 
 
 def _get_schema_text(subjects: Subjects, request: Request) -> Outcome:
-    return schema.document(_with_id(subjects, request)[0].fields["schema"]), ()
+    return _text(subjects, request, _with_id(subjects, request)[0]), ()
 
 
 def _get_subjects_of_schema(subjects: Subjects, request: Request) -> Outcome:
@@ -238,7 +252,7 @@ def _list_schemas(subjects: Subjects, request: Request) -> Outcome:
     names, _ = _list_subjects(subjects, request)
     latest = -1 if request.flag("latestOnly") else None
     versions = [subjects.versions(name, deleted=request.flag("deleted"))[latest:] for name in names]
-    return [_describe(version) for each in versions for version in each], ()
+    return [_describe(subjects, request, version) for each in versions for version in each], ()
 
 
 # Compatibility
@@ -282,7 +296,7 @@ def _test_versions(subjects: Subjects, request: Request) -> Outcome:
 
 
 def _test(subjects: Subjects, request: Request, versions: Sequence[Version]) -> Outcome:
-    fields = schema.from_request(request.body)
+    fields = schema.from_request(request.body, subjects.dependencies_of)
     schema.check(fields, subjects.dependencies_of(fields))
     differences = _differences(subjects, request.path[0], fields, versions)
     return {"is_compatible": not differences} | ({"messages": differences} if request.flag("verbose") else {}), ()

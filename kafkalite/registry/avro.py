@@ -5,6 +5,8 @@ one of its branches does. A pair of records is therefore assumed to be compatibl
 comparison repeats until it finds no new ones.
 """
 
+import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -20,6 +22,8 @@ PROMOTIONS: Final[Mapping[str, tuple[str, ...]]] = {
 """The types that each written type can be promoted to."""
 NAMED: Final = ("record", "error", "enum", "fixed")
 PRIMITIVE: Final = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
+NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+ORDERS: Final = ("ascending", "descending", "ignore")
 MAX_STEPS: Final = 200_000
 """The maximum number of type pairs to compare."""
 
@@ -47,6 +51,55 @@ def parse(document: Any, references: Iterable[Any]) -> AvroSchema:
     except (SchemaParseException, ValueError, TypeError, AttributeError, RecursionError) as error:
         raise ValueError(f"{type(error).__name__}: {error}") from None
     return parsed
+
+
+def check(document: Any, schema: AvroSchema) -> None:
+    """Apply the rules of the specification that fastavro does not enforce. Raises `ValueError`."""
+    _check_fields(document)
+    types = [schema.root]
+    for name, definition in schema.names.items():
+        fields = definition.get("fields", ())
+        for part in (*name.split("."), *(field["name"] for field in fields)):
+            if not isinstance(part, str) or not NAME.fullmatch(part):
+                raise ValueError(f"the name {part!r} in {name} does not match {NAME.pattern}")
+        if name in PRIMITIVE:
+            raise ValueError(f"{name} is a primitive type, and cannot be redefined")
+        if definition["type"] == "fixed" and (type(definition["size"]) is not int or definition["size"] < 0):
+            raise ValueError(f"the size of {name} is {definition['size']!r}, and must be a number of bytes")
+        if definition["type"] == "enum" and not isinstance(definition["symbols"], list):
+            raise ValueError(f"the symbols of {name} must be an array")
+        if any(field.get("order", ORDERS[0]) not in ORDERS for field in fields):
+            raise ValueError(f"the order of a field of {name} is not one of {', '.join(ORDERS)}")
+        types += [field["type"] for field in fields]
+    for each in types:  # the list grows
+        if isinstance(each, list):
+            _check_union(each)
+            types += each
+        elif isinstance(each, dict) and each["type"] in ("array", "map"):
+            types.append(each["items" if each["type"] == "array" else "values"])
+
+
+def _check_union(branches: list[Any]) -> None:
+    if any(isinstance(branch, list) for branch in branches):
+        raise ValueError("a union contains another union")
+    names = Counter(
+        branch["name"] if isinstance(branch, dict) and branch["type"] in NAMED else _type(branch) for branch in branches
+    )
+    if repeated := [name for name, count in names.items() if count > 1]:
+        raise ValueError(f"a union contains {repeated[0]} twice")
+
+
+def _check_fields(schema: Any) -> None:
+    """Reject a record without an array of fields, which fastavro reads as empty."""
+    if (
+        isinstance(schema, dict)
+        and schema.get("type") in ("record", "error")
+        and type(schema.get("fields")) is not list
+    ):
+        raise ValueError(f"the record {schema.get('name')} needs an array of fields")
+    parts = [schema.get(name) for name in ("type", "fields", "items", "values")] if isinstance(schema, dict) else schema
+    for part in parts if isinstance(parts, list) else ():
+        _check_fields(part)
 
 
 def normalize(schema: Any, namespace: str = "") -> Any:

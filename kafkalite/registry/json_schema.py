@@ -1,213 +1,392 @@
-"""Validates JSON Schemas, and checks whether one accepts every document that another accepts.
+"""Checks whether one JSON Schema accepts every document that another accepts.
 
-These differences are analyzed:
+The check is a proof: each constraint of the reader must follow from the constraints of the writer, the premises. If no
+rule shows that, the premises are split into cases: the branches of an `anyOf` or a `oneOf`, the values of an `enum`, or
+the types. What cannot be proved is reported as a difference, with the constraint that failed.
 
-- `type`, where integers are numbers; `enum` and `const`; lower and upper limits; `items`
-- properties: an undeclared property has the schema of `additionalProperties`. A property may therefore be added to a
-  closed schema, but not to an open one.
-- `required`; additional branches in `anyOf`; `$ref` within the document
-
-Some other keywords may be removed, because that only makes a schema accept more. Any other change is considered
-incompatible. Titles, descriptions and other annotations may change.
+Schemas may be recursive, so a claim is assumed while it is being proved. That is sound, because a claim can recur only
+for a part of the document.
 """
 
-import json
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Final, NamedTuple
+import math
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from fractions import Fraction
+from functools import lru_cache
+from typing import Any, Final
 
-from jsonschema.exceptions import SchemaError
-from jsonschema.validators import Draft3Validator, Draft7Validator, validator_for
+from kafkalite.registry.json_constraints import ANYTHING, NOTHING, SIZES, TYPES, Constraint, Node, key, matcher
 
-ANNOTATIONS: Final = {
-    *("$comment", "$id", "id", "$schema", "$anchor", "$defs", "definitions", "title", "description", "default"),
-    *("examples", "deprecated", "readOnly", "writeOnly", "format", "contentEncoding", "contentMediaType"),
-}
-"""Keywords that never reject a document."""
-LOWER_LIMITS: Final = {"minimum", "exclusiveMinimum", "minLength", "minItems", "minProperties"}
-UPPER_LIMITS: Final = {"maximum", "exclusiveMaximum", "maxLength", "maxItems", "maxProperties"}
-REMOVABLE: Final = {
-    *("pattern", "multipleOf", "uniqueItems", "propertyNames", "dependentRequired", "allOf", "oneOf", "anyOf", "not"),
-    *("enum", "const"),
-    *LOWER_LIMITS,
-    *UPPER_LIMITS,
-}
-"""Keywords whose removal makes a schema accept more."""
-PROPERTY_KEYWORDS: Final = {"properties", "additionalProperties", "required"}
-TYPES: Final = {"null", "boolean", "object", "array", "number", "integer", "string"}
 MAX_STEPS: Final = 200_000
-MAX_PAIRS: Final = 1_000_000
-"""The limit on pairs of items in arrays, except arrays of names or numbers. Validation visits each pair."""
+"""The maximum number of claims in a proof."""
+
+Premises = tuple[Constraint, ...]
+
+_NUMBERS: Final = frozenset(("integer", "number"))
+_APPLIES_TO: Final = {
+    **dict.fromkeys(("minimum", "maximum", "multipleOf"), _NUMBERS),
+    **{side + size: frozenset([kind]) for side in ("min", "max") for size, kind in SIZES.items()},
+    **dict.fromkeys(("properties", "required", "propertyNames", "dependencies"), frozenset(["object"])),
+    **dict.fromkeys(("items", "additionalItems", "contains", "uniqueItems"), frozenset(["array"])),
+    "pattern": frozenset(["string"]),
+}
+_LIMITS: Final = (("minimum", "maximum"), *((f"min{size}", f"max{size}") for size in SIZES))
+_ONLY: Final = {kind: Constraint("type", frozenset([kind])) for kind in TYPES}
+_FINITE: Final = {"null": {key(None)}, "boolean": {key(True), key(False)}}
 
 
-class JsonSchema(NamedTuple):
-    """A valid schema, and the schemas that it refers to."""
-
-    root: Any
-    references: tuple[Any, ...]
+class _UndecidedError(Exception):
+    """The comparison cannot continue."""
 
 
-def parse(document: Any, references: Iterable[Any]) -> JsonSchema:
-    """Validate a schema. Raises `ValueError`."""
-    if not isinstance(document, dict | bool):
-        raise ValueError("a schema is an object or a boolean")  # noqa: TRY004  (a value that a client sent)
-    if _pairs(document) > MAX_PAIRS:
-        raise ValueError(f"its arrays have more than {MAX_PAIRS} pairs of objects: split it, and use references")
-    try:
-        validator = validator_for(document, Draft7Validator)
-        if validator is Draft3Validator:
-            raise ValueError("draft 3 of JSON Schema is not supported: use draft 7 or 2020-12")
-        validator.check_schema(document, format_checker=None)  # it would compile patterns with Python's `re`
-    except SchemaError as error:
-        raise ValueError(f"{error.json_path}: {error.message}") from None
-    except (TypeError, AttributeError, RecursionError) as error:
-        raise ValueError(f"{type(error).__name__}: {error}") from None
-    return JsonSchema(document, tuple(references))
-
-
-def _pairs(value: Any) -> int:
-    if isinstance(value, dict):
-        return sum(map(_pairs, value.values()))
-    if not isinstance(value, list) or {*map(type, value)} in ({str}, {int}, {float}, {int, float}):
-        return 0
-    return len(value) * (len(value) - 1) // 2 + sum(map(_pairs, value))
-
-
-def difference(reader: JsonSchema, writer: JsonSchema, is_timed_out: Callable[[], bool] = bool) -> str | None:
+def difference(reader: Node, writer: Node, is_timed_out: Callable[[], bool] = bool) -> str | None:
     """Explain why the reader's schema may reject a document that the writer's accepts, or return None."""
-    return next(_Comparison(reader, writer, is_timed_out).run(), None)
+    try:
+        problem = _Proof(is_timed_out).accepts(reader, _flatten([writer]))
+    except _UndecidedError as error:
+        return str(error)
+    except RecursionError:
+        return "the schemas are nested too deeply to be compared"
+    return problem and f"#{problem}"
 
 
-class _Comparison:
-    def __init__(self, reader: JsonSchema, writer: JsonSchema, is_timed_out: Callable[[], bool]) -> None:
+class _Proof:
+    """Each method returns None if its claim holds, and otherwise a relative path and the reason."""
+
+    def __init__(self, is_timed_out: Callable[[], bool]) -> None:
         self._is_timed_out = is_timed_out
-        self._reader = reader
-        self._writer = writer
-        self._has_same_definitions = _text(_definitions(reader)) == _text(_definitions(writer))
-        self._compared: set[tuple[int, int]] = set()
+        self._steps = 0
+        self._assumed: dict[Hashable, None] = {}
+        self._refuted: dict[Hashable, str] = {}
 
-    def run(self) -> Iterator[str]:
-        return self._compare(self._reader.root, self._writer.root, "#")
+    def _step(self) -> None:
+        self._steps += 1
+        if self._steps > MAX_STEPS or self._is_timed_out():
+            raise _UndecidedError("the schemas are too large to be compared")
 
-    def _compare(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
-        """Yield the ways in which the reader may be stricter."""
-        reader, writer = _resolve_ref(reader, self._reader.root), _resolve_ref(writer, self._writer.root)
-        if writer is False or reader is True or reader == {} or (id(reader), id(writer)) in self._compared:
-            return
-        self._compared.add((id(reader), id(writer)))
-        if len(self._compared) > MAX_STEPS or self._is_timed_out():
-            yield "the schemas are too large to be compared"
-        elif reader is False:
-            yield f"{path}: no value is allowed here anymore"
-        else:
-            yield from self._compare_keywords(reader, {} if writer is True else writer, path)
+    def _claim(self, claim: Hashable, problems: Iterator[str | None]) -> str | None:
+        """Prove a claim once. If it fails, so may everything that was proved while it was assumed."""
+        self._step()
+        if claim in self._assumed or claim in self._refuted:
+            return self._refuted.get(claim)
+        count = len(self._assumed)
+        self._assumed[claim] = None
+        if problem := _first(problems):
+            self._refuted[claim] = problem
+            while len(self._assumed) > count:
+                self._assumed.popitem()
+        return problem
 
-    def _compare_keywords(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
-        types = _types(writer)
-        rejected = types - _types(reader)
-        if rejected:
-            yield f"{path}: the type {' or '.join(sorted(rejected))} is rejected"
-        if "object" in types:
-            yield from self._compare_properties(reader, writer, path)
-        has_plain_items = all(isinstance(each.get("items", True), dict | bool) for each in (reader, writer))
-        if has_plain_items and "array" in types:
-            yield from self._compare(reader.get("items", True), writer.get("items", True), f"{path}/items")
-        analyzed = ANNOTATIONS | PROPERTY_KEYWORDS | {"type"} | ({"items"} if has_plain_items else set())
-        for keyword in sorted((reader.keys() | writer.keys()) - analyzed):
-            if not self._allows(keyword, reader, writer):
-                yield f"{path}: {keyword} may reject documents that were valid"
+    def accepts(self, reader: Node, premises: Premises) -> str | None:
+        """Prove that the reader accepts every value that satisfies the premises."""
+        return self._claim((reader, premises), (self._follows(each, premises) for each in _flatten([reader])))
 
-    def _compare_properties(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
-        named, written = reader.get("properties", {}), writer.get("properties", {})
-        others, written_others = _other_properties(reader), _other_properties(writer)
-        unnamed = True if writer.keys() & {"patternProperties", "unevaluatedProperties"} else written_others
-        for name in sorted(named.keys() | written.keys()):
-            yield from self._compare(named.get(name, others), written.get(name, unnamed), f"{path}/properties/{name}")
-        yield from self._compare(others, written_others, f"{path}/additionalProperties")
-        required = set(writer.get("required", []))
-        for name in reader.get("required", []):
-            if name not in required:
-                yield f"{path}: the property {name!r} is required"
-
-    def _allows(self, keyword: str, reader: Any, writer: Any) -> bool:
-        """Return whether the reader's keyword accepts everything that the writer's schema does."""
-        if keyword not in reader:
-            return keyword in REMOVABLE and not reader.keys() & {"unevaluatedProperties", "unevaluatedItems"}
-        limit, written = reader[keyword], writer.get(keyword)
-        if keyword in writer and self._is_same(limit, written):
-            return True
-        if keyword in ("enum", "const"):
-            values = _values(writer)
-            return values is not None and values <= (_values({keyword: limit}) or set())
-        if keyword == "anyOf":
-            branches = [writer] if written is None else written
-            by_text = {_text(_without_annotations(each)): _without_annotations(each) for each in limit}
-            return all(
-                _text(one) in by_text and self._is_same(by_text[_text(one)], one)
-                for one in map(_without_annotations, branches)
-            )
-        if not _is_number(limit) or not _is_number(written):
+    def _is_same(self, first: Constraint, second: Constraint) -> bool:
+        if (first.keyword, len(first.nodes), first.value) != (second.keyword, len(second.nodes), second.value):
             return False
-        return (keyword in LOWER_LIMITS and limit <= written) or (keyword in UPPER_LIMITS and limit >= written)
+        return all(map(self._is_same_node, first.nodes, second.nodes))
 
-    def _is_same(self, reader: Any, writer: Any) -> bool:
-        """Return whether two subschemas are equal, including what they refer to."""
-        text = _text(reader)
-        return text == _text(writer) and (self._has_same_definitions or 'ref": ' not in text.lower())
+    def _is_same_node(self, first: Node, second: Node) -> bool:
+        return self._claim((first, second), self._differences(first, second)) is None
+
+    def _differences(self, first: Node, second: Node) -> Iterator[str]:
+        if (first is ANYTHING) != (second is ANYTHING) or len(first.constraints) != len(second.constraints):
+            yield "they differ"
+        elif not all(map(self._is_same, first.constraints, second.constraints)):
+            yield "a constraint differs"
+
+    def _follows(self, goal: Constraint, premises: Premises) -> str | None:
+        self._step()
+        types = _types(premises)
+        if types.isdisjoint(_APPLIES_TO.get(goal.keyword, TYPES)):
+            return None
+        if any(self._is_same(goal, each) for each in _having(premises, goal.keyword)):
+            return None
+        problem = self._apply_rule(goal, premises, types)
+        if problem is None or self._lacks_property(premises, types):
+            return None
+        if goal in NOTHING.constraints and self._is_negated(premises):
+            return None
+        if goal.keyword in ("anyOf", "oneOf") and (choices := _having(premises, goal.keyword)):
+            return _first(self._follows(goal, case) for case in self._changed_cases(goal, choices[0], premises))
+        cases = _cases(premises, types, by_type=goal.keyword in ("anyOf", "oneOf", "not", "if"))
+        return problem if cases is None else _first(self._follows(goal, case) for case in cases)
+
+    def _changed_cases(self, goal: Constraint, choice: Constraint, premises: Premises) -> Iterator[Premises]:
+        """Split on a choice, but omit the branches that the reader's choice has too, unless a new one may overlap."""
+        added, kept = list(goal.nodes), set()
+        for index, node in enumerate(choice.nodes):
+            if twin := next((each for each in added if self._is_same_node(each, node)), None):
+                added.remove(twin)
+                kept.add(index)
+        for index in range(len(choice.nodes)):
+            case = _case(premises, choice, index)
+            if index not in kept or (goal.keyword == "oneOf" and not all(self._excludes(each, case) for each in added)):
+                yield case
+
+    def _lacks_property(self, premises: Premises, types: frozenset[str]) -> bool:
+        """Return whether the premises require a property that they also forbid."""
+        return types == {"object"} and any(
+            self.accepts(NOTHING, _property_premises(premises, name)) is None for name in sorted(_required(premises))
+        )
+
+    def _is_negated(self, premises: Premises) -> bool:
+        """Return whether the premises imply a schema that one of them negates."""
+        others = tuple(each for each in premises if each.keyword != "not")
+        return any(self.accepts(node, others) is None for each in _having(premises, "not") for node in each.nodes)
+
+    def _excludes(self, node: Node, premises: Premises) -> bool:
+        return self.accepts(NOTHING, _with(premises, node)) is None
+
+    def _apply_rule(self, goal: Constraint, premises: Premises, types: frozenset[str]) -> str | None:
+        match goal.keyword:
+            case "type":
+                rejected = " or ".join(sorted(types - goal.value))
+                return (
+                    (f": the type {rejected} is rejected" if goal.value else ": no value is allowed")
+                    if rejected
+                    else None
+                )
+            case "required":
+                missing = goal.value - _required(premises)
+                return f": the property {min(missing)!r} is required" if missing else None
+            case "properties":
+                return _first(self._property_problems(goal, premises))
+            case "items":
+                return _first(self._item_problems(goal, premises))
+            case "anyOf" | "oneOf":
+                return self._choose_branch(goal, premises)
+        holds = self._holds(goal, premises) if goal.nodes else _value_rule(goal, premises, types)
+        return None if holds else f": {goal.keyword} may reject documents that were valid"
+
+    def _holds(self, goal: Constraint, premises: Premises) -> bool:
+        node, similar = goal.nodes[0], _having(premises, goal.keyword)
+        match goal.keyword:
+            case "not":
+                return self._excludes(node, premises)
+            case "if":
+                _, then, otherwise = goal.nodes
+                return any(self._is_wider_conditional(goal, each) for each in similar) or (
+                    not self.accepts(then, _with(premises, node))
+                    and not (self.accepts(otherwise, premises) and self.accepts(node, premises))
+                )
+            case "propertyNames":
+                return not self.accepts(node, (_ONLY["string"], *_flatten(each.nodes[0] for each in similar)))
+            case "dependencies" | "additionalItems":
+                return not self.accepts(node, _flatten(each.nodes[0] for each in similar if each.value == goal.value))
+            case "contains":
+                return any(self._is_wider_count(goal, each) for each in similar)
+        return False
+
+    def _is_subset(self, inner: Node, outer: Node) -> bool:
+        return self.accepts(outer, _flatten([inner])) is None
+
+    def _is_wider_conditional(self, goal: Constraint, premise: Constraint) -> bool:
+        return self._is_subset(goal.nodes[0], premise.nodes[0]) and all(map(self._is_subset, premise.nodes, goal.nodes))
+
+    def _is_wider_count(self, goal: Constraint, premise: Constraint) -> bool:
+        (least, most), (node,), (written,) = goal.value, goal.nodes, premise.nodes
+        if least > premise.value[0] or most < premise.value[1]:
+            return False
+        return self._is_subset(written, node) and (most == math.inf or self._is_subset(node, written))
+
+    def _choose_branch(self, goal: Constraint, premises: Premises) -> str | None:
+        problems = []
+        for index, branch in enumerate(goal.nodes):
+            if problem := self.accepts(branch, premises):
+                problems.append(f"/{goal.keyword}/{index}{problem}")
+                continue
+            for other, rival in enumerate(goal.nodes if goal.keyword == "oneOf" else ()):
+                if other != index and not self._excludes(rival, premises):
+                    return f": a document may match both branches {index} and {other} of oneOf"
+            return None
+        deepest = max(problems, key=lambda problem: problem.count("/"), default=":")
+        return deepest if deepest.endswith("accepts it)") else f"{deepest} (no branch of {goal.keyword} accepts it)"
+
+    def _property_problems(self, goal: Constraint, premises: Premises) -> Iterator[str | None]:
+        written = _having(premises, "properties")
+        for name in sorted({name for each in (goal, *written) for name in each.value[0]}):
+            self._step()
+            for node in _property_nodes(goal, name):
+                yield _at(f"/properties/{name}", self.accepts(node, _property_premises(premises, name)))
+        # A property that no schema names matches a pattern, or is an additional one.
+        patterns = _patterns(goal)
+        for pattern, node in [*patterns.items(), (None, goal.nodes[-1])]:
+            problems = [
+                _first(self.accepts(node, _flatten([each])) for each in _candidates(premise, pattern, patterns))
+                for premise in written
+            ] or [self.accepts(node, ())]
+            if all(problems):
+                yield _at("/additionalProperties" if pattern is None else f"/patternProperties/{pattern}", problems[0])
+
+    def _item_problems(self, goal: Constraint, premises: Premises) -> Iterator[str | None]:
+        written = _having(premises, "items")
+        count = max(len(each.nodes) for each in (goal, *written))
+        for index in range(int(min(count, _bound(premises, "maxItems")[0]))):
+            reader, *writers = (each.nodes[min(index, len(each.nodes) - 1)] for each in (goal, *written))
+            yield _at("/items" if index == count - 1 else f"/items/{index}", self.accepts(reader, _flatten(writers)))
 
 
-def _other_properties(schema: Mapping[str, Any]) -> Any:
-    """Return the schema of undeclared properties."""
-    return schema.get("additionalProperties", schema.get("unevaluatedProperties", True))
+def _first(problems: Iterable[str | None]) -> str | None:
+    return next(filter(None, problems), None)
 
 
-def _without_annotations(schema: Any) -> Any:
-    return {key: each for key, each in schema.items() if key not in ANNOTATIONS} if isinstance(schema, dict) else schema
+def _at(path: str, problem: str | None) -> str | None:
+    return problem and path + problem
 
 
-def _text(value: Any) -> str:
-    return json.dumps(value, sort_keys=True)  # 1, 1.0 and true are equal in Python, and not here
+# Premises
 
 
-def _definitions(schema: JsonSchema) -> Any:
-    """Return everything that a `$ref` may point to: the definitions, or else the entire document."""
-    root = schema.root
-    if not isinstance(root, dict):
-        return []
-    text = _text(root)
-    elsewhere = text.lower().count('ref": "') - text.count('"$ref": "#/$defs/') - text.count('"$ref": "#/definitions/')
-    return [root if elsewhere else [root.get("$defs"), root.get("definitions")], schema.references]
+def _flatten(nodes: Iterable[Node]) -> Premises:
+    """Return the constraints of these nodes, with `allOf` and references replaced by their contents."""
+    constraints = []
+    pending = list(nodes)
+    seen = set(pending)
+    for node in pending:  # the list grows
+        for each in node.constraints:
+            if each.keyword == "allOf":
+                pending += [part for part in each.nodes if part not in seen]
+                seen.update(each.nodes)
+            else:
+                constraints.append(each)
+    return tuple(dict.fromkeys(constraints))
 
 
-def _resolve_ref(schema: Any, root: Any) -> Any:
-    """Resolve a `$ref` within the document, if its only siblings are annotations."""
-    seen = 0
-    while isinstance(schema, dict) and str(schema.get("$ref", "")).startswith("#/") and seen < len(TYPES):
-        if schema.keys() - ANNOTATIONS != {"$ref"}:
-            return schema
-        target = root
-        for part in schema["$ref"][2:].split("/"):
-            name = part.replace("~1", "/").replace("~0", "~")
-            if not isinstance(target, dict) or name not in target:
-                return schema
-            target = target[name]
-        if not isinstance(target, dict | bool):
-            return schema
-        schema, seen = target, seen + 1
-    return schema
+def _with(premises: Premises, node: Node) -> Premises:
+    return tuple(dict.fromkeys((*premises, *_flatten([node]))))
 
 
-def _types(schema: Mapping[str, Any]) -> set[str]:
-    declared = schema.get("type", sorted(TYPES))
-    types = {declared} if isinstance(declared, str) else set(declared)
-    return types | {"integer"} if "number" in types else types
+def _having(premises: Premises, keyword: str) -> list[Constraint]:
+    return [each for each in premises if each.keyword == keyword]
 
 
-def _values(schema: Mapping[str, Any]) -> set[str] | None:
-    """Return the values that a schema is restricted to, as JSON."""
-    if "const" in schema:
-        return {_text(schema["const"])}
-    return {_text(value) for value in schema["enum"]} if "enum" in schema else None
+def _required(premises: Premises) -> set[str]:
+    return {name for each in _having(premises, "required") for name in each.value}
 
 
-def _is_number(value: Any) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool)
+def _values(premises: Premises) -> frozenset[Any] | None:
+    """Return the keys of the only values that are allowed, if the premises list them."""
+    sets = [each.value for each in _having(premises, "enum")]
+    return frozenset.intersection(*sets) if sets else None
+
+
+def _bound(premises: Premises, keyword: str, *, is_integer: bool = False) -> tuple[Any, bool]:
+    """Return the tightest limit, negated for a lower one so that less is tighter, and whether it is inclusive."""
+    sign = -1 if keyword.startswith("min") else 1
+    limits = [(sign * each.value[0], not each.value[1]) for each in _having(premises, keyword)]
+    if is_integer:
+        limits = [(math.floor(limit) if is_inclusive else math.ceil(limit) - 1, True) for limit, is_inclusive in limits]
+    return min(limits, default=(0 if sign < 0 and keyword != "minimum" else math.inf, True))
+
+
+def _types(premises: Premises) -> frozenset[str]:
+    """Return the types that a value can have."""
+    types = TYPES.intersection(*(each.value for each in _having(premises, "type")))
+    if (values := _values(premises)) is not None:
+        types &= {kind for kind, _ in values}
+    keywords = {each.keyword for each in premises}
+    for lower, upper in _LIMITS:
+        if lower in keywords and upper in keywords:
+            (low, includes_low), (high, includes_high) = _bound(premises, lower), _bound(premises, upper)
+            if -low > high or (-low == high and not (includes_low and includes_high)):
+                types -= _APPLIES_TO[lower]
+    return types
+
+
+def _cases(premises: Premises, types: frozenset[str], *, by_type: bool) -> Iterable[Premises] | None:
+    """Split the premises into cases that together cover them, or return None if that is not possible."""
+    for choice in (*_having(premises, "anyOf"), *_having(premises, "oneOf")):
+        return (_case(premises, choice, index) for index in range(len(choice.nodes)))
+    values = _values(premises)
+    if values is not None and not _having(premises, "value"):
+        others = tuple(each for each in premises if each.keyword != "enum")
+        return (_with(others, _exactly(value)) for value in sorted(values, key=repr))
+    return ((*premises, _ONLY[kind]) for kind in sorted(types)) if by_type and len(types) > 1 else None
+
+
+def _case(premises: Premises, choice: Constraint, index: int) -> Premises:
+    """Replace a choice with one of its branches. For a `oneOf`, no other branch matches."""
+    case = _with(tuple(each for each in premises if each is not choice), choice.nodes[index])
+    return (*case, _negation(choice, index)) if choice.keyword == "oneOf" else case
+
+
+@lru_cache(maxsize=1024)
+def _negation(choice: Constraint, index: int) -> Constraint:
+    """Negate the other branches. The cache lets a recursive proof recognize its claims."""
+    return Constraint("not", None, choice.nodes[:index] + choice.nodes[index + 1 :])
+
+
+def _exactly(value: tuple[str, Any]) -> Node:
+    """Return constraints that describe one value, given its key."""
+    kind, content = value
+    constraints = [Constraint("value"), Constraint("enum", frozenset([value]))]
+    if kind in _NUMBERS:
+        constraints += [Constraint(keyword, (content, False)) for keyword in ("minimum", "maximum")]
+        constraints.append(Constraint("multipleOf", content))
+    for size in (size for size, sized in SIZES.items() if sized == kind):
+        constraints += [Constraint(side + size, (len(content), False)) for side in ("min", "max")]
+    if kind == "array":
+        constraints.append(Constraint("items", None, (*map(_exactly, content), NOTHING)))
+    if kind == "object":
+        positions = {name: index for index, (name, _) in enumerate(content)}
+        nodes = (*(_exactly(part) for _, part in content), NOTHING)
+        constraints += [Constraint("properties", (positions, ()), nodes), Constraint("required", frozenset(positions))]
+    return Node(constraints)
+
+
+def _value_rule(goal: Constraint, premises: Premises, types: frozenset[str]) -> bool:
+    """Return whether a constraint without subschemas follows from the premises."""
+    values, is_integer = _values(premises), "number" not in types
+    match goal.keyword:
+        case "enum":
+            if values is None:
+                return all(kind in _FINITE and _FINITE[kind] <= goal.value for kind in types)
+            return all(value in goal.value for value in values if value[0] in types)
+        case "multipleOf":
+            factors = [each.value for each in _having(premises, "multipleOf")] + [Fraction(1)] * is_integer
+            return any(factor % goal.value == 0 for factor in factors)
+        case "pattern":
+            return values is not None and len(values) == 1 and _matches(goal.value, next(iter(values))[1])
+        case "uniqueItems":
+            return bool(_bound(premises, "maxItems")[0] <= 1)
+        case keyword if keyword.startswith(("min", "max")):
+            return _bound(premises, keyword, is_integer=is_integer) <= _bound((goal,), keyword, is_integer=is_integer)
+    return False
+
+
+# Properties
+
+
+def _matches(pattern: str, text: str) -> bool:
+    try:
+        return bool(matcher(pattern).is_valid(text))
+    except ValueError:
+        raise _UndecidedError(f"cannot determine in linear time whether {pattern!r} matches {text!r}") from None
+
+
+def _patterns(constraint: Constraint) -> dict[str, Node]:
+    names, patterns = constraint.value
+    return dict(zip(patterns, constraint.nodes[len(names) : -1], strict=True))
+
+
+def _property_nodes(constraint: Constraint, name: str) -> Sequence[Node]:
+    """Return the subschemas that apply to a property."""
+    positions = constraint.value[0]
+    nodes = [constraint.nodes[positions[name]]] if name in positions else []
+    nodes += [node for pattern, node in _patterns(constraint).items() if _matches(pattern, name)]
+    return nodes or constraint.nodes[-1:]
+
+
+def _property_premises(premises: Premises, name: str) -> Premises:
+    return _flatten(node for each in _having(premises, "properties") for node in _property_nodes(each, name))
+
+
+def _candidates(premise: Constraint, pattern: str | None, excluded: Iterable[str]) -> list[Node]:
+    """Return subschemas of which one applies to an unnamed property that matches a pattern, or none of `excluded`."""
+    patterns = _patterns(premise)
+    if pattern in patterns:
+        return [patterns[pattern]]
+    return [
+        *(node for each, node in patterns.items() if pattern is not None or each not in excluded),
+        premise.nodes[-1],
+    ]

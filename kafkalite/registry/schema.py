@@ -2,21 +2,27 @@
 
 import contextlib
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, NoReturn
 
-from kafkalite.registry import avro, json_schema
+from kafkalite.formats.protobuf import descriptors, printer
+from kafkalite.registry import avro, json_constraints, json_schema, protobuf
 from kafkalite.registry.api_error import INVALID_SCHEMA, ApiError
 
 AVRO: Final = "AVRO"
-LANGUAGES: Final[Mapping[str, Any]] = {AVRO: avro, "JSON": json_schema}
-"""The module that parses and compares each `schemaType`."""
+PROTOBUF: Final = "PROTOBUF"
+LANGUAGES: Final[Mapping[str, Any]] = {AVRO: avro, "JSON": json_schema, PROTOBUF: protobuf}
+"""The module that compares the schemas of each `schemaType`."""
 MAX_DEPTH: Final = 200
 FIELDS: Final = ("schemaType", "references", "metadata", "ruleSet", "schema")
 """The fields of a schema, under Confluent's names. Empty fields and the default type AVRO are omitted."""
+DESCRIPTOR: Final = "descriptor"
+"""A field of our own in `_schemas`: the compiled form of a Protobuf schema, so that readers need no compiler."""
 
 Fields = Mapping[str, Any]
+Dependencies = Sequence[tuple[str, Fields]]
+"""The schemas that a schema uses, with the names of their references, dependencies first."""
 
 
 class Reference(NamedTuple):
@@ -27,18 +33,47 @@ class Reference(NamedTuple):
     version: int
 
 
-def from_request(body: Any) -> Fields:
-    """Return the schema in a request body. Raises `ApiError`."""
+def from_request(body: Any, dependencies_of: Callable[[Fields], Dependencies]) -> Fields:
+    """Return the schema in a request body. A Protobuf schema gets both of its forms. Raises `ApiError`."""
     if not isinstance(body, dict) or not isinstance(body.get("schema"), str):
         reject('the request has no schema: send {"schema": "…"}, with the schema as a string')
     kind = body.get("schemaType") or AVRO
     if not isinstance(kind, str) or kind not in LANGUAGES:
-        reject(f"schemaType {kind!r} is not supported: use {' or '.join(LANGUAGES)}")
+        reject(f"schemaType {kind!r} is not supported: use {', '.join(LANGUAGES)}")
     fields = {name: body[name] for name in FIELDS if body.get(name)}
     if kind == AVRO:
         fields.pop("schemaType", None)
     references(fields)
-    return {"schema": "", **fields}
+    fields = {"schema": "", **fields}
+    if kind != PROTOBUF:
+        return fields
+    if not fields["schema"].strip():
+        reject("the schema is empty")
+    loaded = _parse(fields, dependencies_of(fields))
+    with _rejecting(kind):
+        text = printer.to_text(loaded) if is_serialized(fields) else fields["schema"]
+    return fields | {"schema": text, DESCRIPTOR: descriptors.encode(loaded.proto)}
+
+
+def is_serialized(fields: Fields) -> bool:
+    """Return whether a schema is a Protobuf descriptor in base64."""
+    return fields.get("schemaType") == PROTOBUF and descriptors.is_descriptor(str(fields.get("schema", "")))
+
+
+def compiled(fields: Fields, dependencies_of: Callable[[Fields], Dependencies]) -> Fields:
+    """Return a schema with its descriptor, if it is Protobuf and lacks one. Raises `ApiError`."""
+    if fields.get("schemaType") != PROTOBUF or DESCRIPTOR in fields:
+        return fields
+    return {**fields, DESCRIPTOR: descriptors.encode(_parse(fields, dependencies_of(fields)).proto)}
+
+
+def may_equal(fields: Fields, other: Fields) -> bool:
+    """Return whether a Protobuf schema that Confluent's registry stored is worth compiling to compare it."""
+    if DESCRIPTOR not in fields or DESCRIPTOR in other or other.get("schemaType") != PROTOBUF:
+        return False
+    proto = descriptors.decode(fields[DESCRIPTOR])
+    names = [proto.package, *(each.name for each in (*proto.message_type, *proto.enum_type))]
+    return references(fields) == references(other) and all(name in other["schema"] for name in names)
 
 
 def references(fields: Fields) -> list[Reference]:
@@ -47,31 +82,38 @@ def references(fields: Fields) -> list[Reference]:
         parsed = [Reference(each["name"], each["subject"], each["version"]) for each in fields.get("references", ())]
     except (TypeError, KeyError):
         reject("a reference needs the fields name, subject and version")
-    if not all(isinstance(each.subject, str) and type(each.version) is int for each in parsed):
-        reject("the subject of a reference is a string, and its version a number")
+    if not all(
+        isinstance(each.name, str) and isinstance(each.subject, str) and type(each.version) is int for each in parsed
+    ):
+        reject("the name and the subject of a reference are strings, and its version a number")
     return parsed
 
 
 def identity(fields: Fields) -> str:
     """Return a canonical text. Equal schemas share it, and therefore their id.
 
-    Whitespace, the order of attributes, and the spelling of qualified Avro names do not matter.
+    Whitespace, the order of attributes, and the spelling of qualified Avro names do not matter, nor does the form of a
+    Protobuf schema.
     """
+    if fields.get("schemaType") == PROTOBUF:
+        with _rejecting(PROTOBUF):
+            text = descriptors.canonical(fields[DESCRIPTOR]) if DESCRIPTOR in fields else fields["schema"]
+        return json.dumps({**fields, "schema": text, DESCRIPTOR: None}, sort_keys=True)
     parsed = document(fields["schema"])
     if fields.get("schemaType", AVRO) == AVRO:
         parsed = avro.normalize(parsed)
     return json.dumps({**fields, "schema": parsed}, sort_keys=True)
 
 
-def check(fields: Fields, referenced: Iterable[str]) -> None:
-    """Raise `ApiError` if a schema is not valid."""
-    _parsed(fields.get("schemaType", AVRO), fields["schema"], tuple(referenced))
+def check(fields: Fields, dependencies: Dependencies) -> None:
+    """Raise `ApiError` if a new schema is not valid."""
+    _parse(fields, dependencies, is_strict=True)
 
 
 def difference(
     reader: Fields,
     writer: Fields,
-    dependencies_of: Callable[[Fields], Iterable[str]],
+    dependencies_of: Callable[[Fields], Dependencies],
     is_timed_out: Callable[[], bool] = bool,
 ) -> str | None:
     """Explain why the reader cannot read the writer's data, or return None. Gives up once `is_timed_out()`."""
@@ -80,7 +122,7 @@ def difference(
         return None
     if kind != written:
         return f"{kind} cannot read {written}"
-    schemas = [_parsed(kind, each["schema"], tuple(dependencies_of(each))) for each in (reader, writer)]
+    schemas = [_parse(each, dependencies_of(each)) for each in (reader, writer)]
     try:
         message: str | None = LANGUAGES[kind].difference(*schemas, is_timed_out)
     except (TypeError, AttributeError, LookupError, RecursionError):
@@ -88,11 +130,35 @@ def difference(
     return message
 
 
+def _parse(fields: Fields, dependencies: Dependencies, *, is_strict: bool = False) -> Any:
+    kind = fields.get("schemaType", AVRO)
+    for name, each in dependencies:
+        if each.get("schemaType", AVRO) != kind:
+            reject(f"the reference {name!r} is of type {each.get('schemaType', AVRO)}, and must be of type {kind}")
+    with _rejecting(kind):
+        if kind == PROTOBUF:
+            sources = tuple(descriptors.source_of(*each) for each in dependencies)
+            return descriptors.load(descriptors.source_of("", fields).schema, sources)
+        return _parse_texts(
+            kind, fields["schema"], tuple((name, each["schema"]) for name, each in dependencies), is_strict
+        )
+
+
 @lru_cache(maxsize=64)
-def _parsed(kind: str, text: str, referenced: tuple[str, ...]) -> Any:
-    documents = [document(each) for each in referenced]
+def _parse_texts(kind: str, text: str, referenced: tuple[tuple[str, str], ...], is_strict: bool) -> Any:
+    if kind == AVRO:
+        parsed = avro.parse(document(text), map(document, dict.fromkeys(each for _, each in referenced)))
+        if is_strict:
+            avro.check(document(text), parsed)
+        return parsed
+    documents = [(name, document(each)) for name, each in referenced]
+    return json_constraints.translate(document(text), documents, is_strict=is_strict)
+
+
+@contextlib.contextmanager
+def _rejecting(kind: str) -> Iterator[None]:
     try:
-        return LANGUAGES[kind].parse(document(text), documents)
+        yield
     except ValueError as error:
         reject(f"this is not a valid schema of type {kind}: {error}")
 

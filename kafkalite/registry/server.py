@@ -139,7 +139,7 @@ class _Handler(Handler):
 
 
 def _response(status: int, result: Any) -> Response:
-    return Response(status, CONTENT_TYPE, json.dumps(result).encode())
+    return Response(status, CONTENT_TYPE, result if isinstance(result, bytes) else json.dumps(result).encode())
 
 
 def _error(status: int, code: int, error: Exception) -> Response:

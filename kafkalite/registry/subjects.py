@@ -12,7 +12,7 @@ Compaction keeps the last record of each key. Keys are therefore written byte fo
 
 import json
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from kafkalite.registry import schema
@@ -35,13 +35,13 @@ class Version(NamedTuple):
     is_deleted: bool
     key: bytes
 
-    def as_json(self) -> dict[str, Any]:
-        """Return the version as the API represents it."""
-        return {"subject": self.subject, "version": self.number, "id": self.schema_id, **self.fields}
+    def as_json(self, fields: Fields) -> dict[str, Any]:
+        """Return the version as JSON, with these fields of its schema."""
+        return {"subject": self.subject, "version": self.number, "id": self.schema_id, **fields}
 
     def change(self, *, is_deleted: bool) -> Change:
         """Return the record that stores this version."""
-        return self.key, encoded({**self.as_json(), "deleted": is_deleted})
+        return self.key, encoded({**self.as_json(self.fields), "deleted": is_deleted})
 
 
 class Subjects:
@@ -53,6 +53,7 @@ class Subjects:
         self.modes: dict[str | None, str] = {}
         self._versions: dict[str, dict[int, Version]] = {}
         self._last_id = 0
+        self._compiled_identities: dict[str, str] = {}
 
     def apply(self, key: bytes | None, value: bytes | None) -> None:
         """Apply a record. Malformed records are skipped with a warning."""
@@ -114,22 +115,43 @@ class Subjects:
                 return version
         raise ApiError(VERSION_NOT_FOUND, f"Version {number} not found.")
 
-    def dependencies_of(self, fields: Fields) -> list[str]:
-        """Return the texts of all schemas that a schema uses, dependencies first. Raises `ApiError`."""
-        texts: dict[tuple[str, int], str] = {}
-        self._collect(fields, texts)
-        return list(texts.values())
+    def dependencies_of(self, fields: Fields) -> schema.Dependencies:
+        """Return all schemas that a schema uses, dependencies first. Raises `ApiError`."""
+        found: dict[schema.Reference, Fields] = {}
+        self._collect(fields, found, 0)
+        return [(reference.name, each) for reference, each in found.items()]
 
-    def _collect(self, fields: Fields, texts: dict[tuple[str, int], str]) -> None:
-        for _, subject, number in schema.references(fields):
-            if (subject, number) not in texts:
+    def _collect(self, fields: Fields, found: dict[schema.Reference, Fields], depth: int) -> None:
+        if depth > schema.MAX_DEPTH:
+            schema.reject(f"its references are nested more than {schema.MAX_DEPTH} levels deep")
+        for reference in schema.references(fields):
+            if reference not in found:
                 try:
-                    version = self.version(subject, number, deleted=True)
+                    version = self.version(reference.subject, reference.version, deleted=True)
                 except ApiError as error:
                     schema.reject(f"a reference cannot be resolved: {error}")
-                texts[subject, number] = version.fields["schema"]  # breaks cycles, which deletions make possible
-                self._collect(version.fields, texts)
-                texts[subject, number] = texts.pop((subject, number))
+                found[reference] = version.fields  # breaks cycles, which deletions make possible
+                self._collect(version.fields, found, depth + 1)
+                found[reference] = found.pop(reference)
+
+    def find(self, fields: Fields, versions: Iterable[Version]) -> Version | None:
+        """Return the first of these versions that has a schema."""
+        identity = schema.identity(fields)
+        for version in versions:
+            if version.identity == identity:
+                return version
+            if schema.may_equal(fields, version.fields) and self._compiled_identity(version) == identity:
+                return version
+        return None
+
+    def _compiled_identity(self, version: Version) -> str:
+        if version.identity not in self._compiled_identities:
+            try:
+                identity = schema.identity(schema.compiled(version.fields, self.dependencies_of))
+            except ApiError:  # Confluent's parser accepts more than protoc
+                identity = version.identity
+            self._compiled_identities[version.identity] = identity
+        return self._compiled_identities[version.identity]
 
     def referrers_of(self, version: Version) -> list[int]:
         """Return the ids of the schemas that refer to a version."""
@@ -144,13 +166,13 @@ class Subjects:
 
 
 def _version(subject: str, key: bytes, value: Any) -> Version:
-    fields = {name: value[name] for name in schema.FIELDS if value.get(name)}
+    fields = {name: value[name] for name in (*schema.FIELDS, schema.DESCRIPTOR) if value.get(name)}
     schema.references(fields)
     if fields.get("schemaType") == schema.AVRO:
         del fields["schemaType"]
     try:
         identity = schema.identity(fields)
-    except ApiError:  # of another type, such as PROTOBUF
+    except ApiError:  # of an unknown type
         identity = json.dumps(fields, sort_keys=True)
     is_deleted = bool(value.get("deleted"))
     return Version(subject, int(value["version"]), int(value["id"]), fields, identity, is_deleted, key)

@@ -86,7 +86,12 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "registry.avro": "checks Avro schemas (extra `registry`)",
         "formats.tables.registered": "reads values in Avro, imported when a topic has them",
     },
-    "jsonschema": {"registry.json_schema": "checks JSON Schemas (extra `registry`)"},
+    "jsonschema_rs": {"registry.json_constraints": "checks JSON Schemas (extra `registry`)"},
+    "google": {
+        "formats.protobuf": "Protobuf's descriptors and messages (extra `registry`)",
+        "formats.tables.protobuf_fields": "their column types, imported when a topic has them",
+        "registry.protobuf": "compares Protobuf schemas",
+    },
     "prometheus_client": {
         "metrics": "a collector of it (extra `metrics`)",
         "cli.metrics": "serves metrics",
@@ -113,6 +118,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "mmap": {"system.disk": "as `os`"},
     "fcntl": {"system.disk": "as `os`"},
     "open": {
+        "formats.protobuf.compiler": "the input and output of protoc, in a temporary directory",
         "system.disk": "as `os`",
         "replication.connection": "reads the system's table of sockets",
         "api.export": "writes the result of a query, which is not a file of the store",
@@ -129,6 +135,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "local.backend": "removes the temporary directory of a `:memory:` store",
     },
     "tempfile": {
+        "formats.protobuf.compiler": "protoc sees only a directory with the schema",
         "local.backend": "makes the temporary directory of a `:memory:` store",
         "cli.bench": "makes the store that it measures",
         "storage.maintenance.check": "makes the index that it compares with the store's",
@@ -141,6 +148,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "console": "browsers connect to it",
     },
     "subprocess": {
+        "formats.protobuf.compiler": "a hostile schema can kill protoc, so a child runs it",
         "storage.maintenance.check": "a damaged index can kill its reader, so a child reads it",
         "replication.etcd_process": "starts etcd",
         "replication.secret": "starts openssl, which makes keys",
@@ -157,6 +165,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "cli.sql": "SIGTERM stops streaming queries cleanly",
     },
     "time": {
+        "registry.json_constraints": "limits the CPU time for compiling patterns",
         "registry.api": "limits the CPU time of a compatibility check",
         "system.clock": "the only module that reads the time",
         "cli": "prints durations",

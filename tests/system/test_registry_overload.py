@@ -25,8 +25,8 @@ def properties(each: Any) -> Any:
 SCHEMAS = {
     "AVRO": (avro(10_000), avro(9999)),
     "JSON": (
-        properties({"const": 1}),
-        properties({"$ref": "#/$defs/e"}) | {"$defs": {"e": {"enum": [*range(30_000)]}}},
+        {"properties": {f"p{number}": {"enum": [f"{number}-{each}" for each in range(20)]} for number in range(3000)}},
+        properties({"$ref": "#/$defs/e"}) | {"$defs": {"e": {"anyOf": [*({"const": n} for n in range(9000)), True]}}},
     ),
 }
 

@@ -1,4 +1,4 @@
-"""The column types that a Python type, an Avro schema or a JSON Schema describes.
+"""The column types that a Python type or a registered schema describes.
 
 Lists, maps and nested records are JSON. This module needs pyarrow (extra `sql`).
 """
@@ -134,7 +134,11 @@ def _type_has_decimal(info: Any, seen: set[int]) -> bool:
 
 def of_schema(schema: Schema) -> Description:
     """Describe a registered schema."""
-    if schema.is_avro:
+    if schema.format == "PROTOBUF":
+        from kafkalite.formats.tables import protobuf_fields  # noqa: PLC0415  (it needs the extra `registry`)
+
+        return Description(protobuf_fields.of_message(schema.root), protobuf_fields.of_fields(schema.root))
+    if schema.format == "AVRO":
         records = (part for part in _avro_branches(schema.root, schema.names) if part["type"] == "record")
         members = ((one["name"], _avro_kind(one["type"], schema.names)) for part in records for one in part["fields"])
         return _described(_avro_kind(schema.root, schema.names), members)

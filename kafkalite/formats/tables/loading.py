@@ -60,11 +60,11 @@ class Loader:
             else:
                 try:
                     schema = self._schemas.schema_of(data)
-                except UnreadableError as error:
-                    loaded.append(Broken(str(error), is_unreadable=True))
+                except DeserializationError as error:
+                    loaded.append(Broken(str(error), isinstance(error, UnreadableError)))
                 else:
                     on_schema(schema, index)
-                    loaded.append(_guarded(schema.read_avro or _from_json, data[HEADER_SIZE:]))
+                    loaded.append(_guarded(schema.read or _from_json, data[HEADER_SIZE:]))
         return loaded
 
     def has_schema(self, data: bytes | None) -> bool:
@@ -95,7 +95,7 @@ def _guarded(decode: Callable[[Any], Any], data: bytes | Raw) -> Any:
     except UnsupportedError:  # an extra is missing
         raise
     except Exception as error:  # noqa: BLE001  (fastavro and a user's serde may raise anything)
-        is_beyond_python = isinstance(error, OverflowError) or str(error).startswith("year ")  # a valid Avro time
+        is_beyond_python = isinstance(error, OverflowError) or str(error).startswith("year ")  # a valid time
         return Broken(str(error) or type(error).__name__, is_beyond_python)
 
 

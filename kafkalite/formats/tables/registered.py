@@ -2,16 +2,17 @@
 
     0  1  always 0
     1  4  the id of the schema, from 1
-    5     the data, in Avro or JSON
+    5     the data, in Avro, JSON or Protobuf (see `formats.protobuf.values`)
 
 The schemas are in the topic `_schemas` of the same store (see `registry.subjects`).
 """
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache
 from io import BytesIO
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -31,18 +32,14 @@ class UnreadableError(DeserializationError):
 
 @dataclass(frozen=True, eq=False)
 class Schema:
-    """A registered schema."""
+    """A registered schema. For Protobuf, one message type of it."""
 
+    format: Literal["AVRO", "JSON", "PROTOBUF"]
     root: Any
     names: dict[str, Any]
     """For Avro, the named types. For JSON Schema, the referenced documents."""
-    read_avro: Callable[[bytes], Any] | None
-    """Decodes data without its header."""
-
-    @property
-    def is_avro(self) -> bool:
-        """Whether the data is Avro, not JSON."""
-        return self.read_avro is not None
+    read: Callable[[bytes], Any] | None
+    """Decodes data without its header, unless it is JSON."""
 
 
 def is_registered(data: bytes | None) -> bool:
@@ -65,19 +62,31 @@ class Schemas:
         self._by_version: dict[tuple[str, int], Any] = {}
         self._subjects: set[str] = set()
         self._key_ids: set[int] = set()
-        self._parsed: dict[int, Schema] = {}
+        self._parsed: dict[int, Callable[[bytes], Schema] | str] = {}
+        """By id, a function that returns the schema of some data, or why the schema is invalid."""
 
     def expire(self) -> None:
         """Allow one more read of the topic, so that a chunk of records with unknown ids costs only one."""
         self._is_current = False
 
-    def to_json(self, data: bytes | None) -> bytes | None:
-        """Return a value as JSON, or unchanged if it has no schema id. Raises `DeserializationError`."""
-        if data is None or not is_registered(data):
+    def to_json(self, data: bytes | None, key_of: str | None = None) -> bytes | None:
+        """Return a value as JSON, or unchanged if it has no schema id. For a key, `key_of` is the topic's name.
+
+        Raises:
+            DeserializationError: The data does not match its schema, or the schema is missing.
+            UnsupportedError: The extra `registry` is not installed.
+        """
+        if data is None or not is_registered(data) or not (key_of is None or self.is_key(key_of, data)):
             return data
-        self.expire()
-        read = self.schema_of(data).read_avro
-        return data[HEADER_SIZE:] if read is None else _encode(read(data[HEADER_SIZE:]))
+        read, content = self.schema_of(data).read, data[HEADER_SIZE:]
+        try:
+            return _encode(read(content)) if read else msgspec.json.format(content, indent=-1)
+        except Exception as error:  # fastavro may raise anything
+            raise DeserializationError(str(error) or type(error).__name__) from error
+
+    def has_schema_id(self, data: bytes) -> bool:
+        """Return whether the id in the header is known."""
+        return _schema_id(data) in self._by_id
 
     def is_key(self, topic: str, data: bytes) -> bool:
         """Return whether a key with the header is in the wire format, and not just binary, such as an integer."""
@@ -86,51 +95,41 @@ class Schemas:
         return _schema_id(data) in self._key_ids or f"{topic}-key" in self._subjects
 
     def schema_of(self, data: bytes) -> Schema:
-        """Return the schema that the header names. Raises `UnreadableError`."""
+        """Return the schema that the header names. Raises `DeserializationError`, which may be `UnreadableError`."""
         schema_id = _schema_id(data)
-        return self._parsed.get(schema_id) or self._parsed.setdefault(schema_id, self._parse(schema_id))
+        parsed = self._parsed.get(schema_id) or self._parsed.setdefault(schema_id, self._parse(schema_id))
+        if isinstance(parsed, str):
+            raise UnreadableError(parsed)
+        return parsed(data)
 
-    def _parse(self, schema_id: int) -> Schema:
+    def _parse(self, schema_id: int) -> Callable[[bytes], Schema] | str:
         if schema_id not in self._by_id:
             self._catch_up()
         registered = self._by_id.get(schema_id)
         if registered is None:
             raise UnreadableError(f"it names schema {schema_id}, which is not in the topic {TOPIC!r}")
-        kind, root = registered.get("schemaType", "AVRO"), registered["schema"]
-        if kind not in ("AVRO", "JSON"):
-            raise UnreadableError(f"schema {schema_id} is of type {kind}: only AVRO and JSON can be read")
-        referenced = {name: json.loads(one["schema"]) for name, one in self._referenced(registered)}
-        if kind == "JSON":
-            return Schema(json.loads(root), referenced, None)
+        kind = registered.get("schemaType", "AVRO")
+        if kind not in _PARSERS:
+            return f"schema {schema_id} is of type {kind}: only {', '.join(_PARSERS)} can be read"
+        referenced: dict[tuple[str, str, int], Any] = {}
+        self._collect(registered, referenced)
         try:
-            import fastavro  # noqa: PLC0415  (it needs the extra)
+            return _PARSERS[kind](registered, [(name, each) for (name, _, _), each in referenced.items()])
         except ModuleNotFoundError as error:
-            raise UnsupportedError(missing_extra("decoding Avro", "registry", error)) from error
-        names: dict[str, Any] = {}
-        for reference in referenced.values():
-            fastavro.parse_schema(reference, names)
-        parsed = fastavro.parse_schema(json.loads(root), names)
-        # fastavro keeps the named types only in a record, and a record with one field has the encoding of that field.
-        wrapper: dict[str, Any] = {"type": "record", "name": "", "fields": [{"name": "root", "type": parsed}]}
-        wrapper |= {"__fastavro_parsed": True, "__named_schemas": names}
+            raise UnsupportedError(missing_extra(f"decoding {kind.title()}", "registry", error)) from error
+        except ValueError as error:
+            return f"schema {schema_id} is not valid: {error}"
 
-        def read(data: bytes) -> Any:
-            stream = BytesIO(data)
-            record: Any = fastavro.schemaless_reader(stream, wrapper, None)
-            if stream.tell() != len(data):
-                raise DeserializationError(f"it has {len(data) - stream.tell()} more bytes than schema {schema_id}")
-            return record["root"]
-
-        return Schema(parsed, names, read)
-
-    def _referenced(self, schema: Any) -> Iterator[tuple[str, Any]]:
-        """Yield the schemas that a schema refers to, with their names, dependencies first."""
+    def _collect(self, schema: Any, referenced: dict[tuple[str, str, int], Any]) -> None:
+        """Add the schemas that a schema refers to, by name, subject and version, dependencies first."""
         for one in schema.get("references") or ():
-            registered = self._by_version.get((one["subject"], one["version"]))
-            if registered is None:
+            reference = one["name"], one["subject"], one["version"]
+            if reference[1:] not in self._by_version:
                 raise UnreadableError(f"its schema refers to {one['subject']!r}, which is not in the topic {TOPIC!r}")
-            yield from self._referenced(registered)
-            yield one["name"], registered
+            if reference not in referenced:
+                referenced[reference] = self._by_version[reference[1:]]
+                self._collect(referenced[reference], referenced)
+                referenced[reference] = referenced.pop(reference)
 
     def _catch_up(self) -> None:
         """Read the schemas that were registered since the last call."""
@@ -151,3 +150,48 @@ class Schemas:
                     if not schema["subject"].endswith("-value"):
                         self._key_ids.add(schema["id"])
         self._end = offsets.stop
+
+
+def _parse_json(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[[bytes], Schema]:
+    documents = {name: json.loads(each["schema"]) for name, each in referenced}
+    schema = Schema("JSON", json.loads(registered["schema"]), documents, None)
+    return lambda _: schema
+
+
+def _parse_avro(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[[bytes], Schema]:
+    import fastavro  # noqa: PLC0415  (it needs the extra)
+
+    names: dict[str, Any] = {}
+    for text in dict.fromkeys(each["schema"] for _, each in referenced):
+        fastavro.parse_schema(json.loads(text), names)
+    parsed = fastavro.parse_schema(json.loads(registered["schema"]), names)
+    # fastavro keeps the named types only in a record, and a record with one field has the encoding of that field.
+    wrapper: dict[str, Any] = {"type": "record", "name": "", "fields": [{"name": "root", "type": parsed}]}
+    wrapper |= {"__fastavro_parsed": True, "__named_schemas": names}
+
+    def read(data: bytes) -> Any:
+        stream = BytesIO(data)
+        record: Any = fastavro.schemaless_reader(stream, wrapper, None)
+        if stream.tell() != len(data):
+            raise DeserializationError(f"it has {len(data) - stream.tell()} more bytes than schema {registered['id']}")
+        return record["root"]
+
+    schema = Schema("AVRO", parsed, names, read)
+    return lambda _: schema
+
+
+def _parse_protobuf(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[[bytes], Schema]:
+    from kafkalite.formats.protobuf import descriptors, values  # noqa: PLC0415  (they need the extra)
+
+    sources = tuple(descriptors.source_of(*each) for each in referenced)
+    loaded = descriptors.load(descriptors.source_of("", registered).schema, sources)
+
+    @cache
+    def schema_at(path: tuple[int, ...]) -> Schema:
+        descriptor = values.message_at(loaded, path)
+        return Schema("PROTOBUF", descriptor, {}, values.reader(descriptor))
+
+    return lambda data: schema_at(values.read_path(data, HEADER_SIZE)[0])
+
+
+_PARSERS: Final = {"AVRO": _parse_avro, "JSON": _parse_json, "PROTOBUF": _parse_protobuf}

@@ -4,7 +4,9 @@ import json
 from typing import Any
 
 import pytest
+from avro import schema as apache_schema
 from avro.compatibility import ReaderWriterCompatibilityChecker, SchemaCompatibilityType
+from avro.errors import AvroException
 from avro.schema import parse as parse_with_avro
 
 from kafkalite.registry import avro
@@ -136,3 +138,23 @@ def test_schemas_that_would_take_too_long_are_not_compared(monkeypatch: pytest.M
 def test_what_is_not_a_schema_is_refused(document: Any) -> None:
     with pytest.raises(ValueError):
         avro.parse(document, ())
+
+
+@pytest.mark.parametrize(
+    "document",
+    [
+        ["int", "int"],
+        [["int"]],
+        [{"type": "array", "items": "int"}, {"type": "array", "items": "long"}],
+        {"type": "record", "name": "R"},
+        {"type": "record", "name": "1R", "fields": []},
+        {"type": "record", "name": "int", "fields": []},
+        {"type": "record", "name": "R", "fields": [{"name": "a", "type": "int", "order": "up"}]},
+        {"type": "fixed", "name": "F", "size": -1},
+    ],
+)
+def test_what_apache_avro_refuses_is_refused(document: Any) -> None:
+    with pytest.raises(AvroException):
+        apache_schema.parse(json.dumps(document))
+    with pytest.raises(ValueError):
+        avro.check(document, avro.parse(document, ()))

@@ -1,14 +1,33 @@
 """Which changes of a JSON Schema are accepted, each as what is read, what was written, and whether all of it passes."""
 
+import random
 from typing import Any
 
 import pytest
 
-from kafkalite.registry import json_schema
+from kafkalite.registry import json_constraints, json_schema
+from tests.kit import json_schemas
 
 CLOSED = {"type": "object", "additionalProperties": False}
 OPEN = {"type": "object"}
 STRING, NUMBER, INTEGER, NULL = ({"type": kind} for kind in ("string", "number", "integer", "null"))
+
+
+def parse(document: Any, **references: Any) -> json_constraints.Node:
+    return json_constraints.translate(document, references.items(), is_strict=True)
+
+
+def closed(**properties: Any) -> dict[str, Any]:
+    return {**CLOSED, "properties": properties}
+
+
+def optional(model: Any) -> dict[str, Any]:
+    """As Pydantic writes `address: Address | None`."""
+    return closed(address={"anyOf": [{"$ref": "#/$defs/Address"}, NULL]}) | {"$defs": {"Address": model}}
+
+
+def tagged(tag: str, **properties: Any) -> dict[str, Any]:
+    return closed(kind={"const": tag}, **properties) | {"required": ["kind"]}
 
 
 def node(leaf: Any, **more: Any) -> dict[str, Any]:
@@ -55,17 +74,72 @@ def node(leaf: Any, **more: Any) -> dict[str, Any]:
         ({"anyOf": [STRING, NULL]}, {"type": "string", "title": "a name"}, True),
         ({"anyOf": [STRING, NULL]}, {"anyOf": [STRING]}, True),
         ({"anyOf": [STRING]}, {"anyOf": [STRING, NULL]}, False),
-        ({"oneOf": [STRING, NULL]}, {"oneOf": [STRING]}, False),
+        ({"oneOf": [STRING, NULL]}, {"oneOf": [STRING]}, True),
+        ({"oneOf": [NUMBER, INTEGER]}, INTEGER, False),
+        ({"oneOf": [STRING, NULL]}, {"type": ["null", "string"]}, True),
+        ({"type": ["null", "string"]}, {"anyOf": [STRING, NULL]}, True),
+        ({"oneOf": [tagged("a", x=NUMBER), tagged("b")]}, {"oneOf": [tagged("a", x=INTEGER)]}, True),
+        ({"oneOf": [closed(x=NUMBER), closed(y=NUMBER)]}, {"oneOf": [closed(x=NUMBER)]}, False),
+        ({"oneOf": [closed(x=NULL), closed(y=NULL), NULL]}, {"oneOf": [closed(x=NULL), closed(y=NULL)]}, True),
+        (optional(closed(a=STRING) | {"description": "d"}), optional(closed(a=STRING)), True),
+        (optional(closed(a=STRING, b=NUMBER)), optional(closed(a=STRING)), True),
+        (optional(closed(a=STRING)), optional(closed(a=STRING, b=NUMBER)), False),
+        ({"allOf": [{"maxLength": 4}, STRING]}, {"enum": ["tea", "pot"]}, True),
+        ({"pattern": r"^\p{L}+$"}, {"enum": ["tea", "thé"]}, True),
+        ({"pattern": "^t"}, {"enum": ["tea", "pot"]}, False),
+        ({"enum": [1.0]}, {"const": 1}, True),
+        ({"multipleOf": 0.1}, {"multipleOf": 0.3}, True),
+        ({"multipleOf": 4}, {"multipleOf": 6}, False),
+        ({"minimum": 1}, {**INTEGER, "exclusiveMinimum": 0}, True),
+        ({"minimum": 1}, {**NUMBER, "exclusiveMinimum": 0}, False),
+        ({"not": NULL}, STRING, True),
+        ({"not": NUMBER}, {"not": INTEGER}, False),
+        ({"items": [NULL, NUMBER], "additionalItems": False}, {"prefixItems": [NULL], "items": False}, True),
+        ({"prefixItems": [NULL, NUMBER]}, {"prefixItems": [NULL]}, False),
+        ({**CLOSED, "patternProperties": {"^x": NUMBER}}, closed(x1=INTEGER), True),
+        ({**CLOSED, "patternProperties": {"^x": NUMBER}}, closed(y1=INTEGER), False),
+        ({"dependentRequired": {"a": ["b"]}}, {"dependencies": {"a": ["b", "c"]}}, True),
+        ({"dependentRequired": {"a": ["b", "c"]}}, {"dependencies": {"a": ["b"]}}, False),
+        ({"required": ["b"]}, {"required": ["a"]}, False),
+        ({**STRING, "connect.index": 1}, {**STRING, "connect.index": 0}, True),
         ({"type": "object", "unevaluatedProperties": False}, {**OPEN, "allOf": [OPEN]}, False),
         (node(NUMBER), node(INTEGER), True),
         (node(INTEGER), node(NUMBER), False),
         # what is behind an unchanged reference has changed
-        ({**node(INTEGER), "not": {"$ref": "#/$defs/Node"}}, {**node(NUMBER), "not": {"$ref": "#/$defs/Node"}}, False),
+        (*({"$defs": node(leaf)["$defs"], "not": {"$ref": "#/$defs/Node"}} for leaf in (NUMBER, INTEGER)), False),
     ],
 )
 def test_a_change_is_accepted_if_all_old_documents_still_pass(reader: Any, writer: Any, accepts_all: bool) -> None:
-    found = json_schema.difference(json_schema.parse(reader, ()), json_schema.parse(writer, ()))
+    found = json_schema.difference(parse(reader), parse(writer))
     assert (found is None) is accepts_all, found
+
+
+def test_a_referenced_schema_is_compared_and_the_reason_has_a_path() -> None:
+    root = closed(city={"$ref": "city#/definitions/name"})
+    old, new = (parse(root, city={"definitions": {"name": {"maxLength": limit}}}) for limit in (5, 9))
+    assert json_schema.difference(new, old) is None
+    assert json_schema.difference(old, new) == "#/properties/city: maxLength may reject documents that were valid"
+
+
+def test_a_large_union_is_compared_in_few_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(json_schema, "MAX_STEPS", 15_000)
+    branches = [tagged(str(number), x=INTEGER) for number in range(100)]
+    wider = [tagged("new"), tagged("0", x=NUMBER), *branches[1:]]
+    assert json_schema.difference(parse({"oneOf": wider}), parse({"oneOf": branches})) is None
+
+
+def test_a_validator_confirms_compatible_verdicts(seed: int, request: pytest.FixtureRequest) -> None:
+    generator, confirmed = random.Random(seed), 0
+    count = 20_000 if request.config.getoption("--full") else 150
+    for _ in range(count):
+        writer = json_schemas.schema(generator)
+        reader = json_schemas.changed(generator, writer)
+        assert json_schema.difference(parse(writer), parse(writer)) is None, writer
+        if json_schema.difference(parse(reader), parse(writer)) is None:
+            documents = json_schemas.valid_documents(generator, writer)
+            assert json_schemas.rejected(reader, documents) == [], (reader, writer)
+            confirmed += bool(documents)
+    assert confirmed > count // 5
 
 
 @pytest.mark.parametrize(
@@ -77,9 +151,17 @@ def test_a_change_is_accepted_if_all_old_documents_still_pass(reader: Any, write
         {"type": 5},
         {"type": "text"},
         {"properties": []},
+        {"pattern": "("},
+        {"pattern": "a" * 10_001},
+        {"patternProperties": {"[": {}}},
+        {"$defs": {"a": {"type": "text"}}},
+        {"$ref": "#/$defs/missing"},
+        {"$ref": "file:///etc/passwd"},
+        {"$ref": "http://127.0.0.1:1/schema.json"},
+        {"anyOf": [{"$ref": "#"}]},
         {"$schema": "http://json-schema.org/draft-03/schema#"},
     ],
 )
 def test_what_is_not_a_schema_is_refused(document: Any) -> None:
     with pytest.raises(ValueError):
-        json_schema.parse(document, ())
+        parse(document)

@@ -73,7 +73,7 @@ def test_equal_schemas_have_one_id_and_others_a_new_one(client: SchemaRegistryCl
     assert client.get_latest_version("b").version == 2
     assert client.get_subjects_by_schema_id(first) == ["a", "b"]
     assert [(each.subject, each.version) for each in client.get_schema_versions(first)] == [("a", 1), ("b", 1)]
-    assert client.get_schema_types() == ["AVRO", "JSON"]
+    assert client.get_schema_types() == ["AVRO", "JSON", "PROTOBUF"]
 
 
 def test_names_may_be_short_or_in_full(client: SchemaRegistryClient) -> None:
@@ -228,7 +228,7 @@ def test_a_read_only_registry_refuses_changes(client: SchemaRegistryClient) -> N
         ("POST", "/subjects/s/versions", {"schema": "NaN"}, 42201),
         ("POST", "/subjects/s/versions", {"schema": "[" * 100_000}, 42201),
         ("POST", "/subjects/s/versions", {"schema": '{"type":"array","items":' * 900 + '"int"' + "}" * 900}, 42201),
-        ("POST", "/subjects/s/versions", {"schema": 'syntax = "proto3";', "schemaType": "PROTOBUF"}, 42201),
+        ("POST", "/subjects/s/versions", {"schema": "AAAA", "schemaType": "PROTOBUF"}, 42201),
         ("POST", "/subjects/s/versions", {"schema": '"int"', "schemaType": ["AVRO"]}, 42201),
         ("POST", "/subjects/s/versions", {"schema": '"int"', "references": 5}, 42201),
         ("POST", "/subjects/s/versions", {"schema": '"int"', "references": [{"name": "x"}]}, 42201),
@@ -319,10 +319,10 @@ def test_schemas_are_read_while_a_registration_waits(store: kafkalite.Store, reg
         assert waiting.result()[1]["id"] == 1
 
 
-def test_a_json_schema_cannot_make_validation_quadratic(registry: Registry) -> None:
+def test_a_large_invalid_json_schema_is_refused(registry: Registry) -> None:
     schema = json.dumps({"required": [{"a": number} for number in range(50_000)]})
     status, answer = call(registry, "POST", "/subjects/s/versions", {"schema": schema, "schemaType": "JSON"})
-    assert (status, "pairs" in answer["message"]) == (422, True)
+    assert (status, "#/required" in answer["message"]) == (422, True)
 
 
 def test_registries_on_one_store_give_out_the_same_ids(store: kafkalite.Store) -> None:

@@ -1,0 +1,146 @@
+"""Loads a schema and its imports from either form, and reduces a descriptor to a canonical one."""
+
+import base64
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
+from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message import DecodeError
+
+from kafkalite.formats.protobuf.compiler import FILE_NAME, compile_text
+from kafkalite.formats.protobuf.known_imports import known_imports
+
+_BASE64: Final = re.compile(r"[A-Za-z0-9+/]+={0,2}")
+"""No schema's text matches this: every statement has a space or punctuation."""
+
+
+class Source(NamedTuple):
+    """A schema, in either form, and the name under which another schema imports it."""
+
+    name: str
+    schema: str
+
+
+class Loaded(NamedTuple):
+    """A valid schema."""
+
+    proto: Any
+    """Its `FileDescriptorProto`, which must not be modified."""
+    file: Any
+    """Its `FileDescriptor`, in a pool of its own."""
+
+
+def source_of(name: str, registered: Mapping[str, Any]) -> Source:
+    """Return the source for a value of the topic `_schemas`. Confluent's registry stores only the text."""
+    return Source(name, registered.get("descriptor") or registered["schema"])
+
+
+def is_descriptor(schema: str) -> bool:
+    """Return whether a schema is in base64, not text."""
+    return _BASE64.fullmatch(schema) is not None
+
+
+def decode(schema: str) -> Any:
+    """Return the `FileDescriptorProto` of a schema in base64. Raises `ValueError`."""
+    try:
+        return FileDescriptorProto.FromString(base64.b64decode(schema, validate=True))
+    except (DecodeError, ValueError) as error:
+        raise ValueError(f"it is neither the text of a .proto file nor a descriptor in base64: {error}") from None
+
+
+def encode(proto: Any) -> str:
+    """Return a `FileDescriptorProto` in base64."""
+    return base64.b64encode(proto.SerializeToString(deterministic=True)).decode()
+
+
+@lru_cache(maxsize=64)
+def load(schema: str, references: tuple[Source, ...]) -> Loaded:
+    """Validate a schema. `references` are the schemas that it uses, dependencies first. Raises `ValueError`."""
+    files = dict(known_imports())
+    for name, referenced in references:
+        files[name] = _renamed(_parse(referenced, files), name)
+    proto = _parse(schema, files)
+    pool = DescriptorPool()
+    try:
+        for file in _imports(proto.dependency, files):
+            pool.AddSerializedFile(file.SerializeToString())
+        return Loaded(proto, pool.AddSerializedFile(_renamed(proto, FILE_NAME).SerializeToString()))
+    except (TypeError, DecodeError) as error:
+        raise ValueError(str(error)) from None
+
+
+def _parse(schema: str, files: Mapping[str, Any]) -> Any:
+    if is_descriptor(schema):
+        return decode(schema)
+    return compile_text(schema, _imports([name for name in files if name in schema], files))
+
+
+def _renamed(proto: Any, name: str) -> Any:
+    copy = FileDescriptorProto()
+    copy.CopyFrom(proto)
+    copy.name = name
+    return copy
+
+
+def _imports(names: Iterable[str], files: Mapping[str, Any]) -> list[Any]:
+    """Return these files and everything that they import, dependencies first."""
+    ordered: list[Any] = []
+    seen: set[str] = set()
+    stack = [(name, False) for name in names]
+    while stack:
+        name, is_ready = stack.pop()
+        if name not in files:
+            raise ValueError(f"it imports {name!r}: register that file, and add a reference with this name")
+        if is_ready:
+            ordered.append(files[name])
+        elif name not in seen:
+            seen.add(name)
+            stack += [(name, True), *((each, False) for each in files[name].dependency)]
+    return ordered
+
+
+def canonical(schema: str) -> str:
+    """Return a descriptor in base64 without the details that depend on the client that sent it.
+
+    These are the name of the file, source locations, default JSON names, and the order of fields.
+    """
+    proto = decode(schema)
+    for name in ("name", "source_code_info"):
+        proto.ClearField(name)
+    proto.syntax = proto.syntax or "proto2"
+    _normalize_fields(proto.extension)
+    for message in all_messages(proto.message_type):
+        for field in message.field:
+            if field.proto3_optional:  # its oneof is synthetic
+                field.ClearField("oneof_index")
+        del message.oneof_decl[
+            max((f.oneof_index + 1 for f in message.field if f.HasField("oneof_index")), default=0) :
+        ]
+        _normalize_fields(message.field)
+        _normalize_fields(message.extension)
+    for method in (method for service in proto.service for method in service.method):
+        method.options.SetInParent()  # protoc distinguishes `;` from `{}`
+    return encode(proto)
+
+
+def _normalize_fields(fields: Any) -> None:
+    fields.sort(key=lambda field: field.number)
+    for field in fields:
+        if field.json_name == default_json_name(field.name):
+            field.ClearField("json_name")
+
+
+def default_json_name(name: str) -> str:
+    """Return the JSON name of a field that declares none."""
+    first, *others = name.split("_")
+    return first + "".join(part[:1].upper() + part[1:] for part in others)
+
+
+def all_messages(messages: Iterable[Any]) -> Iterator[Any]:
+    """Yield each `DescriptorProto`, followed by those nested in it."""
+    for message in messages:
+        yield message
+        yield from all_messages(message.nested_type)

@@ -1,0 +1,343 @@
+"""Validates JSON Schemas, and translates them to constraints that are the same for all drafts.
+
+A `Node` is a subschema: a document must satisfy all of its constraints. References are resolved, so nodes may form
+cycles. Annotations, `format` and unknown keywords are dropped, because they never reject a document.
+
+A schema without `$schema` may use the keywords of any draft: Java clients assume draft 7, and Pydantic writes 2020-12.
+"""
+
+import json
+import math
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from fractions import Fraction
+from functools import cached_property, lru_cache
+from graphlib import CycleError, TopologicalSorter
+from time import thread_time
+from typing import Any, Final, NamedTuple
+from urllib.parse import unquote, urljoin
+
+import jsonschema_rs
+
+TYPES: Final = frozenset(("null", "boolean", "object", "array", "string", "integer", "number"))
+"""Disjoint types: here, `number` excludes the integers."""
+SIZES: Final = {"Length": "string", "Items": "array", "Properties": "object"}
+"""The type that each pair of keywords such as `minLength` and `maxLength` applies to."""
+MAX_PATTERN_CHARACTERS: Final = 10_000
+MAX_PATTERN_SECONDS: Final = 1.0
+"""The CPU time limit for compiling the regular expressions of one schema."""
+
+_DRAFTS: Final = {"draft-03": 3, "draft-04": 4, "draft-06": 6, "draft-07": 7, "2019-09": 2019, "2020-12": 2020}
+_INTRODUCED: Final = {
+    **dict.fromkeys(("const", "contains", "propertyNames"), 6),
+    **dict.fromkeys(("if", "then", "else"), 7),
+    **dict.fromkeys(("dependentRequired", "dependentSchemas", "minContains", "maxContains", "$recursiveRef"), 2019),
+    **dict.fromkeys(("unevaluatedProperties", "unevaluatedItems"), 2019),
+    **dict.fromkeys(("prefixItems", "$dynamicRef"), 2020),
+}
+_SCHEMA_MAPS: Final = ("properties", "patternProperties", "$defs", "definitions", "dependencies", "dependentSchemas")
+_DATA: Final = ("enum", "const", "default", "examples")
+_IN_PLACE: Final = frozenset(
+    ("$ref", "$dynamicRef", "$recursiveRef", "allOf", "anyOf", "oneOf", "not", "if", "dependentSchemas", "dependencies")
+)
+"""The keywords whose subschemas apply to the same value."""
+
+
+@dataclass(eq=False)
+class Node:
+    """A subschema."""
+
+    constraints: list["Constraint"] = field(default_factory=list)
+
+
+@dataclass(eq=False, frozen=True)
+class Constraint:
+    """A keyword, or several that depend on each other.
+
+    keyword          value                            nodes
+    type, enum       a set of types, or of `key`s
+    minimum …        the limit, and whether it is exclusive
+    required         a set of names
+    properties       names, and patterns              one for each of them, and one for other properties
+    items                                             one for each position, and one for the remaining items
+    contains         the least and greatest count     one
+    dependencies     a name                           the schema that applies if the name is present
+    if                                                if, then, else
+    """
+
+    keyword: str
+    value: Any = None
+    nodes: tuple[Node, ...] = ()
+
+
+ANYTHING: Final = Node()
+"""Also stands for an absent keyword."""
+NOTHING: Final = Node([Constraint("type", frozenset())])
+
+
+def key(value: Any) -> tuple[str, Any]:
+    """Return the type of a JSON value, and a hashable form in which 1 equals 1.0 but not true."""
+    if isinstance(value, dict):
+        return "object", tuple(sorted((name, key(part)) for name, part in value.items()))
+    if isinstance(value, list):
+        return "array", tuple(map(key, value))
+    if type(value) in (int, float):
+        number = _number(value)
+        return "integer" if number.denominator == 1 else "number", number
+    return {bool: "boolean", str: "string"}.get(type(value), "null"), value
+
+
+def _number(value: float) -> Fraction:
+    return Fraction(str(value))
+
+
+@lru_cache(maxsize=64)
+def matcher(pattern: str) -> Any:
+    """Return a validator of strings that runs in linear time. Raises `ValueError`, as for a lookahead."""
+    return jsonschema_rs.Draft7Validator({"pattern": pattern}, pattern_options=jsonschema_rs.RegexOptions())
+
+
+def translate(document: Any, references: Iterable[tuple[str, Any]], *, is_strict: bool) -> Node:
+    """Return the root of a schema, given the schemas that it refers to by name. Raises `ValueError`.
+
+    Without `is_strict`, for a schema that is already registered, its form and its patterns are not validated.
+    """
+    try:
+        if is_strict:
+            _check_form(document, _draft(document) or 7)
+        return _Translator(document, dict(references), is_strict=is_strict).run()
+    except (TypeError, AttributeError, LookupError, ArithmeticError, RecursionError) as error:
+        raise ValueError(f"{type(error).__name__}: {error}") from None
+
+
+def _draft(document: Any) -> int | None:
+    declared = document.get("$schema", "") if isinstance(document, dict) else ""
+    return next((number for name, number in _DRAFTS.items() if name in declared), None)
+
+
+def _check_form(document: Any, draft: int) -> None:
+    """Validate a schema against its metaschema. The library is never asked to follow a client's references."""
+    if not isinstance(document, dict | bool):
+        raise ValueError("a schema is an object or a boolean")  # noqa: TRY004  (a value that a client sent)
+    if draft == 3:
+        raise ValueError("draft 3 of JSON Schema is not supported: use draft 7 or 2020-12")
+    try:
+        _metaschema(draft).validate(document)
+    except jsonschema_rs.ValidationError as error:
+        raise ValueError(f"#/{'/'.join(map(str, error.instance_path))}: {error.message[:500]}") from None
+
+
+@lru_cache
+def _metaschema(draft: int) -> Any:
+    name = next(name for name, number in _DRAFTS.items() if number == draft)
+    uri = f"http://json-schema.org/{name}/schema#" if draft <= 7 else f"https://json-schema.org/draft/{name}/schema"
+    return jsonschema_rs.validator_for({"$schema": uri, "$ref": uri}, validate_formats=False)
+
+
+class _Scope(NamedTuple):
+    base: str
+    """The URI that references are relative to."""
+    draft: int | None
+
+
+class _Translator:
+    def __init__(self, document: Any, references: Mapping[str, Any], *, is_strict: bool) -> None:
+        self._documents = {**references, "": document}
+        self._is_strict = is_strict
+        self._pattern_seconds = 0.0
+        self._patterns: set[str] = set()
+        self._by_uri: dict[str, Any] = dict(self._documents)
+        self._scopes: dict[int, _Scope] = {}
+        self._nodes: dict[int, Node] = {}
+        self._pending: list[Any] = []
+        for name, each in self._documents.items():
+            self._index(each, _Scope(name, _draft(each)))
+
+    def run(self) -> Node:
+        root = self._node(self._documents[""])
+        for schema in self._pending:  # the list grows
+            self._nodes[id(schema)].constraints += self._constraints(schema)
+        in_place = {
+            node: [part for each in node.constraints if each.keyword in _IN_PLACE for part in each.nodes]
+            for node in self._nodes.values()
+        }
+        try:
+            TopologicalSorter(in_place).prepare()
+        except CycleError:
+            raise ValueError("a $ref leads back to itself for the same value, so validation would not end") from None
+        return root
+
+    def _index(self, schema: Any, scope: _Scope) -> None:
+        """Record the scope of each subschema, and those that have an id or an anchor."""
+        if isinstance(schema, list):
+            for part in schema:
+                self._index(part, scope)
+        elif isinstance(schema, dict):
+            if isinstance(uri := schema.get("id" if scope.draft == 4 else "$id"), str):
+                address, _, anchor = uri.partition("#")
+                scope = scope._replace(base=urljoin(scope.base, address))
+                self._by_uri.setdefault(f"{scope.base}#{anchor}" if anchor else scope.base, schema)
+            for keyword in schema.keys() & {"$anchor", "$dynamicAnchor"}:
+                self._by_uri[f"{scope.base}#{schema[keyword]}"] = schema
+            self._scopes[id(schema)] = scope
+            for keyword, value in schema.items():
+                if keyword not in _DATA:
+                    self._index(
+                        list(value.values()) if keyword in _SCHEMA_MAPS and type(value) is dict else value, scope
+                    )
+
+    def _node(self, schema: Any) -> Node:
+        if isinstance(schema, bool):
+            return Node() if schema else NOTHING
+        if not isinstance(schema, dict):
+            raise ValueError(f"{json.dumps(schema)[:100]} is not a schema")  # noqa: TRY004  (as above)
+        if id(schema) not in self._nodes:
+            self._nodes[id(schema)] = Node()
+            self._pending.append(schema)
+        return self._nodes[id(schema)]
+
+    def _child(self, schema: Mapping[str, Any], *keywords: str) -> Node:
+        """Return the node of the first of these keywords that a schema has."""
+        return next((self._node(schema[keyword]) for keyword in keywords if keyword in schema), ANYTHING)
+
+    def _reference(self, reference: str, scope: _Scope) -> Constraint:
+        address, _, fragment = reference.partition("#")
+        uri = next((each for each in (urljoin(scope.base, address), address) if each in self._by_uri), None)
+        if uri is None and "//json-schema.org/" in address:
+            return Constraint("metaschema", reference)
+        try:
+            target = self._by_uri[uri or address]
+            if fragment.startswith("/"):
+                for step in unquote(fragment).split("/")[1:]:
+                    target = target[int(step) if type(target) is list else step.replace("~1", "/").replace("~0", "~")]
+            elif fragment:
+                target = self._by_uri[f"{self._scopes[id(target)].base}#{fragment}"]
+        except (LookupError, TypeError, ValueError):
+            raise ValueError(f"the $ref {reference!r} cannot be resolved: fix it, or add a reference") from None
+        if id(target) not in self._scopes:
+            self._index(target, scope)
+        return Constraint("allOf", None, (self._node(target),))
+
+    def _constraints(self, whole: dict[str, Any]) -> Iterator[Constraint]:
+        scope = self._scopes.get(id(whole), _Scope("", None))
+        schema = _effective(whole, scope.draft)
+        if self._is_strict and scope.draft is None:
+            for part in _newer_subschemas(schema):
+                _check_form(part, 7)
+        if "$ref" in schema:
+            yield self._reference(schema["$ref"], scope)
+        for pattern in [*schema.get("patternProperties", ()), *([schema["pattern"]] if "pattern" in schema else ())]:
+            self._check_pattern(pattern)
+        yield from _value_constraints(schema)
+        yield from self._object_constraints(schema)
+        yield from self._array_constraints(schema)
+        for keyword in ("allOf", "anyOf", "oneOf"):
+            if keyword in schema:
+                yield Constraint(keyword, None, tuple(map(self._node, schema[keyword])))
+        if "not" in schema:
+            yield Constraint("not", None, (self._node(schema["not"]),))
+        if "if" in schema:
+            yield Constraint("if", None, tuple(self._child(schema, keyword) for keyword in ("if", "then", "else")))
+        # What these keywords accept depends on their context, so they are equal only if that is.
+        for keyword in ("unevaluatedProperties", "unevaluatedItems"):
+            if keyword in schema and _has_applicators(schema):
+                yield Constraint(keyword, None, (self._node(schema[keyword]), self._node(whole)))
+        for keyword in ("$dynamicRef", "$recursiveRef"):
+            if keyword in schema:
+                yield Constraint(keyword, (schema[keyword], self._text))
+
+    @cached_property
+    def _text(self) -> str:
+        return json.dumps(self._documents, sort_keys=True)
+
+    def _check_pattern(self, pattern: str) -> None:
+        if not self._is_strict or pattern in self._patterns:
+            return
+        if self._pattern_seconds > MAX_PATTERN_SECONDS:
+            raise ValueError(f"its patterns take more than {MAX_PATTERN_SECONDS:g} s to compile: use fewer")
+        if len(pattern) > MAX_PATTERN_CHARACTERS:
+            raise ValueError(f"a pattern has {len(pattern)} characters: use at most {MAX_PATTERN_CHARACTERS}")
+        started = thread_time()
+        try:
+            jsonschema_rs.Draft7Validator({"pattern": pattern})
+        except ValueError:
+            raise ValueError(f"the pattern {pattern[:100]!r} is not valid in ECMA-262, or is too complex") from None
+        self._patterns.add(pattern)
+        self._pattern_seconds += thread_time() - started
+
+    def _object_constraints(self, schema: Mapping[str, Any]) -> Iterator[Constraint]:
+        named, patterns = (dict(sorted(schema.get(each, {}).items())) for each in ("properties", "patternProperties"))
+        others = self._child(
+            schema, "additionalProperties", *([] if _has_applicators(schema) else ["unevaluatedProperties"])
+        )
+        if named or patterns or others is not ANYTHING:
+            nodes = (*map(self._node, [*named.values(), *patterns.values()]), others)
+            positions = {name: index for index, name in enumerate(named)}
+            yield Constraint("properties", (positions, tuple(patterns)), nodes)
+        if schema.get("required"):
+            yield Constraint("required", frozenset(schema["required"]))
+        if "propertyNames" in schema:
+            yield Constraint("propertyNames", None, (self._node(schema["propertyNames"]),))
+        for keyword in ("dependencies", "dependentRequired", "dependentSchemas"):
+            for name, value in sorted(schema.get(keyword, {}).items()):
+                node = Node([Constraint("required", frozenset(value))]) if type(value) is list else self._node(value)
+                yield Constraint("dependencies", name, (node,))
+
+    def _array_constraints(self, schema: Mapping[str, Any]) -> Iterator[Constraint]:
+        is_tuple = isinstance(schema.get("items"), list)
+        prefix = schema["items"] if is_tuple else schema.get("prefixItems", ())
+        unevaluated = [] if _has_applicators(schema) else ["unevaluatedItems"]
+        others = self._child(schema, "additionalItems" if is_tuple else "items", *unevaluated)
+        if prefix or others is not ANYTHING:
+            yield Constraint("items", None, (*map(self._node, prefix), others))
+        if "additionalItems" in schema and not is_tuple:  # it has no effect, but Confluent's registry compares it
+            yield Constraint("additionalItems", None, (self._node(schema["additionalItems"]),))
+        if "contains" in schema:
+            counts = _number(schema.get("minContains", 1)), float(schema.get("maxContains", math.inf))
+            yield Constraint("contains", counts, (self._node(schema["contains"]),))
+
+
+def _effective(schema: dict[str, Any], draft: int | None) -> dict[str, Any]:
+    """Return the keywords that a draft does not ignore."""
+    if draft is None:
+        return schema
+    if draft <= 7 and "$ref" in schema:
+        return {"$ref": schema["$ref"]}
+    return {keyword: value for keyword, value in schema.items() if _INTRODUCED.get(keyword, 0) <= draft}
+
+
+def _newer_subschemas(schema: Mapping[str, Any]) -> Iterator[Any]:
+    """Yield the subschemas that the metaschema of draft 7 does not validate."""
+    yield from (part for keyword in ("$defs", "dependentSchemas") for part in schema.get(keyword, {}).values())
+    yield from schema.get("prefixItems", ())
+    yield from (schema[keyword] for keyword in ("unevaluatedProperties", "unevaluatedItems") if keyword in schema)
+
+
+def _has_applicators(schema: Mapping[str, Any]) -> bool:
+    """Return whether other subschemas decide which properties or items are unevaluated."""
+    return "contains" in schema or not _IN_PLACE.isdisjoint(schema)
+
+
+def _value_constraints(schema: Mapping[str, Any]) -> Iterator[Constraint]:
+    if "type" in schema:
+        types = frozenset([schema["type"]] if isinstance(schema["type"], str) else schema["type"])
+        yield Constraint("type", types | {"integer"} if "number" in types else types)
+    if "enum" in schema:
+        yield Constraint("enum", frozenset(map(key, schema["enum"])))
+    if "const" in schema:
+        yield Constraint("enum", frozenset([key(schema["const"])]))
+    for keyword in ("minimum", "maximum"):
+        exclusive = schema.get(f"exclusive{keyword.title()}", False)  # in draft 4, a flag
+        if keyword in schema:
+            yield Constraint(keyword, (_number(schema[keyword]), exclusive is True))
+        if not isinstance(exclusive, bool):
+            yield Constraint(keyword, (_number(exclusive), True))
+    for keyword in (side + size for side in ("min", "max") for size in SIZES):
+        if keyword in schema:
+            yield Constraint(keyword, (_number(schema[keyword]), False))
+    if "multipleOf" in schema:
+        yield Constraint("multipleOf", _number(schema["multipleOf"]))
+    if "pattern" in schema:
+        yield Constraint("pattern", schema["pattern"])
+    if schema.get("uniqueItems"):
+        yield Constraint("uniqueItems")
