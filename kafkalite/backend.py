@@ -110,6 +110,7 @@ class Commit(Operation):
     repartitioned first, it also sets `is_moved` and replaces `appends` with the batches that it stored instead.
     """
 
+    is_local_producer = True
     expectations: Sequence[Expectation] = ()
     member_offsets: MemberOffsets | None = None
     group_offsets: Sequence[GroupOffsets] = ()

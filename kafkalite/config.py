@@ -4,19 +4,29 @@ Names are Kafka's with `_` instead of `.`, in Kafka's units; `config={"linger.ms
 settings reference page is generated from `SETTINGS`.
 """
 
+import re
 from collections.abc import Callable, Mapping
 from types import MappingProxyType, NoneType, UnionType
 from typing import Any, Final, Literal, NamedTuple, TypedDict, get_args
 
 from kafkalite.errors import ConfigError
 
-Scope = Literal["store", "topic", "producer", "group", "server", "cluster"]
+Scope = Literal["store", "topic", "producer", "group", "group_config", "server", "cluster"]
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
 GIB: Final = 1024 * MIB
+INT32_MAX: Final = 2**31 - 1
 INT64_MAX: Final = 2**63 - 1
 ASSIGNORS: Final = ("range", "roundrobin", "sticky", "cooperative-sticky")
+MAX_RECORD_BYTES: Final = GIB // 2
+"""The maximum size of a record, even if `max_message_bytes` allows more."""
+DURATION: Final = r"by_duration:(?i:P(?=.)(?:(\d+)D)?(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d{0,9})?)S)?)?)"
+"""A start position in ISO 8601's days, hours, minutes and seconds (KIP-1106)."""
+_REPLICAS: Final = r"\*|(\d+:\d+(,\d+:\d+)*)?"
+LISTS: Final = ("cleanup_policy", "follower_replication_throttled_replicas", "leader_replication_throttled_replicas")
+"""The settings whose values are comma-separated lists."""
+NO_EFFECT: Final = "Stored for compatibility with Kafka; it has no effect."
 
 
 class Setting(NamedTuple):
@@ -28,6 +38,8 @@ class Setting(NamedTuple):
     default: Any
     valid: tuple[Any, ...]
     meaning: str
+    pattern: str | None = None
+    """A regular expression for the strings that are valid besides the choices."""
 
     @property
     def type_name(self) -> str:
@@ -42,17 +54,19 @@ class Setting(NamedTuple):
             least, greatest = self.valid
             if not least <= value <= greatest:
                 raise ConfigError(f"{self.name}={value!r} is out of range: use {least} to {greatest}")
-        elif self.valid and value not in self.valid:
+        elif self.valid and value not in self.valid and not (self.pattern and re.fullmatch(self.pattern, value)):
             choices = ", ".join(map(repr, self.valid))
             raise ConfigError(f"{self.name}={value!r} is not valid: use one of {choices}")
         return value
 
     def _convert(self, value: Any) -> Any:
+        if isinstance(value, str) and self.scope in ("topic", "group_config"):
+            value = ",".join(items(value)) if self.name in LISTS else value.strip()
         if self.type is bool and isinstance(value, str) and value.lower() in ("true", "false"):
             return value.lower() == "true"
         if self.type is float and isinstance(value, int) and not isinstance(value, bool):
             return float(value)
-        if self.type in (int, float) and isinstance(value, str):
+        if self.type in (int, float) and isinstance(value, str) and "_" not in value:
             try:
                 return int(value) if self.type is int else float(value)
             except ValueError:
@@ -69,6 +83,17 @@ _TYPE_NAMES: Final[Mapping[Any, str]] = {NoneType: "None", Callable: "function",
 """The names of types for `Setting.type_name`. `object` stands for a topic, because this module must not import
 `Topic`.
 """
+
+
+def _limits(protocol: str, name: str, minimum: int, maximum: int) -> list[Setting]:
+    """Return the two server settings that limit a group's setting."""
+    dotted = f"{protocol}_{name}".replace("_", ".")
+    return [
+        Setting(
+            "server", f"group_{protocol}_{end}_{name}", int, limit, (1, INT32_MAX), f"{word} `{dotted}` of a group."
+        )
+        for end, word, limit in (("min", "Minimum", minimum), ("max", "Maximum", maximum))
+    ]
 
 
 # fmt: off
@@ -95,10 +120,10 @@ _ROWS: Final = (
             "segments. 0 disables this."),
     Setting("topic", "retention_ms", int, -1, (-1, INT64_MAX),
             "Records older than this are removed, a batch at a time; -1 keeps all (Kafka's default: seven days)."),
-    Setting("topic", "retention_bytes", int, -1, (-1, INT64_MAX),
+    Setting("topic", "retention_bytes", int, -1, (-INT64_MAX - 1, INT64_MAX),
             "The oldest batches are removed as long as at least this many bytes remain; -1 keeps all."),
-    Setting("topic", "cleanup_policy", str, "delete", ("delete", "compact", "compact,delete"),
-            "Whether records are removed by age and size, or when a newer record has the same key."),
+    Setting("topic", "cleanup_policy", str, "delete", ("delete", "compact", "compact,delete", "delete,compact", ""),
+            "Whether records are removed by age and size, when a newer record has the same key, both, or never."),
     Setting("topic", "min_cleanable_dirty_ratio", float, 0.5, (0.0, 1.0),
             "Fraction of a partition that must be uncompacted before it is compacted again."),
     Setting("topic", "min_compaction_lag_ms", int, 0, (0, INT64_MAX),
@@ -107,14 +132,50 @@ _ROWS: Final = (
             "Age at which a record is compacted regardless of min_cleanable_dirty_ratio."),
     Setting("topic", "delete_retention_ms", int, 86_400_000, (0, INT64_MAX),
             "How long compaction keeps a tombstone: a record with a null value, which deletes its key."),
-    Setting("topic", "max_message_bytes", int, MIB, (0, GIB // 2),
-            "Maximum size of one record: key, value and headers."),
+    Setting("topic", "max_message_bytes", int, MIB, (0, INT32_MAX),
+            "Maximum size of one record: key, value and headers. No record can exceed 512 MiB."),
+    Setting("topic", "max_decompressed_message_bytes", int, INT32_MAX - 8, (1, INT32_MAX - 8),
+            "Maximum size of one record in a Kafka client's compressed batch."),
     Setting("topic", "message_timestamp_type", str, "CreateTime", ("CreateTime", "LogAppendTime"),
             "Whether a record's timestamp is set by the producer or on append (KIP-32)."),
-    Setting("topic", "compression_type", str, "producer", ("producer", "none", "zstd"),
-            "How batches are stored: as the producer compressed them, or always with this codec."),
+    Setting("topic", "message_timestamp_after_max_ms", int, 3_600_000, (0, INT64_MAX),
+            "How far in the future a record's timestamp may be. The default applies only to Kafka clients."),
+    Setting("topic", "message_timestamp_before_max_ms", int, INT64_MAX, (0, INT64_MAX),
+            "How far in the past a record's timestamp may be."),
+    Setting("topic", "compression_type", str, "producer",
+            ("producer", "none", "uncompressed", "gzip", "snappy", "lz4", "zstd"),
+            "How batches are stored: as the producer compressed them, or always with this codec. kafkalite's own "
+            "producers use zstd in place of gzip, snappy and lz4."),
+    Setting("topic", "compression_gzip_level", int, -1, (-1, 9),
+            "The level at which a Kafka client's batches are recompressed with gzip: 1 to 9, or -1 for the default."),
+    Setting("topic", "compression_lz4_level", int, 9, (1, 17),
+            "The level at which a Kafka client's batches are recompressed with lz4."),
+    Setting("topic", "compression_zstd_level", int, 3, (-131_072, 22),
+            "The level at which a Kafka client's batches are recompressed with zstd."),
+    Setting("topic", "min_insync_replicas", int, 1, (1, INT32_MAX),
+            "How many replicas must be in sync for an append to succeed, unless a Kafka client sets acks to 0 or 1."),
+    Setting("topic", "flush_messages", int, INT64_MAX, (1, INT64_MAX),
+            "Flush each time a partition has grown by this many records, whatever the store's durability."),
+    Setting("topic", "flush_ms", int, INT64_MAX, (0, INT64_MAX),
+            "Maximum time until a record is flushed. If the store's durability allows more, each append is flushed."),
+    Setting("topic", "remote_storage_enable", bool, False, (False,),
+            "Whether old records move to remote storage (KIP-405), which kafkalite does not have."),
     Setting("topic", "key_index", bool, False, (),
             "Whether to index the latest record of each key, for get(key) and expected_key_offset=."),
+    Setting("topic", "file_delete_delay_ms", int, 60_000, (0, INT64_MAX), NO_EFFECT),
+    Setting("topic", "follower_replication_throttled_replicas", str, "", ("", "*", "0:1,1:2"), NO_EFFECT, _REPLICAS),
+    Setting("topic", "index_interval_bytes", int, 4096, (0, INT32_MAX), NO_EFFECT),
+    Setting("topic", "leader_replication_throttled_replicas", str, "", ("", "*", "0:1,1:2"), NO_EFFECT, _REPLICAS),
+    Setting("topic", "local_retention_bytes", int, -2, (-2, INT64_MAX), NO_EFFECT),
+    Setting("topic", "local_retention_ms", int, -2, (-2, INT64_MAX), NO_EFFECT),
+    Setting("topic", "preallocate", bool, False, (), NO_EFFECT),
+    Setting("topic", "remote_log_copy_disable", bool, False, (), NO_EFFECT),
+    Setting("topic", "remote_log_delete_on_disable", bool, False, (), NO_EFFECT),
+    Setting("topic", "segment_bytes", int, GIB, (MIB, INT32_MAX), NO_EFFECT),
+    Setting("topic", "segment_index_bytes", int, 10 * MIB, (4, INT32_MAX), NO_EFFECT),
+    Setting("topic", "segment_jitter_ms", int, 0, (0, INT64_MAX), NO_EFFECT),
+    Setting("topic", "segment_ms", int, 604_800_000, (1, INT64_MAX), NO_EFFECT),
+    Setting("topic", "unclean_leader_election_enable", bool, False, (), NO_EFFECT),
     Setting("producer", "linger_ms", float, 5.0, (0.0, 3_600_000.0),
             "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
     Setting("producer", "batch_size", int, 64 * KIB, (0, GIB // 2),
@@ -163,6 +224,34 @@ _ROWS: Final = (
             "How to handle a record that cannot be deserialized or, in workers, whose handler fails."),
     Setting("group", "dead_letter", str | object | None, None, (),
             "The topic for such records; implies on_error='dead_letter'."),
+    Setting("group_config", "consumer_heartbeat_interval_ms", int, 1000, (1, INT32_MAX),
+            "How often clients with `group.protocol=consumer` send heartbeats."),
+    Setting("group_config", "consumer_session_timeout_ms", int, 45_000, (1, INT32_MAX),
+            "How long such a client may miss heartbeats before its partitions are reassigned."),
+    Setting("group_config", "share_auto_offset_reset", str, "earliest", ("earliest", "latest", "by_duration:PT1H"),
+            "Where a share group starts in a partition that is new to it (Kafka's default is latest).", DURATION),
+    Setting("group_config", "share_delivery_count_limit", int, 5, (1, 2**15 - 1),
+            "How many times a record is delivered before it is archived."),
+    Setting("group_config", "share_heartbeat_interval_ms", int, 5000, (1, INT32_MAX),
+            "How often Kafka clients in a share group send heartbeats."),
+    Setting("group_config", "share_isolation_level", str, "read_committed", ("read_committed", "read_uncommitted"),
+            "Whether records of open and aborted transactions are hidden from Kafka clients (Kafka's default is "
+            "read_uncommitted)."),
+    Setting("group_config", "share_partition_max_record_locks", int, 2000, (100, 4000),
+            "Maximum number of offsets in flight in a partition. The default counts runs of records instead."),
+    Setting("group_config", "share_record_lock_duration_ms", int, 30_000, (1, 3_600_000),
+            "How long a member may hold a record before it is redelivered."),
+    Setting("group_config", "share_renew_acknowledge_enable", bool, True, (),
+            "Whether Kafka clients may renew their locks (KIP-1222)."),
+    Setting("group_config", "share_session_timeout_ms", int, 45_000, (1, INT32_MAX),
+            "How long a Kafka client in a share group may be silent before it is removed."),
+    Setting("group_config", "consumer_assignment_interval_ms", int, 1000, (0, 15_000), NO_EFFECT),
+    Setting("group_config", "share_assignment_interval_ms", int, 1000, (0, 15_000), NO_EFFECT),
+    Setting("group_config", "streams_assignment_interval_ms", int, 1000, (0, 15_000), NO_EFFECT),
+    Setting("group_config", "streams_heartbeat_interval_ms", int, 5000, (5000, 15_000), NO_EFFECT),
+    Setting("group_config", "streams_initial_rebalance_delay_ms", int, 3000, (0, INT32_MAX), NO_EFFECT),
+    Setting("group_config", "streams_num_standby_replicas", int, 0, (0, 2), NO_EFFECT),
+    Setting("group_config", "streams_session_timeout_ms", int, 45_000, (45_000, 60_000), NO_EFFECT),
     Setting("server", "auto_create_topics_enable", bool, True, (),
             "Whether a topic is created when a Kafka client first requests it."),
     Setting("server", "num_partitions", int, 1, (1, 1_000_000),
@@ -179,6 +268,22 @@ _ROWS: Final = (
             "How often clients with `group.protocol=consumer` send heartbeats (Kafka's default is 5000)."),
     Setting("server", "group_consumer_session_timeout_ms", int, 45_000, (1, INT64_MAX >> 24),
             "How long such a client may miss heartbeats before its partitions are reassigned."),
+    Setting("server", "group_share_heartbeat_interval_ms", int, 5000, (1, INT32_MAX),
+            "How often Kafka clients in a share group send heartbeats."),
+    Setting("server", "group_share_session_timeout_ms", int, 45_000, (1, INT32_MAX),
+            "How long such a client may be silent before it is removed."),
+    Setting("server", "group_min_session_timeout_ms", int, 6000, (1, INT32_MAX),
+            "Minimum `session.timeout.ms` of a member of a classic group."),
+    Setting("server", "group_max_session_timeout_ms", int, 1_800_000, (1, INT32_MAX),
+            "Maximum `session.timeout.ms` of a member of a classic group."),
+    *_limits("consumer", "heartbeat_interval_ms", 5000, 15_000),
+    *_limits("consumer", "session_timeout_ms", 45_000, 60_000),
+    *_limits("share", "delivery_count_limit", 2, 10),
+    *_limits("share", "heartbeat_interval_ms", 5000, 15_000),
+    *_limits("share", "record_lock_duration_ms", 15_000, 60_000),
+    *_limits("share", "session_timeout_ms", 45_000, 60_000),
+    Setting("server", "transaction_max_timeout_ms", int, 900_000, (1, INT32_MAX),
+            "Maximum `transaction.timeout.ms` of a Kafka client. Flink's exactly-once sink needs 3600000."),
     Setting("server", "max_connections", int, 1000, (1, 1_000_000),
             "Maximum number of concurrent connections; lower if the open file limit (`ulimit -n`) is low."),
     Setting("server", "connections_max_idle_ms", int, 600_000, (1, INT64_MAX),
@@ -234,19 +339,28 @@ class StoreSettings(TypedDict, total=False):
 
 
 class TopicSettings(TypedDict, total=False):
-    """Topic settings, accepted by `Store.topic` and `Topic.alter`."""
+    """Topic settings, accepted by `Store.topic` and `Topic.alter`. Pass those without an effect in `config=`."""
 
     retention_ms: int
     retention_bytes: int
-    cleanup_policy: Literal["delete", "compact", "compact,delete"]
+    cleanup_policy: Literal["delete", "compact", "compact,delete", "delete,compact", ""]
     min_cleanable_dirty_ratio: float
     min_compaction_lag_ms: int
     max_compaction_lag_ms: int
     delete_retention_ms: int
     max_message_bytes: int
     message_timestamp_type: Literal["CreateTime", "LogAppendTime"]
-    compression_type: Literal["producer", "none", "zstd"]
+    compression_type: Literal["producer", "none", "uncompressed", "gzip", "snappy", "lz4", "zstd"]
     key_index: bool
+    max_decompressed_message_bytes: int
+    message_timestamp_after_max_ms: int
+    message_timestamp_before_max_ms: int
+    compression_gzip_level: int
+    compression_lz4_level: int
+    compression_zstd_level: int
+    min_insync_replicas: int
+    flush_messages: int
+    flush_ms: int
 
 
 class ProducerSettings(TypedDict, total=False):
@@ -293,6 +407,23 @@ class ServerSettings(TypedDict, total=False):
     group_share_delivery_count_limit: int
     group_consumer_heartbeat_interval_ms: int
     group_consumer_session_timeout_ms: int
+    group_share_heartbeat_interval_ms: int
+    group_share_session_timeout_ms: int
+    group_min_session_timeout_ms: int
+    group_max_session_timeout_ms: int
+    group_consumer_min_heartbeat_interval_ms: int
+    group_consumer_max_heartbeat_interval_ms: int
+    group_consumer_min_session_timeout_ms: int
+    group_consumer_max_session_timeout_ms: int
+    group_share_min_delivery_count_limit: int
+    group_share_max_delivery_count_limit: int
+    group_share_min_heartbeat_interval_ms: int
+    group_share_max_heartbeat_interval_ms: int
+    group_share_min_record_lock_duration_ms: int
+    group_share_max_record_lock_duration_ms: int
+    group_share_min_session_timeout_ms: int
+    group_share_max_session_timeout_ms: int
+    transaction_max_timeout_ms: int
     max_connections: int
     connections_max_idle_ms: int
     connections_max_reauth_ms: int
@@ -335,22 +466,59 @@ def as_text(value: Any) -> str:
     return "" if value is None else str(value)
 
 
-def from_text(name: str, text: str) -> str:
-    """Normalize the value of a topic setting, given by its dotted name, to the spelling in `SETTINGS`."""
-    if name == "compression.type" and text == "uncompressed":
-        return "none"
-    if name == "cleanup.policy":
-        return ",".join(sorted({policy.strip() for policy in text.split(",")}))
-    return text
+def items(text: str) -> list[str]:
+    """Split the value of a list setting into its distinct items."""
+    return list(dict.fromkeys(item.strip() for item in text.split(","))) if text.strip() else []
+
+
+_SPELLINGS: Final = {
+    ("compression_type", "uncompressed"): "none",
+    ("cleanup_policy", "delete,compact"): "compact,delete",
+}
+
+
+def normalized(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return topic settings with one spelling for each value. They are stored, and described, as written."""
+    return {
+        name: _SPELLINGS.get((name, value), value) if isinstance(value, str) else value
+        for name, value in settings.items()
+    }
+
+
+def kafka_text(name: str, value: Any) -> str:
+    """Format the value of a topic setting as Apache Kafka spells it."""
+    return "uncompressed" if (name, value) == ("compression_type", "none") else as_text(value)
+
+
+def changed(overrides: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Apply changes to the settings that were set explicitly. None returns a setting to its default."""
+    return {name: value for name, value in {**overrides, **changes}.items() if value is not None}
+
+
+def group_defaults(server: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the configuration of a group that has none of its own, given the server's settings."""
+    return {name: server.get(f"group_{name}", default) for name, default in defaults("group_config").items()}
 
 
 def check_topic(settings: Mapping[str, Any]) -> None:
     """Raise `ConfigError` when settings of a topic contradict each other."""
     found = defaults("topic") | dict(settings)
-    least, most = found["min_compaction_lag_ms"], found["max_compaction_lag_ms"]
-    if least > most:
+    _check_order(found, "min_compaction_lag_ms", "max_compaction_lag_ms")
+    if found["compression_gzip_level"] == 0:
+        raise ConfigError("compression_gzip_level=0 is not valid: use 1 to 9, or -1")
+
+
+def check_server(settings: Mapping[str, Any]) -> None:
+    """Raise `ConfigError` when a minimum among the server's settings exceeds its maximum."""
+    for name in settings:
+        if "_min_" in name:
+            _check_order(settings, name, name.replace("_min_", "_max_"))
+
+
+def _check_order(settings: Mapping[str, Any], minimum: str, maximum: str) -> None:
+    if settings[minimum] > settings[maximum]:
         raise ConfigError(
-            f"min_compaction_lag_ms={least} is more than max_compaction_lag_ms={most}: decrease the first, or "
+            f"{minimum}={settings[minimum]} is more than {maximum}={settings[maximum]}: decrease the first, or "
             "increase the second"
         )
 

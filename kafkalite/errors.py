@@ -193,6 +193,13 @@ class RecordTooLargeError(KafkaliteError, ValueError):
     fix = "Increase max_message_bytes with topic.alter(), or split the value."
 
 
+class InvalidTimestampError(KafkaliteError, ValueError):
+    """A record's timestamp is further in the past or the future than its topic allows."""
+
+    code = 32
+    fix = "Pass milliseconds since 1970, or raise message_timestamp_before_max_ms or message_timestamp_after_max_ms."
+
+
 class SerializationError(KafkaliteError, TypeError):
     """The topic's serde cannot serialize a key or value."""
 

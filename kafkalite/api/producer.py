@@ -105,7 +105,7 @@ class _SendTarget:
         self.serialize_value = encoder.serialize_value
         self.key_is_plain = encoder.takes_bytes_as_key
         self.value_is_plain = encoder.takes_bytes
-        self.max_bytes: int = encoder.state.settings["max_message_bytes"]
+        self.max_bytes: int = encoder.state.max_record_bytes
 
     def has_grown(self) -> bool:
         """Use new partitions for keys from now on. Return whether there are any."""
@@ -336,7 +336,7 @@ class Producer:
         self._writer.validate((timestamp_ms,), (pairs or (),), False)
         size += header_size(pairs or ()) - RECORD_OVERHEAD
         target.encoder.check_size(size)
-        target.max_bytes = target.buffer.topic.settings["max_message_bytes"]
+        target.max_bytes = target.buffer.topic.max_record_bytes
 
     @lifecycle.call
     def _open(self, buffer: _Buffer, partition: int, log_id: int) -> PendingBatch:

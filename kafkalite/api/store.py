@@ -205,6 +205,7 @@ class Store:
                 raise
             config_table.check_topic(wanted)
             state = topics.create(name, partitions, wanted)
+        wanted = config_table.normalized(wanted)
         if any(state.settings[name] != value for name, value in wanted.items()):
             _compare_settings(name, topics.settings(state), wanted)
         if partitions is not None:

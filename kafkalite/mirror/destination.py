@@ -2,11 +2,12 @@
 
 A source may hold records that its own settings would reject today: they were compressed, a limit was lowered, the topic
 became compacted, or a Kafka client sent them without a timestamp. A local store accepts them without validation. A
-broker validates them itself, so its copy gets a higher `max_message_bytes`, and is not compacted while it receives
-records without a key.
+broker validates them itself, so its copy gets a higher `max_message_bytes` and `message_timestamp_after_max_ms`,
+and is not compacted while it receives records without a key.
 """
 
 import logging
+import time
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 from typing import Any, Final
@@ -74,6 +75,8 @@ class Destination:
             return False
         if (largest := min(max(part.sizes), MAX_MESSAGE_BYTES)) > self.settings["max_message_bytes"]:
             self.alter(max_message_bytes=largest)
+        if max(part.timestamps_ms) - time.time() * 1000 > self.settings["message_timestamp_after_max_ms"] / 2:
+            self.alter(message_timestamp_after_max_ms=2**63 - 1)  # early, because the broker's clock may differ
         if "compact" in self.settings["cleanup_policy"] and None in part.keys:
             self.alter(**UNCOMPACTED)
             return True

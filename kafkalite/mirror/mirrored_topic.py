@@ -39,8 +39,11 @@ log: Final = logging.getLogger("kafkalite.mirror")
 
 RawBatch = RecordBatch[bytes, bytes | None]
 
-UNSYNCED_SETTINGS: Final = ("compression_type",)
-"""Settings that are not copied: clusters support codecs that a local store does not."""
+SYNCED_SETTINGS: Final = (
+    "cleanup_policy", "delete_retention_ms", "key_index", "max_compaction_lag_ms", "min_cleanable_dirty_ratio",
+    "min_compaction_lag_ms", "retention_bytes", "retention_ms",
+)  # fmt: skip
+"""The settings that decide which records a topic keeps. The others describe a cluster, or could refuse old records."""
 RESTORED: Final = "it was created again, restored from an older backup, or lost records"
 
 
@@ -278,7 +281,7 @@ def _changed(source: Mapping[str, Any], target: Mapping[str, Any]) -> dict[str, 
 
     A copy keeps the records' timestamps, including those of LogAppendTime, and may allow larger records.
     """
-    settings = {name: value for name, value in source.items() if name in target and name not in UNSYNCED_SETTINGS}
+    settings = {name: value for name, value in source.items() if name in target and name in SYNCED_SETTINGS}
     settings["message_timestamp_type"] = "CreateTime"
     settings["max_message_bytes"] = max(source["max_message_bytes"], target["max_message_bytes"])
     return {name: value for name, value in settings.items() if target[name] != value}

@@ -149,7 +149,7 @@ class KafkaTopics:
             self._cluster.outcomes(
                 self._cluster.admin.incremental_alter_configs([resource]), f"altering topic {topic.name!r}"
             )
-        wanted = partitions or 0
+        wanted, settings = partitions or 0, config.normalized(settings)
 
         def check_altered() -> None:
             now = self.current(topic)
@@ -235,23 +235,22 @@ def _code(error: BaseException) -> int | None:
 
 def _kafka_configs(settings: Mapping[str, Any]) -> dict[str, str]:
     """Convert topic settings to Kafka's names and values."""
-    return {name.replace("_", "."): config.as_text(value) for name, value in settings.items() if name != "key_index"}
+    return {
+        name.replace("_", "."): config.kafka_text(name, value)
+        for name, value in settings.items()
+        if name != "key_index"
+    }
 
 
 def _known_settings(entries: Mapping[str, str | None]) -> dict[str, Any]:
-    """Return the cluster's topic settings that a store also has. An unsupported codec is kept as text."""
+    """Return the cluster's topic settings that a store also has, including values that a store would refuse."""
     found: dict[str, Any] = {}
     for name, row in SETTINGS["topic"].items():
-        text = entries.get(dotted := name.replace("_", "."))
+        text = entries.get(name.replace("_", "."))
         if text is None:
             continue
         try:
-            found[name] = row.check(config.from_text(dotted, text))
+            found[name] = row.check(text)
         except ConfigError:
-            found[name] = text
-            if row.type is int:  # a store has narrower limits
-                minimum, maximum = row.valid
-                found[name] = min(max(int(text), minimum), maximum)
-    if found.get("cleanup_policy") == "":  # in Kafka, this keeps everything
-        found |= {"cleanup_policy": "delete", "retention_ms": -1, "retention_bytes": -1}
+            found[name] = text == "true" if row.type is bool else int(text) if row.type is int else text
     return found

@@ -1,9 +1,11 @@
 """The broker: the state that all connections to a store share."""
 
 import asyncio
+import threading
 from collections.abc import Sequence
 from typing import Any, Final
 
+from kafkalite import config
 from kafkalite.aio.batching import BatchQueue
 from kafkalite.aio.threads import APPENDS, READS, Threads
 from kafkalite.aio.waiting import Watch
@@ -21,6 +23,7 @@ from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.share_groups import ShareGroups
 from kafkalite.server.throttle import Throttle
 from kafkalite.server.topics import ServedTopics
+from kafkalite.storage import group_config
 
 READ_TURNS: Final = 3
 """Event loop iterations that a read waits for the index before a thread waits instead. Only a backup holds it long."""
@@ -36,8 +39,12 @@ class Broker:
         api_versions: Sequence[ApiVersion],
         cluster: Replication | None = None,
     ) -> None:
+        config.check_server(settings)
         self.store = store
         self.settings = settings
+        self.group_defaults = config.group_defaults(settings)
+        self.config_lock = threading.Lock()
+        """Held while a request reads, changes and writes the settings of a topic or a group."""
         self.api_versions = api_versions
         self.engine = engine_of(store)
         self.threads = Threads()
@@ -92,6 +99,11 @@ class Broker:
             await asyncio.sleep(0)
         while not self.can_read():
             await self.threads.call(self.engine.wait_until_readable, READS)
+
+    async def group_config(self, group_id: str) -> dict[str, Any]:
+        """Return a group's configuration, with this server's defaults."""
+        await self.until_readable()
+        return self.group_defaults | self.engine.read(group_config.overrides, group_id)
 
     def close(self) -> None:
         """Stop, and wait for the threads to exit: only the holder of SERVER may make their writes."""

@@ -53,7 +53,6 @@ from kafkalite.server.classic_events import (
 
 NEW_MEMBER_TIMEOUT_MS: Final = 300_000
 """How long a new member may wait for the others without heartbeats: it cannot send any before its JoinGroup ends."""
-MAX_SESSION_TIMEOUT_MS: Final = 1_800_000
 MAX_MEMBERS: Final = 10_000
 
 
@@ -219,8 +218,6 @@ class ClassicGroup:
             self._add(event, event.new_member_id, now_ms)
 
     def _join_refusal(self, event: Join) -> Code:
-        if not 0 < event.session_timeout_ms <= MAX_SESSION_TIMEOUT_MS:
-            return Code.INVALID_SESSION_TIMEOUT
         is_pending = event.member_id in self.pending and event.instance_id is None
         if event.member_id and not is_pending:
             code = self._refusal(event.member_id, event.instance_id)

@@ -37,6 +37,7 @@ from kafkalite.server.error_code import RefusalError
 from kafkalite.server.limits import descriptors
 from kafkalite.server.offsets import Offsets, Write, commit
 from kafkalite.server.patterns import matching
+from kafkalite.storage import group_config
 from kafkalite.storage.catalog import UNFINISHED
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
@@ -129,7 +130,7 @@ class ConsumerGroups:
         for group in groups:
             for one in group.members.values():
                 if one.is_client and not one.is_away:
-                    settings = self._settings(one.client_id, one.instance_id, one.rebalance_timeout_ms)
+                    settings = self._settings(group.group_id, one.client_id, one.instance_id, one.rebalance_timeout_ms)
                     client = self._create(group.group_id, one.member_id, settings, one.client_host)
                     client.membership.take(one.owned)
                     client.assigned_epoch = one.epoch
@@ -167,6 +168,8 @@ class ConsumerGroups:
                 self._subscribe(client, request, access, peer)
             else:
                 client = self._join(request, client_id, client_host, access, peer)
+            member = client.membership
+            member.settings = {**member.settings, "session_timeout_ms": self._timeout_of(request.group_id)}
             return self._respond(client, request)
         except FencedMemberError as error:
             reason = error.__cause__
@@ -220,7 +223,7 @@ class ConsumerGroups:
                 raise RefusalError(INVALID_REQUEST, f"{member_id} is a member of another group: use a new UUID")
             self._admission.admit((request.group_id, member_id), peer)
             members_of_store(self._engine).remove_dead_members()
-            settings = self._settings(client_id, request.instance_id, request.rebalance_timeout_ms)
+            settings = self._settings(request.group_id, client_id, request.instance_id, request.rebalance_timeout_ms)
             client = self._create(request.group_id, member_id, settings, client_host)
             members_of_store(self._engine).add(client.membership)
         client.subscription.clear()
@@ -234,15 +237,21 @@ class ConsumerGroups:
             raise
         return client
 
-    def _settings(self, client_id: str, instance_id: str | None, rebalance_timeout_ms: int) -> dict[str, Any]:
+    def _settings(
+        self, group_id: str, client_id: str, instance_id: str | None, rebalance_timeout_ms: int
+    ) -> dict[str, Any]:
         """Return the settings that an embedded member would have."""
         return config.defaults("group") | {
             "client_id": client_id,
-            "session_timeout_ms": self._session_timeout_ms,
+            "session_timeout_ms": self._timeout_of(group_id),
             "group_instance_id": instance_id,
             "max_poll_interval_ms": rebalance_timeout_ms,
             "partition_assignment_strategy": None,
         }
+
+    def _timeout_of(self, group_id: str) -> int:
+        overrides = self._engine.read(group_config.overrides, group_id)
+        return int(overrides.get("consumer_session_timeout_ms", self._session_timeout_ms))
 
     def _create(self, group_id: str, member_id: str, settings: Mapping[str, Any], host: str) -> ClientMember:
         member = Membership(self._engine, group_id, settings, is_passive=False, member_id=member_id, host=host)
@@ -326,7 +335,7 @@ class ConsumerGroups:
 
     def _evict(self, key: MemberKey) -> None:
         """Have the next tick remove a client."""
-        self._clients[key].heartbeat_ms -= self._session_timeout_ms + 1
+        self._clients[key].heartbeat_ms -= self._clients[key].membership.settings["session_timeout_ms"] + 1
 
     def remove_clients(self, group_id: str) -> int:
         """Remove a group's clients, which then rejoin. Return their number."""
@@ -343,10 +352,10 @@ class ConsumerGroups:
         for client in list(self._clients.values()):
             if is_late:
                 client.heartbeat_ms = now
-            elif now - client.heartbeat_ms > self._session_timeout_ms:
+            elif now - client.heartbeat_ms > (timeout_ms := client.membership.settings["session_timeout_ms"]):
                 with self._guard:
                     with contextlib.suppress(FencedMemberError):  # another process has removed it
-                        client.membership.remove(f"it sent no heartbeat for {self._session_timeout_ms} ms")
+                        client.membership.remove(f"it sent no heartbeat for {timeout_ms} ms")
                     self._forget(client)
 
     def close(self) -> None:

@@ -7,7 +7,7 @@ returned, so a power failure cannot undo what a client has read.
 The records of a batch in Kafka's format are stored unchanged, once it is certain that embedded readers can decode them
 (`records.kafka_v2.check`). Header fields that the store relies on are derived, not trusted. A batch is copied once when
 it is fetched, from the journal's map. Embedded processes append to the same partitions, and their batches are converted
-for clients (`records.conversion`). A topic's `compression_type` applies to embedded producers only.
+for clients (`records.conversion`). A batch is recompressed only if the topic's `compression_type` names another codec.
 
 Batches of transactions are appended as they arrive, and a marker later decides their outcome. They are fetched as in
 Kafka (KIP-98): a read_committed client gets the records before the last stable offset, and the response lists the
@@ -36,6 +36,7 @@ from kafkalite.formats.records.markers import Markers
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.model import TopicPartition
+from kafkalite.server import produce_rules
 from kafkalite.server.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.transactions import ProducerOf, Transactions
 from kafkalite.storage.catalog import TopicState
@@ -401,7 +402,9 @@ def check_all(batches: Sequence[Produced]) -> list[Produced]:
 
 
 def check_quickly(batches: Sequence[Produced]) -> list[Produced] | None:
-    """Like `check_all`, for the event loop. Return None if the batches are too large for that."""
+    """Like `check_all`, for the event loop. Return None if the batches are too large, or may be recompressed."""
+    if any(one.topic.settings["compression_type"] != "producer" for one in batches):
+        return None
     budget = Budget(QUICK_ENTRIES, QUICK_BYTES)
     found = [one._replace(checked=_outcome(_check, one, budget, QUICK_BYTES)) for one in batches]
     return None if any(isinstance(one.checked, RecordTooLargeError) for one in found) else found
@@ -418,14 +421,10 @@ def request_budget(size: int) -> Budget:
 def _check(produced: Produced, budget: Budget, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> tuple[SealedBatch, Checked]:
     topic, partition, batch, *_ = produced
     topic.log_id(partition)  # raises UnknownPartitionError
-    max_message_bytes = topic.settings["max_message_bytes"]
-    if len(batch) > max_message_bytes:
-        raise RecordTooLargeError(
-            f"a batch of {len(batch)} bytes exceeds max_message_bytes={max_message_bytes} of topic {topic.name!r}: "
-            "reduce the producer's batch size, or raise the setting"
-        )
+    produce_rules.check_size(topic, len(batch))
     sealed = envelope.from_client(batch)
-    return sealed, kafka_v2.check(sealed, min(MAX_EXPANSION * max_message_bytes, max_bytes), budget)
+    checked = kafka_v2.check(sealed, min(MAX_EXPANSION * topic.max_record_bytes, max_bytes), budget)
+    return produce_rules.apply(topic, sealed, checked.max_timestamp), checked
 
 
 def _seal(produced: Produced) -> SealedBatch:

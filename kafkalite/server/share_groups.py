@@ -2,7 +2,7 @@
 
 A client has a membership, which its heartbeats keep alive, and a share session, in which it acquires records. They
 start and end independently. A session remembers the client's partitions, and counts its requests. It ends with its
-connection, and then its records are released immediately. A client that is silent for `SESSION_TIMEOUT_S` is removed.
+connection, and then its records are released immediately. A client that is silent for the session timeout is removed.
 
 All members are assigned all partitions of their topics, as embedded members do.
 
@@ -31,7 +31,6 @@ from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 
-SESSION_TIMEOUT_S: Final = 45.0
 TICK_SECONDS: Final = 0.1
 PARTITION_BYTES: Final = 400
 """The memory that an attached member needs for each of its partitions."""
@@ -58,8 +57,10 @@ Assignment = Mapping[bytes, int]
 class ShareSession:
     """A member, the partitions that its session names, and the epoch of the session's next request."""
 
-    def __init__(self, member: ServedMember) -> None:
+    def __init__(self, member: ServedMember, timeout_ms: int) -> None:
         self.member = member
+        self.timeout_ms = timeout_ms
+        """The group's session timeout as of the last heartbeat."""
         self.seen_at = clock.monotonic()
         self.member_epoch = JOIN
         """`JOIN` while it is not a member."""
@@ -249,7 +250,7 @@ class ShareGroups:
         if session is None:
             names = group_id, member_id
             member = ServedMember(self._engine, self._logs, names, client, self._settings)
-            session = self._sessions[key] = ShareSession(member)
+            session = self._sessions[key] = ShareSession(member, self._settings["group_share_session_timeout_ms"])
         session.seen_at = clock.monotonic()
         try:
             await self._threads.call(lambda: session.member.enter(topics))
@@ -270,7 +271,7 @@ class ShareGroups:
         if key in self.attached:
             self.attached[key].stream.end()
         else:
-            self._sessions[key].seen_at -= SESSION_TIMEOUT_S + 1
+            self._sessions[key].seen_at -= self._sessions[key].timeout_ms / 1000 + 1
 
     async def _tick(self) -> None:
         """Release the records of lost clients, and remove silent ones, a few times a second."""
@@ -283,7 +284,7 @@ class ShareGroups:
                 with guard:  # its locks expire in any case
                     if session.stream is not None and session.stream.is_over:
                         await self.end(session, is_lost=True)
-                    elif clock.monotonic() - session.seen_at > SESSION_TIMEOUT_S:
+                    elif clock.monotonic() - session.seen_at > session.timeout_ms / 1000:
                         del self._sessions[key]
                         await self._threads.call(session.member.end)
         self._ticking = None

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from kafkalite import config
 from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
 from kafkalite.formats.records import envelope
@@ -23,6 +24,7 @@ from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
 from kafkalite.model import TopicPartition
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.partition_log import FetchedPartition, PartitionLogs, Wanted
+from kafkalite.storage import group_config
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
@@ -81,13 +83,11 @@ class ServedMember:
     ) -> None:
         """`names` are the ids of the group and of the member, which the client has chosen."""
         self.group_id, self.member_id = names
-        self.lock_ms: int = settings["group_share_record_lock_duration_ms"]
         self._engine = engine
         self._logs = logs
-        self._state = ShareState(
-            engine, self.group_id, max_delivery_count=settings["group_share_delivery_count_limit"],
-            acquire_timeout_ms=self.lock_ms, client=client,
-        )  # fmt: skip
+        self._config = self._defaults = config.group_defaults(settings)
+        """The group's configuration as of the last request."""
+        self._state = ShareState(engine, self.group_id, client=client)
         self._entering = threading.Lock()
         self._file: MemberFile | None = None
         self._keys: dict[PartitionId, SharePartitionKey] = {}
@@ -100,11 +100,25 @@ class ServedMember:
         """Whether it is known in the store."""
         return self._file is not None
 
+    @property
+    def lock_ms(self) -> int:
+        """How long the member may hold a record."""
+        return int(self._config["share_record_lock_duration_ms"])
+
+    @property
+    def _reads_committed(self) -> bool:
+        return bool(self._config["share_isolation_level"] == "read_committed")
+
+    def _configure(self) -> None:
+        self._config = self._defaults | self._engine.read(group_config.overrides, self.group_id)
+        self._state.set_limits(self._config["share_delivery_count_limit"], self.lock_ms)
+
     # Membership
 
     def enter(self, topics: Sequence[str]) -> None:
         """Become a member, or change the topics. Raises `RefusalError` if the group has members of another type."""
         self._engine.use()
+        self._configure()
         with self._entering:  # a heartbeat and a session may come at the same time
             self._enter(topics)
 
@@ -149,7 +163,12 @@ class ServedMember:
         self, find: FindTopic, acknowledgements: Mapping[PartitionId, Sequence[Acknowledgement]]
     ) -> dict[PartitionId, int]:
         """Write acknowledgements, and return an error code for each partition. A refused one does not affect others."""
+        self._configure()
         keys, codes = self._find(find, acknowledgements)
+        for partition_id in () if self._config["share_renew_acknowledge_enable"] else list(keys):
+            if any(one.type is AcknowledgeType.RENEW for one in acknowledgements[partition_id]):
+                codes[partition_id] = INVALID_RECORD_STATE
+                del keys[partition_id]
         step = ShareStep({key: acknowledgements[partition_id] for partition_id, key in keys.items()})
         try:
             self._commit(step)
@@ -168,6 +187,8 @@ class ServedMember:
         """Acquire up to `max_records` of the available records."""
         known, errors = self._find(find, partition_ids)
         keys = list(known.values())
+        self._configure()
+        self._state.start(keys)
         self._turn += 1
         at = self._turn % max(1, len(keys))
         keys = keys[at:] + keys[:at]
@@ -187,7 +208,9 @@ class ServedMember:
         return Acquisition(taken, errors, [key for key in keys if key not in candidates], ends, recheck_ms)
 
     def ends(self, keys: Collection[SharePartitionKey]) -> dict[SharePartitionKey, int]:
-        """Return the last stable offset of each partition."""
+        """Return the last stable offset of each partition, or with read_uncommitted its high watermark."""
+        if not self._reads_committed:
+            return self._state.ends(list(keys))
         engine, transactions = self._engine, self._logs.transactions
         return engine.read(
             lambda snapshot: {
@@ -254,7 +277,7 @@ class ServedMember:
     ) -> list[Acknowledgement]:  # fmt: skip
         """Read the batches of acquired offsets. Return acknowledgements for the offsets that are not delivered."""
         wanted = Wanted(key.topic, key.partition, run.first, max_bytes, run.last + 1)
-        [fetched] = self._logs.fetch([wanted], max_bytes, reads_committed=True)
+        [fetched] = self._logs.fetch([wanted], max_bytes, reads_committed=self._reads_committed)
         if not isinstance(fetched, FetchedPartition):
             is_damaged = isinstance(fetched, CorruptRecordError)
             taken.error_code = code_of(fetched) if is_damaged else 0

@@ -9,6 +9,8 @@ value removes the fact. Keys and values are msgpack:
                           "former": the "logs" that it had before each repartition, if there was one;
                           "base": [offset, partitions], where the last repartition started its logs, and how many;
                           "grown": the end offsets of its partitions each time that partitions were added since
+                          "settings" has only those that were set explicitly
+    ["group", digest]     [group id, {setting: value, …}]: a group's configuration (`group_config`)
     ["store"]             {setting: value, …}, all of them
     ["next_log"]          the first unused log id: ids are never used again
     ["log_start", id]     [log start offset, maximum timestamp before it]: records before it were removed
@@ -55,6 +57,12 @@ MAX_PARTITIONS: Final = 1_000_000
 MAX_GROWN: Final = 32
 """A topic remembers its end offsets for this many of the most recent partition increases."""
 LOG_ID_LIMIT: Final = 2**32
+APPEND_RULES: Final = frozenset((
+    "flush_messages", "flush_ms", "message_timestamp_after_max_ms", "message_timestamp_before_max_ms",
+    "min_insync_replicas",
+))  # fmt: skip
+"""The settings that `append_rules` applies."""
+_DEFAULTS: Final = config.defaults("topic")
 _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
 Fact = tuple[tuple[Any, ...], Any]
@@ -88,8 +96,8 @@ class TopicState:
     """A topic's catalog state, one per process. `epoch` is the catalog version that it was validated against."""
 
     __slots__ = (
-        "base", "created_ms", "epoch", "extents", "former", "grown", "is_compacted", "is_unchosen", "log_ids", "name",
-        "settings", "topic_id",
+        "base", "created_ms", "epoch", "extents", "former", "grown", "has_append_rules", "is_compacted", "is_unchosen",
+        "log_ids", "name", "overrides", "settings", "topic_id",
     )  # fmt: skip
 
     def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
@@ -106,13 +114,19 @@ class TopicState:
         self.base: Sequence[int] = value.get("base", ())
         self.grown: list[list[int]] = value.get("grown", [])
         self.is_unchosen: bool = value.get("unchosen", False)
-        self.settings: dict[str, Any] = config.defaults("topic") | value["settings"]
+        self.overrides: dict[str, Any] = value["settings"]
+        self.settings: dict[str, Any] = _DEFAULTS | config.normalized(self.overrides)
+        self.has_append_rules = not APPEND_RULES.isdisjoint(self.overrides)
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
         self.log_ids = _log_ids(self.extents)
 
     @property
     def partition_count(self) -> int:
         return len(self.log_ids)
+
+    @property
+    def max_record_bytes(self) -> int:
+        return int(min(self.settings["max_message_bytes"], config.MAX_RECORD_BYTES))
 
     def chosen_log(self, log_ids: Sequence[int], partition: int) -> int:
         """Return the log of a partition that was chosen with an earlier `log_ids` of this topic.

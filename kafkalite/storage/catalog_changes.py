@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from kafkalite import config
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
 from kafkalite.storage import catalog, index
 from kafkalite.storage.catalog import CATALOG_LOG, TopicState
@@ -25,7 +26,10 @@ def create_topic(
 def alter_topic(
     snapshot: Snapshot, path: Path, topic: TopicState, settings: Mapping[str, Any], partitions: int | None
 ) -> list[Append]:
-    """Change the settings of an up-to-date topic, and raise its number of partitions to `partitions`."""
+    """Change the settings of an up-to-date topic, and raise its number of partitions to `partitions`.
+
+    None returns a setting to its default.
+    """
     if partitions is None:
         return _changed(snapshot, path, topic, 0, settings, is_unchosen=topic.is_unchosen)
     added = topic.missing(partitions)
@@ -76,7 +80,7 @@ def _changed(
         extents, next_log = catalog.extended(extents, first, added), [fact]
         if _has_records(snapshot, topic):  # a repartition orders the records of a key by these
             grown = [*grown, [snapshot.log_end_offset(one) for one in topic.log_ids]][-catalog.MAX_GROWN :]
-    merged = topic.settings | dict(settings)
+    merged = config.changed(topic.overrides, settings)
     fact = catalog.topic_fact(topic.name, extents, merged, topic, is_unchosen=is_unchosen, grown=grown)
     return _appends(fact, *next_log)
 

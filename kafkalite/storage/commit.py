@@ -26,7 +26,7 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 import lmdb
 
@@ -45,7 +45,7 @@ from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.records.split import split
-from kafkalite.storage import catalog, frame, index, internal, key_index, segment
+from kafkalite.storage import append_rules, catalog, frame, index, internal, key_index, segment
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, TopicState
 from kafkalite.storage.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.journal import Journal
@@ -100,6 +100,9 @@ class Operation:
     """One atomic commit: `offsets` are its base offsets, `end` is the position that must be published for it."""
 
     __slots__ = ("appends", "decide", "end", "error", "is_done", "is_moved", "may_start_sequence", "offsets")
+
+    is_local_producer: ClassVar[bool] = False
+    """Whether the records come from the Python API, and so must still pass their topic's `append_rules`."""
 
     def __init__(self, appends: Sequence[Append] = (), decide: Decide | None = None) -> None:
         self.appends = appends
@@ -201,6 +204,8 @@ class Committer:
         self.settings: dict[str, Any] = config.defaults("store")
         self.publishes_at_once = False
         self.wants_segment = False
+        self.flush_end = 0
+        """The journal must be flushed up to here before a commit returns, whatever the store's durability."""
         self._stopped_reader: index.Reader | None = None
         self.leadership: Leadership | None = None
         """In a replicated store: decides who appends, and waits for the other hosts."""
@@ -430,7 +435,16 @@ class Committer:
         group.segment_size, group.spare_size = group.spare_size, 0
         group.rows.append(segment_row(header))
 
-    def _add(self, transaction: lmdb.Transaction, group: _Group, operation: Operation) -> None:
+    def _apply_rules(
+        self, operation: Operation, topic: TopicState, batch: SealedBatch, offset: int, position: int
+    ) -> None:
+        """Apply a topic's `append_rules` to a batch. A server has checked those of its clients; copies are exempt."""
+        if operation.is_local_producer:
+            append_rules.check_native(topic, batch, 1 if self.leadership is None else None)
+        if append_rules.needs_flush(topic, offset, batch.count, self.settings):
+            self.flush_end = position + 1
+
+    def _add(self, transaction: lmdb.Transaction, group: _Group, operation: Operation) -> None:  # noqa: PLR0915  (hot)
         """Check an operation, and add its frames and rows to the group; if it fails, add nothing."""
         ends, offsets = self._ends, []
         buffers: list[bytes | memoryview] = []
@@ -451,6 +465,8 @@ class Committer:
                     continue
             if expected_end is not None and expected_end != offset:
                 raise conflict(topic, log_id, expected_end, offset)
+            if topic is not None and topic.has_append_rules:
+                self._apply_rules(operation, topic, batch, offset, position)
             if max_timestamp > latest:  # noqa: PLR1730  (max() is a call, on the hot path)
                 latest = max_timestamp
             if not left:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice, repeat
 from typing import Any, Final, Generic, TypeVar
 
-from kafkalite.config import MIB
+from kafkalite.config import MAX_RECORD_BYTES, MIB
 from kafkalite.errors import (
     ConfigError,
     InvalidRecordError,
@@ -83,6 +83,8 @@ def check_timestamp(timestamp_ms: Any) -> int:
 
 def too_large(state: TopicState, size: int) -> RecordTooLargeError:
     """Return the error for a record of that size."""
+    if size > MAX_RECORD_BYTES:
+        return RecordTooLargeError(f"a record of {size} bytes exceeds the limit of {MAX_RECORD_BYTES}: split the value")
     return RecordTooLargeError(
         f"a record of {size} bytes exceeds max_message_bytes={state.settings['max_message_bytes']} of topic "
         f"{state.name!r}: increase the limit with topic.alter(max_message_bytes=…), or split the value"
@@ -127,8 +129,8 @@ class TopicEncoder(Generic[K, V]):
         """Derive the plan for batches from the topic's settings. It is valid until they change."""
         settings = self.state.settings
         attributes = LOG_APPEND_TIME if settings["message_timestamp_type"] == "LogAppendTime" else 0
-        codec = None if settings["compression_type"] == "producer" else compression.CODECS[settings["compression_type"]]
-        self._plan = (settings, settings["max_message_bytes"], attributes, codec)
+        codec = {"producer": None, "none": compression.NONE}.get(settings["compression_type"], compression.ZSTD)
+        self._plan = (settings, self.state.max_record_bytes, attributes, codec)
         return self._plan
 
     def check_partition(self, partition: int) -> None:
@@ -140,7 +142,7 @@ class TopicEncoder(Generic[K, V]):
 
     def check_size(self, size: int) -> None:
         """Raise `RecordTooLargeError` unless the topic allows a record of this size now."""
-        if size > self.state.settings["max_message_bytes"] and size > self._now().settings["max_message_bytes"]:
+        if size > self.state.max_record_bytes and size > self._now().max_record_bytes:
             raise too_large(self.state, size)
 
     def refuse_missing_key(self) -> None:
@@ -325,7 +327,7 @@ class TopicEncoder(Generic[K, V]):
         count = len(values)
         if not (self.takes_bytes and 0 < count <= JOINED_VALUES and type(values[0]) is bytes):
             return None
-        most = min(self.state.settings["max_message_bytes"], BATCH_BYTES)
+        most = min(self.state.max_record_bytes, BATCH_BYTES)
         if len(values[0]) * count > most:  # probably too many; copying them to find out would be slow
             return None
         try:
@@ -361,7 +363,7 @@ class TopicEncoder(Generic[K, V]):
             for stamp in stamps:
                 check_timestamp(stamp)
         columns = RawColumns(raw, raw_keys, pairs, stamps)
-        for size in columns.sizes_over(self.state.settings["max_message_bytes"]):
+        for size in columns.sizes_over(self.state.max_record_bytes):
             self.check_size(size)
         return columns
 

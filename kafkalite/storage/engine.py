@@ -84,6 +84,7 @@ class Engine:
         self.wakeup = Wakeup(opened.run, opened.page)
         self.member_files = MemberFiles(opened.fd, opened.run)
         self._flush_is_due = False
+        self._flushed_end = 0
         self._flush_guard = Guard(f"flushing {self.place.path}")
         self._prepare_is_due = False
         self._owes_flush = False
@@ -150,6 +151,10 @@ class Engine:
                 self._owes_flush = True
                 if not self._flush_is_due and committer.settings["durability"] != "none":
                     self._flush_later()
+                if committer.flush_end > self._flushed_end:  # a topic's `flush_messages` or `flush_ms` requires it
+                    end = self.index.positions().tail
+                    self.flusher.wait(end, Deadline(timeout))
+                    self._flushed_end = end
             else:
                 self.flusher.wait(operations[-1].end, Deadline(timeout))
         except KafkaliteError as failure:
@@ -465,6 +470,7 @@ class Engine:
         if known is not None and known.topic_id == found.topic_id:
             known.settings, known.extents, known.log_ids = found.settings, found.extents, found.log_ids
             known.is_unchosen, known.is_compacted, known.epoch = found.is_unchosen, found.is_compacted, found.epoch
+            known.overrides, known.has_append_rules = found.overrides, found.has_append_rules
             known.former, known.base, known.grown = found.former, found.base, found.grown
             return known
         self._topics[name] = found

@@ -65,6 +65,25 @@ def compress(codec: int, payload: bytes) -> bytes:
     raise UnsupportedError(f"kafkalite does not write {CODEC_NAMES.get(codec, codec)}: use none or zstd")
 
 
+def compress_at(codec: int, payload: bytes, level: int) -> bytes:
+    """Compress a payload for Kafka clients, with any codec. Snappy has no levels. Needs the `wire` extra."""
+    if codec == GZIP:
+        return zlib.compress(payload, level, GZIP_FORMAT)
+    if codec == SNAPPY:
+        from cramjam import snappy  # noqa: PLC0415  (an extra)
+
+        return bytes(snappy.compress_raw(payload))
+    if codec == LZ4:
+        from lz4 import frame  # noqa: PLC0415  (an extra)
+
+        return bytes(frame.compress(payload, level, block_linked=False, store_size=False))  # as Java's client needs it
+    if codec == ZSTD and level != LEVEL:
+        import zstandard  # noqa: PLC0415  (slow to import)
+
+        return zstandard.compress(payload, level)
+    return compress(codec, payload)
+
+
 class _TooLargeError(Exception):
     """A payload has more content than the limit."""
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareConfig, ShareEnds
-from kafkalite.errors import CorruptRecordError
+from kafkalite.errors import ConfigError, CorruptRecordError
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.records import SharePartitionReader
@@ -16,6 +16,7 @@ from kafkalite.local.share_groups.state import SharePartitionKey, ShareState, Sh
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Span
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
+from kafkalite.storage import group_config
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.engine import Engine
@@ -56,6 +57,7 @@ class LocalShareMember:
 
     def join(self) -> None:
         self._engine.use()  # a forked child reopens the store, with member files of its own
+        self._check_group_config()
         topics = [source.topic.name for source in self._config.sources]
         file = self._engine.member_files.create(self._file_name)
         try:
@@ -64,6 +66,24 @@ class LocalShareMember:
             self._engine.member_files.end(file)
             raise
         self._file = file
+        try:
+            self._state.start(self._all_keys())
+        except BaseException:
+            self.abandon()
+            raise
+
+    def _check_group_config(self) -> None:
+        """Raise `ConfigError` if a limit was set on the group, and this member has another one."""
+        overrides = self._engine.read(group_config.overrides, self._config.group_id)
+        for argument, setting, value in (
+            ("max_delivery_count", "share_delivery_count_limit", self._config.max_delivery_count),
+            ("acquire_timeout_ms", "share_record_lock_duration_ms", self._config.acquire_timeout_ms),
+        ):
+            if overrides.get(setting, value) != value:
+                raise ConfigError(
+                    f"share group {self._config.group_id!r} has {setting.replace('_', '.')}={overrides[setting]}, not "
+                    f"{value}: pass {argument}={overrides[setting]}, or change the group's setting"
+                )
 
     def abandon(self) -> None:
         """Leave the group for a client that has disconnected, unless it has left. Its deliveries count."""
@@ -174,6 +194,7 @@ class LocalShareMember:
         step.acknowledgements = {known[one]: some for one, some in exchange.acknowledgements.items() if one in known}
         if exchange.max_records:
             keys = self._all_keys()
+            self._state.start(keys)
             self._turn = (self._turn + 1) % len(keys)
             step.ends = self._readable(exchange.ends)
             step.candidates = self._state.survey(keys[self._turn :] + keys[: self._turn], step.ends).candidates

@@ -35,6 +35,7 @@ from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import membership
 from kafkalite.local.share_groups.membership import EMBEDDED, Client
 from kafkalite.local.share_groups.state_machine import (
+    MAX_OFFSET,
     NOBODY,
     Acknowledge,
     Acquire,
@@ -54,7 +55,7 @@ from kafkalite.local.share_groups.state_machine import (
     Tick,
 )
 from kafkalite.local.share_groups.state_machine import Snapshot as PartitionSnapshot
-from kafkalite.storage import internal
+from kafkalite.storage import group_config, internal
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, Decide
 from kafkalite.storage.engine import Engine
@@ -180,6 +181,41 @@ class ShareState:
         self._acquire_timeout_ms = acquire_timeout_ms
         self._has_dead_letter = has_dead_letter
         self._client = client
+        self._known_window = -1, MAX_OFFSET
+        self._started: set[bytes] = set()
+        """The share partitions that `start` has seen."""
+
+    def set_limits(self, max_delivery_count: int, acquire_timeout_ms: int) -> None:
+        """Apply a changed group configuration to later steps."""
+        self._max_delivery_count, self._acquire_timeout_ms = max_delivery_count, acquire_timeout_ms
+
+    def start(self, keys: Iterable[SharePartitionKey]) -> None:
+        """Apply the group's `share_auto_offset_reset` to the share partitions that have no state yet."""
+        new = [key for key in keys if key.state_key not in self._started]
+        if not new:
+            return
+        engine = self._engine
+
+        def without_state(snapshot: Snapshot) -> list[SharePartitionKey]:
+            return [key for key in new if snapshot.state(SHARE_LOG, key.state_key) is None]
+
+        policy = engine.read(group_config.overrides, self.group_id).get("share_auto_offset_reset", "earliest")
+        if policy != "earliest" and (missing := engine.read(without_state)):
+            if policy == "latest":
+                starts = self.ends(missing)
+            else:
+                since_ms = max(0, clock.now_ms() - group_config.duration_ms(policy))
+                starts = {key: log_reader.first_since(engine, key.topic, key.partition, since_ms)[0] for key in missing}
+            engine.decide(lambda at: self.restart(at, {key: starts[key] for key in without_state(at) if key in starts}))
+        self._started.update(key.state_key for key in new)
+
+    def _window(self, snapshot: Snapshot) -> int:
+        """Return how many offsets, counted from a share partition's start offset, may be in flight."""
+        epoch, window = self._known_window
+        if epoch != snapshot.positions.catalog:
+            window = group_config.overrides(snapshot, self.group_id).get("share_partition_max_record_locks", MAX_OFFSET)
+            self._known_window = snapshot.positions.catalog, window
+        return window
 
     # Inspecting
 
@@ -195,6 +231,7 @@ class ShareState:
                 partition = self._load(snapshot, key).partition
                 end = _end(snapshot, key, ends)
                 unfinished += partition.unfinished(end)
+                end = min(end, partition.start_offset + self._window(snapshot))
                 if partition.is_available(end, now_ms, self._dead(partition)):
                     candidates.append(key)
                     if len(candidates) == MAX_CANDIDATES:
@@ -303,7 +340,7 @@ class ShareState:
         left = step.max_records - sum(one.acquired.last - one.acquired.first + 1 for one in step.taken)
         is_alone = any(one.acquired.delivery_count > 1 for one in step.taken)
         if left > 0 and key in step.candidates and not is_alone:
-            end = _end(snapshot, key, step.ends)
+            end = min(_end(snapshot, key, step.ends), partition.start_offset + self._window(snapshot))
             outputs += partition.step(Acquire(self.owner, left, end, is_fresh=bool(step.taken)), now_ms)
         _collect(step, key, outputs)
         return appends
@@ -434,6 +471,8 @@ class ShareState:
         for key, offset in starts.items():
             loaded = self._load(snapshot, key)
             loaded.partition.restore(PartitionSnapshot(offset))
+            if loaded.stored is None:  # it is saved even at the log start offset, so that `start` leaves it alone
+                loaded = loaded._replace(snapshot=PartitionSnapshot(-1))
             self._save(key, loaded, changed, locked)
         for state_key, value in locked:
             snapshot.set_share_locks(state_key, value)

@@ -13,11 +13,11 @@ from kafkalite.formats.schemas.apis.alter_client_quotas import (
     AlteredEntry,
     EntryData,
 )
-from kafkalite.server.apis.describe_configs import INVALID_REQUEST
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.topics import INVALID_REQUEST
 from kafkalite.storage.quotas import alter_quotas
 
 

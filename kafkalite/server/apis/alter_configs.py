@@ -1,78 +1,148 @@
-"""AlterConfigs, versions 0 to 2: replace all settings of topics. Settings that are not named return to their defaults.
+"""AlterConfigs, versions 0 to 2: replace all settings of topics and groups. Those not named return to their defaults.
 
 The server's own settings can only be set when it starts.
 """
 
-from collections.abc import Callable
-from typing import Any, Final
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 from kafkalite import config
 from kafkalite.aio.threads import CHORES
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import ConfigError, InvalidRequestError, KafkaliteError
 from kafkalite.formats.schemas.apis.alter_configs import (
     ALTER_CONFIGS,
     AlterConfigsRequest,
-    AlterConfigsResource,
     AlterConfigsResourceResponse,
     AlterConfigsResponse,
 )
-from kafkalite.server import topic_config
-from kafkalite.server.apis.describe_configs import INVALID_REQUEST, TOPIC
+from kafkalite.local.backend import LocalTopics
+from kafkalite.server import configs
+from kafkalite.server.apis.describe_configs import check_broker, find_group, find_topic
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import RefusalError, forwarded_code_of
+from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.storage.catalog import TopicState
+from kafkalite.storage import group_config
 
+SET, DELETE, APPEND, SUBTRACT = range(4)
 OURS: Final = ("key_index",)
 """Settings that Kafka does not have, so its clients do not name them."""
 
 
+class Change(NamedTuple):
+    """An operation on one setting."""
+
+    name: str
+    operation: int
+    value: str | None
+
+
+class Alteration(NamedTuple):
+    """The changes of one resource. With `is_complete`, all other settings return to their defaults."""
+
+    kind: int
+    name: str
+    changes: Sequence[Change]
+    is_complete: bool = False
+
+
 async def alter_configs(request: AlterConfigsRequest, call: Call) -> AlterConfigsResponse:
-    """Replace the settings, with a result for each topic."""
-    return AlterConfigsResponse(
-        responses=await call.run(
-            lambda: [_alter(one, call, is_trial=request.validate_only) for one in request.resources]
+    """Replace the settings, with a result for each resource."""
+    wanted = [
+        Alteration(
+            one.resource_type, one.resource_name, [Change(entry.name, SET, entry.value) for entry in one.configs], True
         )
+        for one in request.resources
+    ]
+    outcomes = await call.run(alter_all, wanted, request.validate_only, call)
+    return AlterConfigsResponse(
+        responses=[
+            AlterConfigsResourceResponse(
+                error_code=code, error_message=message, resource_type=one.kind, resource_name=one.name
+            )
+            for one, (code, message) in zip(wanted, outcomes, strict=True)
+        ]
     )
 
 
-def _alter(resource: AlterConfigsResource, call: Call, *, is_trial: bool) -> AlterConfigsResourceResponse:
-    def settings(_: TopicState) -> dict[str, Any]:
-        defaults = {name: value for name, value in config.defaults("topic").items() if name not in OURS}
-        return defaults | topic_config.parse((one.name, one.value) for one in resource.configs)
+def alter_all(wanted: Sequence[Alteration], is_trial: bool, call: Call) -> list[tuple[int, str | None]]:
+    """Make all changes of a resource or none, unless `is_trial`. Return an error code and a message for each."""
+    counts = Counter((one.kind, one.name) for one in wanted)
+    outcomes: list[tuple[int, str | None]] = []
+    for one in wanted:
+        try:
+            _check_request(one, counts[one.kind, one.name])
+            with call.broker.config_lock:
+                _alter(one, call, is_trial=is_trial)
+            outcomes.append((0, None))
+        except KafkaliteError as error:
+            outcomes.append((forwarded_code_of(error), str(error)))
+    return outcomes
 
-    code, message = change(resource.resource_type, resource.resource_name, settings, call, is_trial=is_trial)
-    return AlterConfigsResourceResponse(
-        error_code=code, error_message=message, resource_type=resource.resource_type,
-        resource_name=resource.resource_name,
-    )  # fmt: skip
+
+def _check_request(wanted: Alteration, count: int) -> None:
+    if count > 1 or len({one.name for one in wanted.changes}) < len(wanted.changes):
+        raise InvalidRequestError("the request names this resource, or one of its settings, twice: name each once")
+    if wanted.kind == configs.TOPIC and not wanted.name:
+        raise InvalidRequestError("the topic name is empty: name a topic")
+    for name, operation, value in wanted.changes:
+        if operation not in (SET, DELETE, APPEND, SUBTRACT):
+            raise InvalidRequestError(f"operation {operation} on {name!r} is not valid: use 0 to 3")
+        if value is None and operation != DELETE:
+            raise InvalidRequestError(f"the value of {name!r} is null: pass a value, or delete the setting")
 
 
-def change(
-    kind: int, name: str, settings: Callable[[TopicState], dict[str, Any]], call: Call, *, is_trial: bool
-) -> tuple[int, str | None]:
-    """Change a topic's settings, unless `is_trial`. Return an error code and message, or 0 and None."""
-    try:
-        if kind != TOPIC:
-            call.check("CLUSTER")
-            raise RefusalError(
-                INVALID_REQUEST, f"settings of {name!r} (type {kind}) cannot be changed: only those of topics can"
-            )
-        topic = call.topic(name)
-        changed = {key: value for key, value in settings(topic).items() if value != topic.settings[key]}
-        if changed and not is_trial:
-            call.broker.store.topic(name, create=False).alter(**changed)
-    except KafkaliteError as error:
-        return forwarded_code_of(error), str(error)
-    return 0, None
+def _alter(wanted: Alteration, call: Call, *, is_trial: bool) -> None:
+    engine = call.broker.engine
+    if wanted.kind == configs.TOPIC:
+        topic = find_topic(wanted.name, call)
+        changes = _parsed("topic", wanted, topic.overrides)
+        altered = config.changed(topic.overrides, changes)
+        config.check_topic(altered)
+        if altered != topic.overrides and not is_trial:
+            LocalTopics(engine).alter(topic, changes, None)
+    elif wanted.kind == configs.GROUP:
+        overrides = find_group(wanted.name, call)
+        changes = _parsed("group_config", wanted, overrides)
+        configs.check_group(overrides, changes, call)
+        if not is_trial:
+            engine.decide(lambda snapshot: group_config.alter(snapshot, wanted.name, changes))
+    else:
+        check_broker(wanted.kind, wanted.name, call)
+        for name, operation, _ in wanted.changes:  # there is no dynamic setting to delete
+            if configs.row_of("server", name):
+                raise InvalidRequestError(
+                    f"{name} cannot change while the server runs: restart it with -c {name}=VALUE"
+                )
+            if operation != DELETE:
+                raise InvalidRequestError(
+                    f"the broker setting {name!r} would have no effect here: change the settings of topics or groups"
+                )
+
+
+def _parsed(scope: config.Scope, wanted: Alteration, overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the new value of each changed setting, or None for its default. Raises `ConfigError`."""
+    changes: dict[str, Any] = dict.fromkeys(overrides.keys() - OURS if wanted.is_complete else ())
+    for name, operation, value in wanted.changes:
+        row, text = configs.row_of(scope, name), value or ""
+        if operation == DELETE:
+            changes |= {} if row is None else {row.name: None}
+            continue
+        if operation != SET:
+            if row is None or row.name not in config.LISTS:
+                raise ConfigError(f"cannot append to or subtract from {name!r}, which is not a list: set it instead")
+            current, items = config.items(overrides.get(row.name, row.default)), config.items(text)
+            text = ",".join(current + items if operation == APPEND else [one for one in current if one not in items])
+        changes |= configs.parse(scope, name, text)
+    return changes
 
 
 ENDPOINT = Endpoint(
     ALTER_CONFIGS,
     alter_configs,
     versions=(0, 2),
-    rights={"TOPIC": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
+    rights={"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
     limits=Limits(CHORES, max_items=MAX_ENTRIES),
     is_forwarded=True,
 )

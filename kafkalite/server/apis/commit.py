@@ -37,6 +37,8 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, failure_of, on_leader
 from kafkalite.server.limits import Limits
 from kafkalite.server.partition_log import request_budget
+from kafkalite.server.produce_rules import check_replicas
+from kafkalite.storage import append_rules
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import missing_key, too_large
@@ -92,7 +94,8 @@ def _prepare(data: CommitData, call: Call, find: FindTopic, budget: Budget) -> P
         return pending
     try:
         pending.appends = [
-            _append(batch, target.topic, budget) for batch, target in zip(data.batches, pending.targets, strict=True)
+            _append(batch, target.topic, budget, call)
+            for batch, target in zip(data.batches, pending.targets, strict=True)
         ]
     except KafkaliteError as error:  # the topic's settings may have changed since an earlier attempt was stored
         error.__context__ = error.__cause__ = None  # their frames may hold a decompressed batch
@@ -139,11 +142,9 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
     ]
 
 
-def _append(batch: CommitBatch, topic: TopicState, budget: Budget) -> Append:
+def _append(batch: CommitBatch, topic: TopicState, budget: Budget, call: Call) -> Append:
     """Validate a batch against the topic's current state. Header fields that the store relies on are derived."""
-    header, payload, keys, max_timestamp, oversized = native_check.check(
-        batch.records, topic.settings["max_message_bytes"], budget
-    )
+    header, payload, keys, max_timestamp, oversized = native_check.check(batch.records, topic.max_record_bytes, budget)
     if oversized:
         raise too_large(topic, oversized)
     if topic.is_compacted and None in keys:
@@ -160,6 +161,9 @@ def _append(batch: CommitBatch, topic: TopicState, budget: Budget) -> Append:
     if topic.settings["message_timestamp_type"] == "LogAppendTime":
         attributes, max_timestamp = attributes | LOG_APPEND_TIME, clock.now_ms()
     sealed = envelope.seal(payload, header.count, header.base_timestamp, max_timestamp, attributes)
+    if topic.has_append_rules:
+        append_rules.check_native(topic, sealed, len(call.brokers.addresses))
+        check_replicas(topic, len(call.brokers.in_sync))
     expected = None if batch.expected_end_offset == NO_OFFSET else batch.expected_end_offset
     return Append(batch.log_id, sealed, topic, expected)
 

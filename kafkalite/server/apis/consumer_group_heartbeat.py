@@ -35,6 +35,7 @@ async def consumer_group_heartbeat(
         outcome = await call.broker.coordinator.run(
             lambda groups: groups.consumer.heartbeat(request, call.client_id, call.client_host, access, call.stream)
         )
+        settings = await call.broker.group_config(request.group_id)
     except KafkaliteError as error:
         return ConsumerGroupHeartbeatResponse(error_code=coordinator_code_of(error), error_message=str(error))
     assignment = None
@@ -45,7 +46,7 @@ async def consumer_group_heartbeat(
         error_code=0,
         member_id=outcome.member_id,
         member_epoch=outcome.epoch,
-        heartbeat_interval_ms=call.broker.settings["group_consumer_heartbeat_interval_ms"],
+        heartbeat_interval_ms=settings["consumer_heartbeat_interval_ms"],
         assignment=assignment,
     )
 

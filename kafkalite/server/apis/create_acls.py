@@ -14,12 +14,12 @@ from kafkalite.formats.schemas.apis.create_acls import (
 )
 from kafkalite.model import Acl
 from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, name_of_code
-from kafkalite.server.apis.describe_configs import INVALID_REQUEST
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.server.rights import OPERATIONS
+from kafkalite.server.topics import INVALID_REQUEST
 from kafkalite.storage.acls import add_acls, check_acl
 
 

@@ -1,13 +1,14 @@
 """CreateTopics, versions 2 to 7: new topics, with one replica on this server.
 
-Without a number of partitions a topic gets `num_partitions`. Kafka's settings that do not apply here are ignored.
+Without a number of partitions a topic gets `num_partitions`.
 """
 
 from collections.abc import Collection
+from typing import Any
 
 from kafkalite import config
 from kafkalite.aio.threads import CHORES
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.formats.schemas.apis.create_topics import (
     CREATE_TOPICS,
     CreatableTopic,
@@ -17,7 +18,7 @@ from kafkalite.formats.schemas.apis.create_topics import (
     CreateTopicsResponse,
 )
 from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.server import topic_config
+from kafkalite.server import configs
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
@@ -50,18 +51,18 @@ def _create(wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, is_t
     call.check_creation(wanted.name)
     brokers = call.brokers.addresses.keys()
     partitions = _partitions(wanted, call.broker.settings["num_partitions"], brokers)
-    settings = topic_config.parse((one.name, one.value) for one in wanted.configs)
+    settings = _settings(wanted)
     check_name(wanted.name)
     call.broker.topics.refuse_known(wanted.name)
     budget.take(partitions)
-    topic_id, settings = NO_UUID, config.defaults("topic") | settings
+    topic_id = NO_UUID
     if not is_trial:
         topic_id = call.broker.topics.create(wanted.name, partitions, settings).topic_id
-    configs = [
+    described = [
         CreatableTopicConfigs(
             name=one.name, value=one.value, read_only=False, config_source=one.source, is_sensitive=False
         )
-        for one in topic_config.described("topic", settings)
+        for one in configs.of_topic(settings)
     ]
     if not call.allows("TOPIC", wanted.name, "DESCRIBE_CONFIGS"):
         return CreatableTopicResult(
@@ -70,8 +71,18 @@ def _create(wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, is_t
         )  # fmt: skip
     return CreatableTopicResult(
         name=wanted.name, error_code=0, error_message=None, num_partitions=partitions, replication_factor=len(brokers),
-        configs=configs, topic_id=topic_id,
+        configs=described, topic_id=topic_id,
     )  # fmt: skip
+
+
+def _settings(wanted: CreatableTopic) -> dict[str, Any]:
+    settings: dict[str, Any] = {}
+    for name, text in {one.name: one.value for one in wanted.configs}.items():
+        if text is None:
+            raise ConfigError(f"the value of {name!r} is null: pass a value, or omit the setting")
+        settings |= configs.parse("topic", name, text)
+    config.check_topic(settings)
+    return settings
 
 
 def _partitions(wanted: CreatableTopic, default: int, brokers: Collection[int]) -> int:

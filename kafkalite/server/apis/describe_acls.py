@@ -15,12 +15,12 @@ from kafkalite.formats.schemas.apis.describe_acls import (
     DescribeAclsResponse,
 )
 from kafkalite.model import Acl, PatternType, Permission, ResourceType
-from kafkalite.server.apis.describe_configs import INVALID_REQUEST
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.server.rights import OPERATIONS
+from kafkalite.server.topics import INVALID_REQUEST
 from kafkalite.storage.acls import acls_of, has_name
 
 W = TypeVar("W", bound=str)

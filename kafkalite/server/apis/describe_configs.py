@@ -1,11 +1,9 @@
-"""DescribeConfigs, versions 1 to 4: the settings of topics, and of the server itself."""
+"""DescribeConfigs, versions 1 to 4: the settings of topics, groups and brokers."""
 
-from collections.abc import Mapping
 from typing import Any, Final
 
 from kafkalite.aio.threads import SCANS
-from kafkalite.config import Scope
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import InvalidRequestError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.schemas.apis.describe_configs import (
     DESCRIBE_CONFIGS,
     DescribeConfigsRequest,
@@ -13,70 +11,89 @@ from kafkalite.formats.schemas.apis.describe_configs import (
     DescribeConfigsResourceResult,
     DescribeConfigsResponse,
     DescribeConfigsResult,
-    DescribeConfigsSynonym,
 )
-from kafkalite.server import topic_config
+from kafkalite.model import INTERNAL_TOPICS
+from kafkalite.server import configs
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
+from kafkalite.server.topics import MAX_QUOTED
+from kafkalite.storage import group_config
+from kafkalite.storage.catalog import TopicState, check_name
 
-TOPIC: Final = 2
-BROKER: Final = 4
-INVALID_REQUEST: Final = 42
 SENSITIVE: Final = {"super.users"}
 """Settings whose values are withheld, as in Kafka: this one names users."""
 
 
 async def describe_configs(request: DescribeConfigsRequest, call: Call) -> DescribeConfigsResponse:
     """Describe the settings, with a result for each resource."""
-    return DescribeConfigsResponse(results=await call.run(lambda: _results(request, call)))
+    results = await call.run(lambda: [_result(one, request, call) for one in request.resources])
+    return DescribeConfigsResponse(results=results)
 
 
-def _results(request: DescribeConfigsRequest, call: Call) -> list[DescribeConfigsResult]:
-    return [_described(one, call, has_synonyms=request.include_synonyms) for one in request.resources]
-
-
-def _described(wanted: DescribeConfigsResource, call: Call, *, has_synonyms: bool) -> DescribeConfigsResult:
-    code, message, configs = 0, None, []
+def _result(wanted: DescribeConfigsResource, request: DescribeConfigsRequest, call: Call) -> DescribeConfigsResult:
+    code, message, found = 0, None, []
     try:
-        scope, settings = _settings(wanted, call)
-        configs = [
-            _config(one, is_fixed=scope == "server", has_synonyms=has_synonyms)
-            for one in topic_config.described(scope, settings)
-            if wanted.configuration_keys is None or one.name in wanted.configuration_keys
+        found = [
+            _config(one, request, is_read_only=wanted.resource_type == configs.BROKER)
+            for one in _described(wanted.resource_type, wanted.resource_name, call)
+            if not wanted.configuration_keys or one.name in wanted.configuration_keys
         ]
     except KafkaliteError as error:
         code, message = code_of(error), str(error)
     return DescribeConfigsResult(
         error_code=code, error_message=message, resource_type=wanted.resource_type, resource_name=wanted.resource_name,
-        configs=configs,
+        configs=found,
     )  # fmt: skip
 
 
-def _settings(wanted: DescribeConfigsResource, call: Call) -> tuple[Scope, Mapping[str, Any]]:
-    brokers = {str(number): address for number, address in call.brokers.addresses.items()}
-    if wanted.resource_type == TOPIC:
-        return "topic", call.topic(wanted.resource_name).settings
+def _described(kind: int, name: str, call: Call) -> list[configs.Described]:
+    if kind == configs.TOPIC:
+        return configs.of_topic(find_topic(name, call).overrides)
+    if kind == configs.GROUP:
+        return configs.of_group(find_group(name, call), call)
+    check_broker(kind, name, call)
+    return configs.of_broker(int(name), call) if name else []  # no name means the dynamic settings of all brokers
+
+
+def find_topic(name: str, call: Call) -> TopicState:
+    """Return a topic if the client is authorized. Raises `InvalidTopicError` if no topic can have this name."""
+    try:
+        return call.topic(name)
+    except UnknownTopicError:
+        if name not in INTERNAL_TOPICS:
+            check_name(name)
+        raise
+
+
+def find_group(group_id: str, call: Call) -> dict[str, Any]:
+    """Return the settings that were set on a group, if the client is authorized."""
+    call.check("GROUP", group_id)
+    if not group_id:
+        raise InvalidRequestError("the group id is empty: name a group")
+    return call.broker.engine.read(group_config.overrides, group_id)
+
+
+def check_broker(kind: int, name: str, call: Call) -> None:
+    """Raise unless the resource is one broker or all of them, and the client is authorized."""
     call.check("CLUSTER")
-    if wanted.resource_type == BROKER and wanted.resource_name in ("", *brokers):
-        host, port = brokers.get(wanted.resource_name, call.address)  # their other settings are the same
-        listener = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        return "server", {**call.broker.settings, "advertised_listeners": listener}
-    raise RefusalError(
-        INVALID_REQUEST,
-        f"resource {wanted.resource_name!r} of type {wanted.resource_type} has no settings here: topics (type {TOPIC}) "
-        f"and brokers ({', '.join(brokers)}; type {BROKER}) have some",
-    )
+    brokers = list(map(str, call.brokers.addresses))
+    if kind != configs.BROKER or name not in ("", *brokers):
+        raise InvalidRequestError(
+            f"resource {repr(name)[:MAX_QUOTED]} of type {kind} has no settings here: name a topic (type "
+            f"{configs.TOPIC}), a group (type {configs.GROUP}) or broker ({', '.join(brokers)}; type {configs.BROKER})"
+        )
 
 
-def _config(one: topic_config.Described, *, is_fixed: bool, has_synonyms: bool) -> DescribeConfigsResourceResult:
-    value = None if one.name in SENSITIVE else one.value
-    synonym = DescribeConfigsSynonym(name=one.name, value=value, source=one.source)
+def _config(
+    one: configs.Described, request: DescribeConfigsRequest, *, is_read_only: bool
+) -> DescribeConfigsResourceResult:
+    is_sensitive = one.name in SENSITIVE
     return DescribeConfigsResourceResult(
-        name=one.name, value=value, read_only=is_fixed, config_source=one.source, is_sensitive=value is None,
-        synonyms=[synonym] if has_synonyms else (),
-        config_type=one.type, documentation=one.documentation,
+        name=one.name, value=None if is_sensitive else one.value, read_only=is_read_only, config_source=one.source,
+        is_sensitive=is_sensitive, synonyms=one.synonyms if request.include_synonyms and not is_sensitive else (),
+        config_type=one.type, documentation=one.documentation if request.include_documentation else None,
     )  # fmt: skip
 
 
@@ -84,6 +101,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_CONFIGS,
     describe_configs,
     versions=(1, 4),
-    rights={"TOPIC": "DESCRIBE_CONFIGS", "CLUSTER": "DESCRIBE_CONFIGS"},
+    rights={"TOPIC": "DESCRIBE_CONFIGS", "GROUP": "DESCRIBE_CONFIGS", "CLUSTER": "DESCRIBE_CONFIGS"},
     limits=Limits(SCANS, merges_repeats=True),
 )

@@ -21,8 +21,6 @@ from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 from kafkalite.storage.commit import new_producer_id
 
 INVALID_TRANSACTION_TIMEOUT: Final = 50
-MAX_TIMEOUT_MS: Final = 900_000
-"""Kafka's default of `transaction.max.timeout.ms`."""
 KNOWS_FENCING: Final = 4
 
 
@@ -34,7 +32,7 @@ async def init_producer_id(request: InitProducerIdRequest, call: Call) -> InitPr
         return InitProducerIdResponse(error_code=code, producer_epoch=-1)
     if name is None:
         return InitProducerIdResponse(error_code=0, producer_id=new_producer_id(), producer_epoch=0)
-    if not 0 < timeout_ms <= MAX_TIMEOUT_MS:
+    if not 0 < timeout_ms <= call.broker.settings["transaction_max_timeout_ms"]:
         return InitProducerIdResponse(error_code=INVALID_TRANSACTION_TIMEOUT, producer_epoch=-1)
     claimed = None if request.producer_id < 0 else (request.producer_id, request.producer_epoch)
     try:

@@ -8,11 +8,12 @@ from kafkalite.formats.schemas.apis.join_group import (
     JoinGroupResponse,
     JoinGroupResponseMember,
 )
+from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import Join, Joined, Protocol
+from kafkalite.server.classic_events import Code, Join, Joined, Protocol
 from kafkalite.server.classic_groups import new_member_id
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import code_of
+from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 
 
@@ -21,6 +22,7 @@ async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse
     version = call.version
     protocols = tuple(Protocol(one.name, bytes(one.metadata)) for one in request.protocols)
     try:
+        _check_session_timeout(request, call)
         joined: Joined = await call.send_to_group(
             request.group_id,
             lambda answer: Join(
@@ -45,6 +47,17 @@ async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse
             for one in joined.members
         ],
     )
+
+
+def _check_session_timeout(request: JoinGroupRequest, call: Call) -> None:
+    minimum, maximum = (call.broker.settings[f"group_{end}_session_timeout_ms"] for end in ("min", "max"))
+    if not minimum <= request.session_timeout_ms <= maximum:
+        call.check("GROUP", request.group_id)
+        check_group_id(request.group_id)
+        raise RefusalError(
+            Code.INVALID_SESSION_TIMEOUT,
+            f"session.timeout.ms={request.session_timeout_ms} is out of range: use {minimum} to {maximum}",
+        )
 
 
 ENDPOINT = Endpoint(

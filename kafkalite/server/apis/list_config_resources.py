@@ -1,5 +1,6 @@
-"""ListConfigResources, versions 0 and 1: the topics and the brokers, which have settings. Version 0 asks for client
-metrics; there are none.
+"""ListConfigResources, versions 0 and 1: the topics, the brokers, and the groups that have settings.
+
+Version 0 asks for client metrics; there are none.
 """
 
 from kafkalite.aio.threads import SCANS
@@ -9,11 +10,13 @@ from kafkalite.formats.schemas.apis.list_config_resources import (
     ListConfigResourcesRequest,
     ListConfigResourcesResponse,
 )
-from kafkalite.server.apis.describe_configs import BROKER, TOPIC
+from kafkalite.server.apis.api_versions import UNSUPPORTED_VERSION
 from kafkalite.server.call import Call
+from kafkalite.server.configs import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.storage import group_config
 from kafkalite.storage.catalog import UNFINISHED
 
 
@@ -25,11 +28,14 @@ async def list_config_resources(request: ListConfigResourcesRequest, call: Call)
         return ListConfigResourcesResponse(error_code=code_of(error), config_resources=())
     if not call.version:
         return ListConfigResourcesResponse(error_code=0, config_resources=())
+    types = set(request.resource_types)
+    if not types <= {TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP}:
+        return ListConfigResourcesResponse(error_code=UNSUPPORTED_VERSION, config_resources=())
     names = await call.run(call.broker.engine.topic_names)
     found = [(TOPIC, name) for name in names if not name.startswith(UNFINISHED)] + [
         (BROKER, str(one)) for one in call.brokers.addresses
     ]
-    types = set(request.resource_types)
+    found += [(GROUP, name) for name in await call.run(call.broker.engine.read, group_config.group_ids)]
     resources = [
         ConfigResource(resource_name=name, resource_type=kind) for kind, name in found if not types or kind in types
     ]

@@ -2,7 +2,8 @@
 
 Each partition has its own outcome. `acks` 1 and -1 (all) mean the same: the response is sent once the batch is as
 durable as the store promises. With 0 there is no response, and an error closes the connection, as in Kafka. Versions 0
-to 2 have record formats that are refused. Version 13 names topics by id.
+to 2 have record formats that are refused. Version 13 names topics by id. Only `acks` -1 requires the topic's
+`min.insync.replicas`.
 
 A batch of a transaction belongs to a partition that the client has added. From version 12 on, the batch adds it.
 """
@@ -34,10 +35,13 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_PRODUCE_ITEMS, Limits
 from kafkalite.server.partition_log import Appended, Produced, WouldWaitError, check_all, check_quickly
+from kafkalite.server.produce_rules import check_replicas
 from kafkalite.server.producer_order import Sequenced
 from kafkalite.storage.catalog import check_name
 from kafkalite.storage.quotas import PRODUCER
 
+ALL: Final = -1
+NOT_ENOUGH_REPLICAS_AFTER_APPEND: Final = 20
 INVALID_REQUIRED_ACKS: Final = 21
 UNSUPPORTED_FOR_MESSAGE_FORMAT: Final = 43
 FIRST_WITH_BATCHES: Final = 3
@@ -53,13 +57,16 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
     broker = call.broker
     await broker.until_readable()
     refusal = _refusal(request, call)
-    found = [one for topic in request.topic_data for one in _produced(call, topic, refusal, request.transactional_id)]
+    found = [one for topic in request.topic_data for one in _produced(call, topic, refusal, request)]
     batches = await _checked([one for one in found if isinstance(one, Produced)], call)
     appending = _append(batches, call)
 
     async def response() -> ProduceResponse | None:
         appended = iter(await appending)
-        return _response(request, [next(appended) if isinstance(one, Produced) else one for one in found])
+        return _response(
+            request,
+            [_confirmed(one, next(appended), request, call) if isinstance(one, Produced) else one for one in found],
+        )
 
     return response
 
@@ -67,7 +74,8 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
 def _append(batches: Sequence[Produced], call: Call) -> "asyncio.Future[Any]":
     """Start the append. For one small batch without a flush, switching threads costs more than appending."""
     broker, size = call.broker, sum(len(one.batch) for one in batches)
-    if len(batches) == 1 and size <= INLINE_BYTES and not call.stream.has_next() and broker.can_append_now():
+    is_quick = len(batches) == 1 and size <= INLINE_BYTES and not batches[0].topic.has_append_rules
+    if is_quick and not call.stream.has_next() and broker.can_append_now():
         try:
             outcomes = broker.logs.append(batches, timeout=0)
         except WouldWaitError as unfinished:
@@ -77,6 +85,18 @@ def _append(batches: Sequence[Produced], call: Call) -> "asyncio.Future[Any]":
             done.set_result(outcomes)
             return done
     return broker.produce_queue.submit(batches, size)
+
+
+def _confirmed(
+    batch: Produced, outcome: Appended | KafkaliteError, request: ProduceRequest, call: Call
+) -> Appended | KafkaliteError:
+    """Return an append's outcome, or an error if a required replica fell out of sync in the meantime."""
+    if batch.topic.has_append_rules and request.acks == ALL and isinstance(outcome, Appended):
+        try:
+            check_replicas(batch.topic, len(call.brokers.in_sync))
+        except KafkaliteError as error:
+            return RefusalError(NOT_ENOUGH_REPLICAS_AFTER_APPEND, str(error))
+    return outcome
 
 
 async def _checked(batches: Sequence[Produced], call: Call) -> list[Produced]:
@@ -121,16 +141,18 @@ def _refusal(request: ProduceRequest, call: Call) -> RefusalError | None:
 
 
 def _produced(
-    call: Call, topic: TopicProduceData, refusal: KafkaliteError | None, transactional_id: str | None
+    call: Call, topic: TopicProduceData, refusal: KafkaliteError | None, request: ProduceRequest
 ) -> Sequence[Produced | KafkaliteError]:
     if refusal is None:
         try:
             found, may_begin = call.topic(topic.name, topic.topic_id), call.version >= FIRST_THAT_ADDS
+            if found.has_append_rules and request.acks == ALL and call.broker.is_coordinator:
+                check_replicas(found, len(call.brokers.in_sync))
         except KafkaliteError as error:
             refusal = error
         else:
             return [
-                Produced(found, one.index, one.records or b"", transactional_id, may_begin)
+                Produced(found, one.index, one.records or b"", request.transactional_id, may_begin)
                 for one in topic.partition_data
             ]
     with contextlib.suppress(InvalidTopicError, UnknownTopicError, UnknownTopicIdError):  # no batch can ever get there

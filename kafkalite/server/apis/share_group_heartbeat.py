@@ -17,9 +17,6 @@ from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
 from kafkalite.server.share_groups import JOIN, LEAVE
 from kafkalite.server.topics import check_subscription
 
-INTERVAL_MS = 5000
-"""Kafka's `group.share.heartbeat.interval.ms`."""
-
 
 async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call) -> ShareGroupHeartbeatResponse:
     """Handle the heartbeat, and include the member's partitions if they are new to it."""
@@ -37,6 +34,8 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
         else:
             session = await groups.beat(*names, request.member_epoch, topics, call.stream)
         changed = await groups.assign(session, call.topic)
+        settings = await call.broker.group_config(request.group_id)
+        session.timeout_ms = settings["share_session_timeout_ms"]
     except KafkaliteError as error:
         return ShareGroupHeartbeatResponse(error_code=coordinator_code_of(error), error_message=str(error))
     assignment = changed
@@ -44,7 +43,7 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
         assignment = session.assignment
     return ShareGroupHeartbeatResponse(
         error_code=0, member_id=request.member_id, member_epoch=session.member_epoch,
-        heartbeat_interval_ms=INTERVAL_MS,
+        heartbeat_interval_ms=settings["share_heartbeat_interval_ms"],
         assignment=None if assignment is None else Assignment(
             topic_partitions=[
                 TopicPartitions(topic_id=topic_id, partitions=range(count)) for topic_id, count in assignment.items()

@@ -19,9 +19,8 @@ recreated. Consumer offsets are not copied; a backup includes them.
 import fnmatch
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from kafkalite import config
 from kafkalite.config import MIB
 from kafkalite.errors import (
     ConfigError,
@@ -145,7 +144,7 @@ def _copy(
         if job.is_new:
             starts = {log_id: first for log_id, (first, _) in zip(job.target.log_ids, job.bounds, strict=True)}
             remove_before(target, starts, job.target)
-    transfer.rename(target, [(job.target, job.source.name, _chosen(job.source)) for job in jobs if job.is_new])
+    transfer.rename(target, [(job.target, job.source.name, job.source.overrides) for job in jobs if job.is_new])
     return copied
 
 
@@ -181,14 +180,8 @@ def _new_job(source: Engine, target: Engine, origin: TopicState, bounds: Sequenc
         if starts is not None:
             return job._replace(starts=starts)
         target.delete_topic(name)
-    staged = target.create_topic(name, None if origin.is_unchosen else len(bounds), _chosen(origin))
+    staged = target.create_topic(name, None if origin.is_unchosen else len(bounds), origin.overrides)
     return _Job(origin, bounds, staged, [0] * len(bounds), is_new=True)
-
-
-def _chosen(topic: TopicState) -> dict[str, Any]:
-    """Return the settings that differ from the defaults, including unknown ones of later versions."""
-    defaults = config.defaults("topic")
-    return {name: value for name, value in topic.settings.items() if value != defaults.get(name)}
 
 
 def _resumed(source: Engine, target: Engine, job: _Job) -> list[int] | None:

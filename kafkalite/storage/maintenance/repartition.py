@@ -361,7 +361,7 @@ class _Copy:
         history: dict[str, Any] = {"former": [*topic.former, topic.extents], "base": [self._base, count], "grown": []}
         facts = [
             (("topic", target.name), None),
-            catalog.topic_fact(topic.name, [[first, count]], topic.settings, topic, **history),
+            catalog.topic_fact(topic.name, [[first, count]], topic.overrides, topic, **history),
         ]
         if moved:
             appends.append(Append(OFFSETS_LOG, internal.batch_of(moved)))

@@ -103,7 +103,46 @@ CLIENTS: Final[Mapping[str, Client]] = {
         needs=("node", "npm"),
         lacks=_CLASSIC | dict.fromkeys(("snappy", "lz4", "zstd"), _PLUGIN),
     ),
-    "franz-go": Client("1.22", _program("{home}/with_franz_go"), needs=("go",)),
+    "franz-go": Client("1.22", _program("{home}/bin/with_franz_go"), needs=("go",)),
+    "sarama": Client("1.62", _program("{home}/bin/with_sarama"), needs=("go",), lacks=_CLASSIC),
+    "kafka-go": Client(
+        "0.4",
+        _program("{home}/bin/with_kafka_go") | {"fetch": "{home}/bin/with_kafka_go fetch {bootstrap} {topic}"},
+        needs=("go",),
+        lacks=_CLASSIC | {"transact": "kafka-go has no transactional writer"},
+    ),
+}
+
+
+class Framework(NamedTuple):
+    """A framework, its Maven artifacts, its program in `programs`, and what its test in `tests/soak/clients` shows."""
+
+    version: str
+    artifacts: tuple[str, ...]
+    program: str
+    tested: str
+
+
+FRAMEWORKS: Final[Mapping[str, Framework]] = {
+    "Flink": Framework(
+        "2.2.1",
+        (
+            "org.apache.flink:flink-clients:2.2.1",
+            "org.apache.flink:flink-streaming-java:2.2.1",
+            "org.apache.flink:flink-connector-base:2.2.1",
+            "org.apache.flink:flink-connector-kafka:5.0.0-2.2",
+            "com.fasterxml.jackson.core:jackson-databind:2.18.2",
+        ),
+        "WithFlink",
+        "A job with default settings copies a topic exactly once while the server is killed twice. As on Kafka, the "
+        "server needs `transaction.max.timeout.ms=3600000`.",
+    ),
+    "Spring Kafka": Framework(
+        "4.2.0",
+        ("org.springframework.kafka:spring-kafka:4.2.0",),
+        "WithSpring",
+        "An application that manages its topic's settings starts repeatedly, changes only what differs, and produces.",
+    ),
 }
 
 KAFKA_PYTHON_FAILURES: Final[Mapping[str, tuple[str, ...]]] = {

@@ -59,7 +59,7 @@ class Tools:
 
     def _built(self, tool: str) -> None:
         shutil.copytree(PROGRAMS, self._home, dirs_exist_ok=True)
-        command = {"npm": "npm install --no-audit --no-fund", "go": "go build -o with_franz_go ."}[tool]
+        command = {"npm": "npm install --no-audit --no-fund", "go": "go build -o bin/ ./..."}[tool]
         subprocess.run(shlex.split(command), cwd=self._home, check=True, capture_output=True)
 
 
@@ -168,6 +168,13 @@ def test_consume(
         assert sorted(member.lines) == sorted(values)
     (group,) = [group for group in store.groups() if group.group_id == client]
     assert (group.state, group.lag) == ("Empty", 0)
+
+
+@pytest.mark.full
+@pytest.mark.needs("go")
+def test_kafka_go_fetches_without_a_reader(tools: Tools, store: kafkalite.Store, server: Server) -> None:
+    store.topic("fetched", value=str).append_many(["a", "b"])
+    assert tools.run("kafka-go", "fetch", bootstrap=server.bootstrap, topic="fetched").split() == ["a", "b"]
 
 
 @pytest.mark.parametrize("client", cells("rebalance"))

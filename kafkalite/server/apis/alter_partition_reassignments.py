@@ -1,0 +1,67 @@
+"""AlterPartitionReassignments, versions 0 and 1: every broker has every partition, so that is the only valid
+assignment.
+"""
+
+from typing import Final
+
+from kafkalite.aio.threads import SCANS
+from kafkalite.errors import KafkaliteError
+from kafkalite.formats.schemas.apis.alter_partition_reassignments import (
+    ALTER_PARTITION_REASSIGNMENTS,
+    AlterPartitionReassignmentsRequest,
+    AlterPartitionReassignmentsResponse,
+    ReassignablePartition,
+    ReassignablePartitionResponse,
+    ReassignableTopicResponse,
+)
+from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import Limits
+from kafkalite.server.rights import REFUSALS
+
+INVALID_REPLICA_ASSIGNMENT: Final = 39
+NO_REASSIGNMENT_IN_PROGRESS: Final = 85
+
+
+async def alter_partition_reassignments(
+    request: AlterPartitionReassignmentsRequest, call: Call
+) -> AlterPartitionReassignmentsResponse:
+    """Return a result for each partition."""
+    return await call.run(_handle, request, call)
+
+
+def _handle(request: AlterPartitionReassignmentsRequest, call: Call) -> AlterPartitionReassignmentsResponse:
+    if not call.allows("CLUSTER"):
+        return AlterPartitionReassignmentsResponse(error_code=REFUSALS["CLUSTER"], responses=())
+    responses = [
+        ReassignableTopicResponse(
+            name=topic.name, partitions=[_partition(topic.name, one, call) for one in topic.partitions]
+        )
+        for topic in request.topics
+    ]
+    return AlterPartitionReassignmentsResponse(
+        error_code=0, allow_replication_factor_change=request.allow_replication_factor_change, responses=responses
+    )
+
+
+def _partition(name: str, wanted: ReassignablePartition, call: Call) -> ReassignablePartitionResponse:
+    code, message, brokers = 0, None, sorted(call.brokers.addresses)
+    if wanted.replicas is None:
+        code, message = NO_REASSIGNMENT_IN_PROGRESS, "the partition is not being reassigned"
+    elif sorted(wanted.replicas) != brokers:
+        code, message = INVALID_REPLICA_ASSIGNMENT, f"every broker has every partition: assign it to {brokers}"
+    try:
+        call.broker.topics.find(name).log_id(wanted.partition_index)
+    except KafkaliteError as error:
+        code, message = code_of(error), str(error)
+    return ReassignablePartitionResponse(partition_index=wanted.partition_index, error_code=code, error_message=message)
+
+
+ENDPOINT = Endpoint(
+    ALTER_PARTITION_REASSIGNMENTS,
+    alter_partition_reassignments,
+    versions=(0, 1),
+    rights={"CLUSTER": "ALTER"},
+    limits=Limits(SCANS),
+)

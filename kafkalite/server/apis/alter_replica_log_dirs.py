@@ -1,0 +1,64 @@
+"""AlterReplicaLogDirs, versions 1 and 2: the store is a broker's only log directory, so a replica can only stay."""
+
+from typing import Final
+
+from kafkalite.aio.threads import SCANS
+from kafkalite.errors import KafkaliteError
+from kafkalite.formats.schemas.apis.alter_replica_log_dirs import (
+    ALTER_REPLICA_LOG_DIRS,
+    AlterReplicaLogDirPartitionResult,
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
+    AlterReplicaLogDirTopicResult,
+)
+from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import Limits
+from kafkalite.server.rights import REFUSALS
+
+LOG_DIR_NOT_FOUND: Final = 57
+
+
+async def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call) -> AlterReplicaLogDirsResponse:
+    """Return a result for each partition."""
+    return await call.run(_handle, request, call)
+
+
+def _handle(request: AlterReplicaLogDirsRequest, call: Call) -> AlterReplicaLogDirsResponse:
+    refusal = 0 if call.allows("CLUSTER") else REFUSALS["CLUSTER"]
+    path = str(call.broker.engine.here().path)
+    codes: dict[str, dict[int, int]] = {}
+    for directory in request.dirs:
+        code = refusal or (0 if directory.path == path else LOG_DIR_NOT_FOUND)
+        for topic in directory.topics:
+            for number in topic.partitions:
+                codes.setdefault(topic.name, {})[number] = code or _code(topic.name, number, call)
+    results = [
+        AlterReplicaLogDirTopicResult(
+            topic_name=name,
+            partitions=[
+                AlterReplicaLogDirPartitionResult(partition_index=number, error_code=code)
+                for number, code in partitions.items()
+            ],
+        )
+        for name, partitions in codes.items()
+    ]
+    return AlterReplicaLogDirsResponse(results=results)
+
+
+def _code(name: str, number: int, call: Call) -> int:
+    try:
+        call.broker.topics.find(name).log_id(number)
+    except KafkaliteError as error:
+        return code_of(error)
+    return 0
+
+
+ENDPOINT = Endpoint(
+    ALTER_REPLICA_LOG_DIRS,
+    alter_replica_log_dirs,
+    versions=(1, 2),
+    rights={"CLUSTER": "ALTER"},
+    limits=Limits(SCANS),
+)

@@ -1,0 +1,41 @@
+"""CreateDelegationToken, versions 1 to 3: refused, as by a Kafka broker without `delegation.token.secret.key`."""
+
+from typing import Final
+
+from kafkalite.aio.threads import READS
+from kafkalite.formats.schemas.apis.create_delegation_token import (
+    CREATE_DELEGATION_TOKEN,
+    CreateDelegationTokenRequest,
+    CreateDelegationTokenResponse,
+)
+from kafkalite.server.authentication import ANONYMOUS
+from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import MAX_FILTERS, Limits
+
+AUTH_DISABLED: Final = 61
+REQUEST_NOT_ALLOWED: Final = 64
+
+
+def token_refusal(call: Call) -> int:
+    """Return the error code for any request about tokens."""
+    return REQUEST_NOT_ALLOWED if call.client.principal == f"User:{ANONYMOUS}" else AUTH_DISABLED
+
+
+async def create_delegation_token(request: CreateDelegationTokenRequest, call: Call) -> CreateDelegationTokenResponse:
+    """Refuse the request."""
+    kind, _, name = call.client.principal.partition(":")
+    return CreateDelegationTokenResponse(
+        error_code=token_refusal(call), principal_type=request.owner_principal_type or kind,
+        principal_name=request.owner_principal_name or name, token_requester_principal_type=kind,
+        token_requester_principal_name=name,
+    )  # fmt: skip
+
+
+ENDPOINT = Endpoint(
+    CREATE_DELEGATION_TOKEN,
+    create_delegation_token,
+    versions=(1, 3),
+    rights={},
+    limits=Limits(READS, max_items=MAX_FILTERS),
+)

@@ -1,0 +1,28 @@
+"""DescribeDelegationToken, versions 1 to 3: refused, because there are no delegation tokens."""
+
+from kafkalite.aio.threads import READS
+from kafkalite.formats.schemas.apis.describe_delegation_token import (
+    DESCRIBE_DELEGATION_TOKEN,
+    DescribeDelegationTokenRequest,
+    DescribeDelegationTokenResponse,
+)
+from kafkalite.server.apis.create_delegation_token import token_refusal
+from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import MAX_FILTERS, Limits
+
+
+async def describe_delegation_token(
+    _request: DescribeDelegationTokenRequest, call: Call
+) -> DescribeDelegationTokenResponse:
+    """Refuse the request."""
+    return DescribeDelegationTokenResponse(error_code=token_refusal(call), tokens=())
+
+
+ENDPOINT = Endpoint(
+    DESCRIBE_DELEGATION_TOKEN,
+    describe_delegation_token,
+    versions=(1, 3),
+    rights={},
+    limits=Limits(READS, max_items=MAX_FILTERS),
+)

@@ -1,0 +1,26 @@
+"""ExpireDelegationToken, versions 1 to 2: refused, because there are no delegation tokens."""
+
+from kafkalite.aio.threads import READS
+from kafkalite.formats.schemas.apis.expire_delegation_token import (
+    EXPIRE_DELEGATION_TOKEN,
+    ExpireDelegationTokenRequest,
+    ExpireDelegationTokenResponse,
+)
+from kafkalite.server.apis.create_delegation_token import token_refusal
+from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import MAX_FILTERS, Limits
+
+
+async def expire_delegation_token(_request: ExpireDelegationTokenRequest, call: Call) -> ExpireDelegationTokenResponse:
+    """Refuse the request."""
+    return ExpireDelegationTokenResponse(error_code=token_refusal(call))
+
+
+ENDPOINT = Endpoint(
+    EXPIRE_DELEGATION_TOKEN,
+    expire_delegation_token,
+    versions=(1, 2),
+    rights={},
+    limits=Limits(READS, max_items=MAX_FILTERS),
+)

@@ -1,0 +1,29 @@
+"""ListPartitionReassignments, version 0: every broker has every partition, so none is ever moving."""
+
+from kafkalite.aio.threads import SCANS
+from kafkalite.formats.schemas.apis.list_partition_reassignments import (
+    LIST_PARTITION_REASSIGNMENTS,
+    ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsResponse,
+)
+from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import Limits
+from kafkalite.server.rights import REFUSALS
+
+
+async def list_partition_reassignments(
+    _request: ListPartitionReassignmentsRequest, call: Call
+) -> ListPartitionReassignmentsResponse:
+    """Return an empty list."""
+    is_allowed = await call.run(call.allows, "CLUSTER")
+    return ListPartitionReassignmentsResponse(error_code=0 if is_allowed else REFUSALS["CLUSTER"], topics=())
+
+
+ENDPOINT = Endpoint(
+    LIST_PARTITION_REASSIGNMENTS,
+    list_partition_reassignments,
+    versions=(0, 0),
+    rights={"CLUSTER": "DESCRIBE"},
+    limits=Limits(SCANS),
+)

@@ -1,0 +1,26 @@
+"""RenewDelegationToken, versions 1 to 2: refused, because there are no delegation tokens."""
+
+from kafkalite.aio.threads import READS
+from kafkalite.formats.schemas.apis.renew_delegation_token import (
+    RENEW_DELEGATION_TOKEN,
+    RenewDelegationTokenRequest,
+    RenewDelegationTokenResponse,
+)
+from kafkalite.server.apis.create_delegation_token import token_refusal
+from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.limits import MAX_FILTERS, Limits
+
+
+async def renew_delegation_token(_request: RenewDelegationTokenRequest, call: Call) -> RenewDelegationTokenResponse:
+    """Refuse the request."""
+    return RenewDelegationTokenResponse(error_code=token_refusal(call))
+
+
+ENDPOINT = Endpoint(
+    RENEW_DELEGATION_TOKEN,
+    renew_delegation_token,
+    versions=(1, 2),
+    rights={},
+    limits=Limits(READS, max_items=MAX_FILTERS),
+)

@@ -1,0 +1,223 @@
+"""The settings of topics, groups and brokers as Kafka's clients see them: dotted names, and values as text.
+
+A setting is described by its synonyms: the places that give it a value, of which the first one counts (KIP-226).
+"""
+
+from collections.abc import Mapping
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
+
+from kafkalite import config
+from kafkalite.config import INT32_MAX, SETTINGS, Scope, Setting
+from kafkalite.errors import ConfigError
+from kafkalite.formats.schemas.apis.describe_configs import DescribeConfigsSynonym as Synonym
+from kafkalite.server.call import Call
+
+TOPIC: Final = 2
+BROKER: Final = 4
+BROKER_LOGGER: Final = 8
+CLIENT_METRICS: Final = 16
+GROUP: Final = 32
+"""Kafka's resource types."""
+TOPIC_SOURCE: Final = 1
+BROKER_SOURCE: Final = 4
+DEFAULT_SOURCE: Final = 5
+GROUP_SOURCE: Final = 8
+"""Kafka's numbers for the source of a value."""
+BOOLEAN, STRING, INT, SHORT, LONG, DOUBLE, LIST = range(1, 8)
+"""Kafka's numbers for types."""
+
+BROKER_NAMES: Final = {
+    "cleanup_policy": "log.cleanup.policy",
+    "compression_gzip_level": "compression.gzip.level",
+    "compression_lz4_level": "compression.lz4.level",
+    "compression_type": "compression.type",
+    "compression_zstd_level": "compression.zstd.level",
+    "delete_retention_ms": "log.cleaner.delete.retention.ms",
+    "file_delete_delay_ms": "log.segment.delete.delay.ms",
+    "flush_messages": "log.flush.interval.messages",
+    "index_interval_bytes": "log.index.interval.bytes",
+    "local_retention_bytes": "log.local.retention.bytes",
+    "local_retention_ms": "log.local.retention.ms",
+    "max_compaction_lag_ms": "log.cleaner.max.compaction.lag.ms",
+    "max_decompressed_message_bytes": "max.decompressed.message.bytes",
+    "max_message_bytes": "message.max.bytes",
+    "message_timestamp_after_max_ms": "log.message.timestamp.after.max.ms",
+    "message_timestamp_before_max_ms": "log.message.timestamp.before.max.ms",
+    "message_timestamp_type": "log.message.timestamp.type",
+    "min_cleanable_dirty_ratio": "log.cleaner.min.cleanable.ratio",
+    "min_compaction_lag_ms": "log.cleaner.min.compaction.lag.ms",
+    "min_insync_replicas": "min.insync.replicas",
+    "preallocate": "log.preallocate",
+    "retention_bytes": "log.retention.bytes",
+    "retention_ms": "log.retention.ms",
+    "segment_bytes": "log.segment.bytes",
+    "segment_index_bytes": "log.index.size.max.bytes",
+    "unclean_leader_election_enable": "unclean.leader.election.enable",
+}
+"""The broker settings that are the defaults of topic settings."""
+_UNPREFIXED: Final = ("share_auto_offset_reset", "share_isolation_level", "share_renew_acknowledge_enable")
+"""The group settings whose default is not a broker setting with the prefix `group.`."""
+_STORE_SETTINGS: Final = {
+    "log_retention_check_interval_ms": LONG,
+    "offsets_retention_minutes": INT,
+    "producer_id_expiration_ms": INT,
+    "transactional_id_expiration_ms": INT,
+}
+"""The store's settings that Kafka has as broker settings."""
+
+
+class Described(NamedTuple):
+    """A setting, as the server describes it to a client."""
+
+    name: str
+    type: int
+    documentation: str | None
+    synonyms: list[Synonym]
+    default: Synonym | None = None
+    """The value of a setting without synonyms."""
+
+    @property
+    def value(self) -> str | None:
+        """The value that applies."""
+        return self._effective.value
+
+    @property
+    def source(self) -> int:
+        """Where that value comes from."""
+        return self._effective.source
+
+    @property
+    def _effective(self) -> Synonym:
+        return self.default if self.default and not self.synonyms else self.synonyms[0]
+
+
+def row_of(scope: Scope, dotted: str) -> Setting | None:
+    """Return the setting with this name in Kafka's spelling, or None."""
+    return None if "_" in dotted else SETTINGS[scope].get(dotted.replace(".", "_"))
+
+
+def parse(scope: Scope, dotted: str, text: str) -> dict[str, Any]:
+    """Parse one setting that a client sent. Raises `ConfigError`."""
+    if "_" in dotted:
+        raise ConfigError(f"unknown setting {dotted[:100]!r}: separate the words with dots")
+    if (dotted, text.strip()) == ("compression.type", "none"):
+        raise ConfigError("compression.type='none' is not valid for a topic: use 'uncompressed'")
+    return config.given(scope, {}, {dotted: text})
+
+
+def check_group(overrides: Mapping[str, Any], changes: Mapping[str, Any], call: Call) -> None:
+    """Raise `ConfigError` if changes of a group's settings exceed the server's limits, or contradict each other."""
+    server = call.broker.settings
+    for name, value in changes.items():
+        minimum, maximum = (f"group_{name.replace('_', f'_{end}_', 1)}" for end in ("min", "max"))
+        if value is not None and minimum in server and not server[minimum] <= value <= server[maximum]:
+            raise ConfigError(
+                f"{name}={value} is out of range: use {server[minimum]} to {server[maximum]}, or start the server with "
+                f"another {minimum} or {maximum}"
+            )
+    found = call.broker.group_defaults | config.changed(overrides, changes)
+    for protocol in ("consumer", "share"):
+        interval, timeout = f"{protocol}_heartbeat_interval_ms", f"{protocol}_session_timeout_ms"
+        if (interval in changes or timeout in changes) and found[interval] >= found[timeout]:
+            raise ConfigError(f"{interval}={found[interval]} is too long: use less than {timeout}={found[timeout]}")
+
+
+def of_topic(overrides: Mapping[str, Any]) -> list[Described]:
+    """Describe a topic's settings. Kafka has no `key.index`, so it is listed only where it is enabled."""
+    found = []
+    for name, row in SETTINGS["topic"].items():
+        if name == "key_index" and not overrides.get(name):
+            continue
+        synonyms = [_synonym(name, overrides[name], TOPIC_SOURCE)] if name in overrides else []
+        default = _synonym(BROKER_NAMES.get(name, name), row.default, DEFAULT_SOURCE)
+        if name in BROKER_NAMES:
+            synonyms.append(default)
+        found.append(Described(_dotted(name), _type_of(row), row.meaning, synonyms, default))
+    return found
+
+
+def of_group(overrides: Mapping[str, Any], call: Call) -> list[Described]:
+    """Describe a group's settings."""
+    found = []
+    for name, row in SETTINGS["group_config"].items():
+        synonyms = [_synonym(name, overrides[name], GROUP_SOURCE)] if name in overrides else []
+        broker_name = name if name in _UNPREFIXED else f"group_{name}"
+        synonyms += _static(broker_name, call.broker.group_defaults[name], row.default)
+        found.append(Described(_dotted(name), _type_of(row), row.meaning, synonyms))
+    return found
+
+
+def of_broker(number: int, call: Call) -> list[Described]:
+    """Describe the server's settings, the defaults of topics, and the facts that Kafka's tools read as settings."""
+    host, port = call.brokers.addresses[number]
+    listener = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    server = {**call.broker.settings, "advertised_listeners": f"{_security_protocol(call)}://{listener}"}
+    found = [
+        Described(_dotted(name), _server_type(row), row.meaning, _static(name, server[name], row.default))
+        for name, row in SETTINGS["server"].items()
+    ]
+    store = call.broker.engine.settings()
+    for name, kind in _STORE_SETTINGS.items():
+        row = SETTINGS["store"][name]
+        value = min(store[name], INT32_MAX) if kind == INT else store[name]
+        found.append(Described(_dotted(name), kind, row.meaning, _static(name, value, row.default)))
+    for name, broker_name in BROKER_NAMES.items():
+        row = SETTINGS["topic"][name]
+        default = _synonym(broker_name, row.default, DEFAULT_SOURCE)
+        found.append(Described(broker_name, _type_of(row), row.meaning, [default]))
+    replicas = len(call.brokers.addresses)
+    for name, kind, value in (
+        ("broker.id", INT, number),
+        ("node.id", INT, number),
+        ("default.replication.factor", INT, replicas),
+        ("offsets.topic.replication.factor", SHORT, replicas),
+        ("transaction.state.log.replication.factor", SHORT, replicas),
+        ("share.coordinator.state.topic.replication.factor", SHORT, replicas),
+        ("delete.topic.enable", BOOLEAN, True),
+        ("log.cleaner.enable", BOOLEAN, True),
+        ("log.dirs", LIST, call.broker.engine.place.path),
+        ("log.retention.hours", INT, -1),
+        ("group.coordinator.rebalance.protocols", LIST, "classic,consumer"),
+        ("group.consumer.assignors", LIST, "uniform,range"),
+        ("remote.log.storage.system.enable", BOOLEAN, False),
+        ("transaction.two.phase.commit.enable", BOOLEAN, False),
+    ):
+        found.append(Described(name, kind, None, [_synonym(name, value, BROKER_SOURCE)]))
+    return found
+
+
+def _security_protocol(call: Call) -> str:
+    has_tls = call.stream.transport.get_extra_info("ssl_object") is not None
+    return ("SASL_" if call.broker.store.users() else "") + ("SSL" if has_tls else "PLAINTEXT")
+
+
+def _static(name: str, value: Any, default: Any) -> list[Synonym]:
+    """Return the synonyms of a setting that is chosen when the server starts."""
+    chosen = [] if value == default else [_synonym(name, value, BROKER_SOURCE)]
+    return chosen if default is None else [*chosen, _synonym(name, default, DEFAULT_SOURCE)]
+
+
+def _synonym(name: str, value: Any, source: int) -> Synonym:
+    text = config.kafka_text(name, value)
+    if isinstance(value, float) and 0 < value < 0.001:  # Java's notation, which clients compare as text
+        digits, _, exponent = f"{Decimal(text):E}".partition("E")
+        text = f"{digits if '.' in digits else digits + '.0'}E{exponent}"
+    return Synonym(name=_dotted(name), value=text, source=source)
+
+
+def _dotted(name: str) -> str:
+    return name.replace("_", ".")
+
+
+def _type_of(row: Setting) -> int:
+    if row.type is int:
+        return INT if row.valid[1] <= INT32_MAX else LONG
+    kinds: Mapping[Any, int] = {bool: BOOLEAN, float: DOUBLE}
+    return LIST if row.name in config.LISTS else kinds.get(row.type, STRING)
+
+
+def _server_type(row: Setting) -> int:
+    if row.name == "advertised_listeners":
+        return LIST
+    return INT if row.type is int and row.name.startswith("group_") else _type_of(row)

@@ -1,0 +1,71 @@
+"""The topic settings that apply to a Kafka client's record batch: sizes, timestamps, compression and replicas.
+
+With the default settings, nothing here reads a batch's records.
+"""
+
+from kafkalite.config import INT64_MAX
+from kafkalite.errors import InvalidRecordError, NotEnoughReplicasError, RecordTooLargeError
+from kafkalite.formats.records import compression, envelope, kafka_v2
+from kafkalite.formats.records.envelope import CODEC_BITS, HEADER_SIZE, SealedBatch
+from kafkalite.storage import append_rules
+from kafkalite.storage.catalog import TopicState
+from kafkalite.storage.encoder import header_size
+
+
+def check_size(topic: TopicState, size: int) -> None:
+    """Raise `RecordTooLargeError` unless the topic accepts a batch of this size."""
+    if size > topic.max_record_bytes:
+        raise RecordTooLargeError(
+            f"a batch of {size} bytes exceeds max_message_bytes={topic.max_record_bytes} of topic {topic.name!r}: "
+            "reduce the producer's batch size, or raise the setting"
+        )
+
+
+def check_replicas(topic: TopicState, in_sync: int) -> None:
+    """Raise `NotEnoughReplicasError` if the topic requires more in-sync replicas."""
+    if (required := topic.settings["min_insync_replicas"]) > max(1, in_sync):
+        raise NotEnoughReplicasError(
+            f"topic {topic.name!r} has min.insync.replicas={required}, but the number of in-sync replicas is "
+            f"{in_sync}: add or start replicas, or lower the setting"
+        )
+
+
+def apply(topic: TopicState, batch: SealedBatch, max_timestamp: int) -> SealedBatch:
+    """Check a well-formed batch, and return it with the topic's codec.
+
+    Raises `InvalidTimestampError`, `InvalidRecordError`, `RecordTooLargeError`.
+    """
+    settings, codec = topic.settings, envelope.codec_of(batch)
+    if settings["message_timestamp_type"] == "CreateTime":
+        append_rules.check_latest(topic, max_timestamp)
+        if settings[append_rules.BEFORE] < INT64_MAX:
+            append_rules.check_earliest(topic, kafka_v2.decode(envelope.header_of(batch), batch.payload).timestamps_ms)
+    if codec and "max_decompressed_message_bytes" in topic.overrides:
+        _check_decompressed(topic, batch)
+    wanted = compression.CODECS.get(settings["compression_type"], codec)
+    return batch if wanted == codec else _recompressed(topic, batch, wanted)
+
+
+def _check_decompressed(topic: TopicState, batch: SealedBatch) -> None:
+    _, _, keys, values, headers = kafka_v2.decode(envelope.header_of(batch), batch.payload)
+    size = max(
+        len(key or b"") + len(value or b"") + header_size(pairs)
+        for key, value, pairs in zip(keys, values, headers, strict=True)
+    )
+    if size > (limit := topic.settings["max_decompressed_message_bytes"]):
+        raise InvalidRecordError(
+            f"a compressed record of {size} bytes exceeds max_decompressed_message_bytes={limit} of topic "
+            f"{topic.name!r}: split the value, or raise the setting"
+        )
+
+
+def _recompressed(topic: TopicState, batch: SealedBatch, codec: int) -> SealedBatch:
+    level = topic.settings.get(f"compression_{compression.CODEC_NAMES[codec]}_level", 0)
+    records = bytes(compression.decompress(envelope.codec_of(batch), batch.payload))
+    payload = compression.compress_at(codec, records, level)
+    check_size(topic, HEADER_SIZE + len(payload))
+    attributes, _, base_timestamp, *_ = envelope.FIELDS.unpack(batch.fields)
+    return envelope.seal(
+        payload, batch.count, base_timestamp, batch.max_timestamp, attributes & ~CODEC_BITS | codec,
+        batch.last_offset_delta, batch.producer_id, batch.producer_epoch, batch.base_sequence, magic=batch.magic,
+    )  # fmt: skip

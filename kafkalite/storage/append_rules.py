@@ -1,0 +1,65 @@
+"""The topic settings that restrict an append: limits on timestamps (KIP-937), required replicas, and forced flushes.
+
+The default limit on future timestamps applies only to Kafka's Produce API. Applications that embed a store choose
+timestamps freely unless a limit was set on the topic.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from kafkalite.config import INT64_MAX
+from kafkalite.errors import InvalidTimestampError, TopicSettingsError
+from kafkalite.formats.records import envelope, native
+from kafkalite.formats.records.envelope import LOG_APPEND_TIME, SealedBatch
+from kafkalite.storage.catalog import TopicState
+from kafkalite.system import clock
+
+NO_TIMESTAMP: Final = -1
+AFTER: Final = "message_timestamp_after_max_ms"
+BEFORE: Final = "message_timestamp_before_max_ms"
+
+
+def check_native(topic: TopicState, batch: SealedBatch, replicas: int | None) -> None:
+    """Check a batch of one of kafkalite's own producers, in a store with this many replicas if that is known.
+
+    Raises `InvalidTimestampError`, `TopicSettingsError`.
+    """
+    if replicas is not None and (required := topic.settings["min_insync_replicas"]) > replicas:
+        raise TopicSettingsError(
+            f"topic {topic.name!r} has min_insync_replicas={required}, but the number of replicas is {replicas}: "
+            f"lower it with topic.alter(min_insync_replicas={replicas})"
+        )
+    if batch.fields[1] & LOG_APPEND_TIME:
+        return
+    if AFTER in topic.overrides:
+        check_latest(topic, batch.max_timestamp)
+    if topic.settings[BEFORE] < INT64_MAX:
+        check_earliest(topic, native.decode(envelope.header_of(batch), batch.payload).timestamps_ms)
+
+
+def check_latest(topic: TopicState, timestamp_ms: int) -> None:
+    """Raise `InvalidTimestampError` if a batch's maximum timestamp is too far in the future."""
+    if timestamp_ms - clock.now_ms() > topic.settings[AFTER]:
+        raise _invalid(topic, timestamp_ms, AFTER)
+
+
+def check_earliest(topic: TopicState, timestamps_ms: Iterable[int]) -> None:
+    """Raise `InvalidTimestampError` if a timestamp is too far in the past."""
+    earliest = min({*timestamps_ms} - {NO_TIMESTAMP}, default=INT64_MAX)
+    if clock.now_ms() - earliest > topic.settings[BEFORE]:
+        raise _invalid(topic, earliest, BEFORE)
+
+
+def _invalid(topic: TopicState, timestamp_ms: int, setting: str) -> InvalidTimestampError:
+    return InvalidTimestampError(
+        f"the timestamp {timestamp_ms} differs from the current time, {clock.now_ms()}, by more than "
+        f"{setting}={topic.settings[setting]} of topic {topic.name!r}: check that it is in milliseconds, or raise "
+        "the setting"
+    )
+
+
+def needs_flush(topic: TopicState, offset: int, count: int, store_settings: Mapping[str, Any]) -> bool:
+    """Return whether a batch of `count` records at an offset must be flushed before it is acknowledged."""
+    messages: int = topic.settings["flush_messages"]
+    store_ms = INT64_MAX if store_settings["durability"] == "none" else store_settings["flush_interval_ms"]
+    return offset % messages + count >= messages or bool(topic.settings["flush_ms"] < store_ms)
