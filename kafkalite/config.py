@@ -339,7 +339,7 @@ class StoreSettings(TypedDict, total=False):
 
 
 class TopicSettings(TypedDict, total=False):
-    """Topic settings, accepted by `Store.topic` and `Topic.alter`. Pass those without an effect in `config=`."""
+    """Topic settings, accepted by `Store.topic` and `Topic.alter`."""
 
     retention_ms: int
     retention_bytes: int
@@ -361,6 +361,21 @@ class TopicSettings(TypedDict, total=False):
     min_insync_replicas: int
     flush_messages: int
     flush_ms: int
+    file_delete_delay_ms: int
+    index_interval_bytes: int
+    local_retention_bytes: int
+    local_retention_ms: int
+    segment_bytes: int
+    segment_index_bytes: int
+    segment_jitter_ms: int
+    segment_ms: int
+    follower_replication_throttled_replicas: str
+    leader_replication_throttled_replicas: str
+    preallocate: bool
+    remote_log_copy_disable: bool
+    remote_log_delete_on_disable: bool
+    unclean_leader_election_enable: bool
+    remote_storage_enable: Literal[False]
 
 
 class ProducerSettings(TypedDict, total=False):

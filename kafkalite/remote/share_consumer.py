@@ -79,7 +79,7 @@ class KafkaShareMember:
     def _group_configs(self) -> Mapping[str, Any]:
         try:
             return self._configs(kafka.ResourceType.GROUP, self._config.group_id)
-        except InvalidRequestError:  # not Apache Kafka: this broker has no settings per group
+        except InvalidRequestError:  # this broker has no settings per group
             return {}
 
     def _check_limits(self) -> None:

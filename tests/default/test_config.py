@@ -120,7 +120,7 @@ def test_a_wrong_type_is_named_with_value_and_what_is_right(scope: Scope, name: 
         ("topic", "retention_ms", -2),
         ("topic", "retention_ms", 2**63),
         ("topic", "max_message_bytes", -1),
-        ("topic", "max_message_bytes", 2**29 + 1),
+        ("topic", "max_message_bytes", 2**31),
         ("producer", "linger_ms", -0.1),
         ("producer", "linger_ms", float("nan")),
         ("producer", "linger_ms", float("inf")),
@@ -154,7 +154,7 @@ def test_the_ends_of_every_range_are_valid_and_what_is_beyond_is_not(row: config
         ("producer", "partitioner", "random"),
         ("producer", "acks", 2),
         ("producer", "acks", "none"),
-        ("topic", "cleanup_policy", "delete,compact"),
+        ("topic", "cleanup_policy", "delete,archive"),
         ("store", "durability", ""),
     ],
 )

@@ -138,8 +138,6 @@ def test_an_id_that_was_given_out_is_waited_for(script: Script) -> None:
     [
         ({"protocols": ()}, Code.INCONSISTENT_GROUP_PROTOCOL),
         ({"protocols": (Protocol("sticky", b""),)}, Code.INCONSISTENT_GROUP_PROTOCOL),
-        ({"session_timeout_ms": 0}, Code.INVALID_SESSION_TIMEOUT),
-        ({"session_timeout_ms": 2_000_000}, Code.INVALID_SESSION_TIMEOUT),
         ({"member_id": "nobody"}, Code.UNKNOWN_MEMBER_ID),
         ({"member_id": "a-1", "instance_id": "i"}, Code.UNKNOWN_MEMBER_ID),
     ],

@@ -19,6 +19,7 @@ from kafkalite.server import patterns
 from kafkalite.server.classic_events import Code
 from kafkalite.server.consumer_groups import ConsumerGroups, HeartbeatOutcome
 from kafkalite.server.error_code import RefusalError
+from kafkalite.storage import group_config
 from tests.default.local.groups.kit import FIRST, SECOND, filled, offsets
 from tests.kit.manual_clock import until
 
@@ -205,6 +206,18 @@ def test_a_silent_client_is_removed(store: kafkalite.Store) -> None:
     client.join()
     assert client.partitions == {0, 1}
     groups.close()
+
+
+def test_a_group_s_own_session_timeout_applies(store: kafkalite.Store, groups: ConsumerGroups) -> None:
+    client, engine = Client(groups), engine_of(store)
+    engine.decide(lambda snapshot: group_config.alter(snapshot, "g", {"consumer_session_timeout_ms": 1}))
+    client.beat()
+
+    def is_removed() -> bool:
+        groups.tick()
+        return not admin.describe_group(engine, "g").members
+
+    until(is_removed, "its session ends")
 
 
 def test_a_static_client_finds_its_partitions_again(store: kafkalite.Store, groups: ConsumerGroups) -> None:

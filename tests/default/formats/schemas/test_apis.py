@@ -110,7 +110,7 @@ def test_what_was_written_is_read(api: Api, kind: type[Struct], which: str) -> N
 
 def test_kafka_python_knows_nearly_all() -> None:
     names = {kind.__name__ for kind in (case.values[1] for case in MESSAGES)} - KAFKA_PYTHON.keys()
-    assert {name for name in names if "Share" not in name} == {
+    assert {name for name in names if "Share" not in name and "DelegationToken" not in name} == {
         *("ConsumerGroupHeartbeatRequest", "ConsumerGroupHeartbeatResponse"),
         *("ConsumerGroupDescribeRequest", "ConsumerGroupDescribeResponse"),
     }

@@ -74,7 +74,7 @@ def create(client: WireClient, name: str, partitions: int = -1, *, validate_only
 def test_topics_are_created_with_settings(client: WireClient, store: kafkalite.Store) -> None:
     given = {
         "cleanup.policy": "delete,compact", "compression.type": "uncompressed", "retention.ms": "5000",
-        "min.insync.replicas": "2", "max.message.bytes": None,
+        "min.insync.replicas": "2",
     }  # fmt: skip
     configs = [CreatableTopicConfig(name=name, value=value) for name, value in given.items()]
     assert create(client, "orders", 3, configs=configs, validate_only=True).error_code == 0
@@ -184,8 +184,8 @@ def test_settings_are_described(client: WireClient, store: kafkalite.Store) -> N
     assert [one.error_code for one in others] == [3, 42]
     assert topic.configs[0].synonyms == ()
     asked = DescribeConfigsRequest(resources=wanted[:1], include_synonyms=True)
-    (synonym,) = client.call(DESCRIBE_CONFIGS, asked).results[0].configs[0].synonyms
-    assert (synonym.name, synonym.value) == ("retention.ms", "5000")
+    synonyms = client.call(DESCRIBE_CONFIGS, asked).results[0].configs[0].synonyms
+    assert [(one.name, one.value) for one in synonyms] == [("retention.ms", "5000"), ("log.retention.ms", "-1")]
     found = client.call(LIST_CONFIG_RESOURCES, ListConfigResourcesRequest()).config_resources
     assert [(one.resource_type, one.resource_name) for one in found] == [(TOPIC, "orders"), (BROKER, "1")]
     assert client.call(LIST_CONFIG_RESOURCES, ListConfigResourcesRequest(), 0).config_resources == ()
@@ -195,7 +195,7 @@ def test_a_broker_describes_the_address_that_it_advertises(client: WireClient, s
     keys = ["advertised.listeners"]
     wanted = DescribeConfigsResource(resource_type=BROKER, resource_name="1", configuration_keys=keys)
     (found,) = client.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[wanted])).results[0].configs
-    assert (found.value, found.config_source) == (server.bootstrap, 4)  # STATIC_BROKER_CONFIG
+    assert (found.value, found.config_source) == (f"PLAINTEXT://{server.bootstrap}", 4)  # STATIC_BROKER_CONFIG
 
 
 def test_the_cluster_is_this_server(client: WireClient, server: Server) -> None:

@@ -53,13 +53,15 @@ from kafkalite.server.server import Server, serve
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.system import clock
 from tests.default.server.test_transactions import Producer
-from tests.kit.wire_client import WireClient
+from tests.kit.settings_script import GROUP, Script
+from tests.kit.wire_client import WireClient, one_record_batch
 
 CORRUPT_MESSAGE, TOPIC_REFUSED, GROUP_REFUSED = 2, 29, 30
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 INVALID_REQUEST, UNKNOWN_MEMBER_ID, NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND, FENCED_MEMBER_EPOCH = 42, 25, 68, 69, 110
 UNKNOWN_TOPIC_ID, INVALID_RECORD_STATE, SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH = 100, 121, 122, 123
 LONG_MS = 20_000
+SESSION_TIMEOUT_S = 45
 """A wait that ends by what the test does."""
 
 Said = tuple[int, int, list[int]]
@@ -294,6 +296,36 @@ def test_a_lock_can_be_renewed(store: kafkalite.Store, topic: Any, worker: Calla
     assert one.take((0, 0, [ACCEPT])) == [(b"b", 1)]
 
 
+def test_a_worker_follows_the_group_s_settings(client: WireClient, topic: Any, worker: Callable[..., Worker]) -> None:
+    script, one = Script(client), worker()
+    settings = {
+        "share.auto.offset.reset": "latest",
+        "share.delivery.count.limit": "2",
+        "share.record.lock.duration.ms": "20000",
+        "share.renew.acknowledge.enable": "false",
+    }
+    assert script.replace(GROUP, "g", *settings.items()) == 0
+    topic.append(b"before the group")
+    assert one.take() == []
+    topic.append(b"a")
+    response = one.fetch()
+    assert (records(response), response.acquisition_lock_timeout_ms) == ([(b"a", 1)], 20_000)
+    assert one.acknowledge((1, 1, [RENEW]), version=2).responses[0].partitions[0].error_code == 121
+    assert one.take((1, 1, [RELEASE])) == [(b"a", 2)]
+    assert one.take((1, 1, [RELEASE])) == []
+
+
+def test_a_group_can_read_an_open_transaction(client: WireClient, topic: Any, worker: Callable[..., Worker]) -> None:
+    script, one = Script(client), worker()
+    producer = script.call(22, transactional_id="x", transaction_timeout_ms=LONG_MS)
+    batch = one_record_batch(None, b"open", (producer.producer_id, producer.producer_epoch), 0, is_transactional=True)
+    data = {"name": topic.name, "partition_data": [{"index": 0, "records": batch}]}
+    script.call(0, 12, transactional_id="x", acks=-1, timeout_ms=LONG_MS, topic_data=[data])
+    assert one.take() == []
+    assert script.replace(GROUP, "g", ("share.isolation.level", "read_uncommitted")) == 0
+    assert one.take() == [(b"open", 1)]
+
+
 def test_a_disconnected_worker_loses_its_records(topic: Any, worker: Callable[..., Worker]) -> None:
     topic.append_many([b"a", b"b"])
     one, two = worker(), worker("two")
@@ -309,7 +341,7 @@ def test_a_silent_worker_loses_its_records(
     topic.append(b"a")
     one = worker()
     one.take()
-    later = Mock(wraps=clock, monotonic=lambda: clock.monotonic() + share_groups.SESSION_TIMEOUT_S)
+    later = Mock(wraps=clock, monotonic=lambda: clock.monotonic() + SESSION_TIMEOUT_S)
     monkeypatch.setattr(share_groups, "clock", later)
     with store.share_group("g", topic) as group:
         assert [mail.delivery_count for mail in group.poll(1, timeout=LONG_MS / 1000)] == [2]
@@ -594,7 +626,7 @@ def test_a_member_that_leaves_while_another_is_removed_stops_nothing(
         end()
 
     silent.member.end = end_slowly  # type: ignore[method-assign]
-    leaving.seen_at = silent.seen_at = -share_groups.SESSION_TIMEOUT_S
+    leaving.seen_at = silent.seen_at = -SESSION_TIMEOUT_S
     begun.wait()
     assert two.beat(-1).error_code == 0
     has_left.set()
