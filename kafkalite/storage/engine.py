@@ -151,10 +151,8 @@ class Engine:
                 self._owes_flush = True
                 if not self._flush_is_due and committer.settings["durability"] != "none":
                     self._flush_later()
-                if committer.flush_end > self._flushed_end:  # a topic's `flush_messages` or `flush_ms` requires it
-                    end = self.index.positions().tail
-                    self.flusher.wait(end, Deadline(timeout))
-                    self._flushed_end = end
+                if committer.flush_end > self._flushed_end:
+                    self._flush_for_topics(operations, Deadline(timeout))
             else:
                 self.flusher.wait(operations[-1].end, Deadline(timeout))
         except KafkaliteError as failure:
@@ -171,6 +169,13 @@ class Engine:
                         return
         except ValueError:  # closed meanwhile: no reader of this process waits anymore
             pass
+
+    def _flush_for_topics(self, operations: Sequence[Operation], deadline: Deadline) -> None:
+        """Flush for a topic's `flush_messages` or `flush_ms`. Appends to other topics do not wait for that."""
+        if any(one.topic and one.topic.has_append_rules for operation in operations for one in operation.appends):
+            end = self.index.positions().tail
+            self.flusher.wait(end, deadline)
+            self._flushed_end = end
 
     def _make_writable(self) -> None:
         self.use()
