@@ -226,7 +226,7 @@ class ClassicGroup:
         elif not is_pending and len(self.members) + len(self.pending) >= MAX_MEMBERS:
             return Code.GROUP_MAX_SIZE_REACHED
         is_of_type = event.protocol_type == self.protocol_type or not self.members
-        common = self._common(self.members.get(event.member_id), self._static(event.instance_id))
+        common = self._common()
         has_common = common is None or any(one.name in common for one in event.protocols)
         if not (event.protocol_type and event.protocols and is_of_type and has_common):
             return Code.INCONSISTENT_GROUP_PROTOCOL
@@ -482,9 +482,9 @@ class ClassicGroup:
             return Code.UNKNOWN_MEMBER_ID
         return Code.NONE if generation in (None, self.generation) else Code.ILLEGAL_GENERATION
 
-    def _common(self, *without: ClassicGroupMember | None) -> set[str] | None:
-        """Return the protocols that all members except `without` support, or None if no member remains."""
-        supported = [{each.name for each in one.protocols} for one in self.members.values() if one not in without]
+    def _common(self) -> set[str] | None:
+        """Return the protocols that all members support, or None if there are no members."""
+        supported = [{each.name for each in one.protocols} for one in self.members.values()]
         return set.intersection(*supported) if supported else None
 
     def _vote(self) -> str | None:

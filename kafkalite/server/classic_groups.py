@@ -50,6 +50,11 @@ def _size(protocols: Iterable[Protocol]) -> int:
     return sum(len(one.name) + len(one.metadata) for one in protocols)
 
 
+def _refuse_share_group(group_id: str, snapshot: Snapshot) -> None:
+    if is_share_group(snapshot, group_id):
+        raise GroupNotEmptyError(f"group {group_id!r} is a share group, which has no committed offsets")
+
+
 class ClassicGroups:
     """The classic groups of a store. Not thread-safe."""
 
@@ -72,6 +77,16 @@ class ClassicGroups:
         if record is None:
             return ClassicGroup(group_id, self._initial_delay_ms)
         return ClassicGroup.load(record, clock.boot_ms(), self._initial_delay_ms)
+
+    def active_ids(self) -> list[str]:
+        """Return the groups that have or await members. Some are not recorded yet. Any thread may call this."""
+        return list(self._groups)
+
+    def type_of(self, group_id: str) -> admin.GroupType | None:
+        """Return the type of any group, or None if it does not exist. Any thread may call this."""
+        if group_id in self._groups:
+            return "Classic"
+        return self._engine.read(lambda snapshot: admin.group_type(snapshot, group_id))
 
     def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[Answer]:
         """Apply a member's request, and return the responses that are due, to this request or to others.
@@ -169,9 +184,9 @@ class ClassicGroups:
         `ProducerFencedError`, `TransactionStateError`.
         """
         check_group_id(group_id)
-        code = Code.NONE
-        if member_id or generation >= 0 or instance_id is not None:
-            code = self.get(group_id).commit_code(member_id, generation, instance_id)
+        if not member_id and generation < 0 and instance_id is None:
+            return commit(self._engine, group_id, offsets, Code.NONE, partial(_refuse_share_group, group_id), write)
+        code = self.get(group_id).commit_code(member_id, generation, instance_id)
         if code is Code.REBALANCE_IN_PROGRESS:
             code = Code.NONE  # its generation is the current one
         return commit(self._engine, group_id, offsets, code, partial(self._refuse_taken, group_id), write)

@@ -8,22 +8,23 @@ keep them, and the next server resumes these members, which have a full session 
 A client lists its partitions after each change, and may start reading its last assignment at any time. So it owns a
 partition until it sends a list without it, after a response without it. If it may have missed a response, it sends a
 full heartbeat, and then only its list counts, as in Kafka: it would send no further list for a partition that it never
-heard of.
+heard of. A client that missed a new epoch must list its partitions, or it is fenced and joins again.
 
 Only the server resolves its clients' patterns, after each change of the catalog: embedded members have neither RE2 nor
 ACLs, and a client must not be assigned a topic that it may not describe.
 """
 
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kafkalite import config
 from kafkalite.errors import ConfigError, FencedMemberError, KafkaliteError, StaleMemberEpochError
-from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
 from kafkalite.formats.schemas.internal_records import MAX_MEMBER_ID_SIZE, check_group_id
+from kafkalite.local.groups.admin import group_type
 from kafkalite.local.groups.group_log import groups_with_clients, load
 from kafkalite.local.groups.heartbeat import LATE_MS, members_of_store
 from kafkalite.local.groups.member import Membership
@@ -48,7 +49,6 @@ ASSIGNORS: Final = {None: None, "uniform": "cooperative-sticky", "range": "range
 """Kafka's names for server-side assignors. Without a name, the group chooses."""
 COORDINATOR_LOAD_IN_PROGRESS: Final = 14
 INVALID_REQUEST: Final = 42
-GROUP_ID_NOT_FOUND: Final = 69
 CODES: Final[Mapping[str, int]] = {
     "unknown_member_id": Code.UNKNOWN_MEMBER_ID,
     "fenced_member_epoch": Code.FENCED_MEMBER_EPOCH,
@@ -85,6 +85,8 @@ class ClientMember:
     """Its latest subscription, by request field. The key `matching` has the topics that its pattern matches."""
     matched_epoch: int = -1
     """The catalog epoch at which the pattern was matched."""
+    must_sync: bool = False
+    """Whether it has joined or changed its subscription since its assignment was computed."""
     sent_epoch: int = 0
     assigned_epoch: int = 0
     assigned: Partitions = NONE
@@ -93,6 +95,11 @@ class ClientMember:
     def knows(self, epoch: int) -> bool:
         """Return whether it may be at this epoch: the last one sent, or an earlier one if that response was lost."""
         return self.sent_epoch <= epoch <= self.assigned_epoch
+
+    def owns(self, listed: Iterable[TopicPartitions]) -> bool:
+        """Return whether it owns all these partitions."""
+        owned = {(topic.topic_id, number) for topic, number in self.membership.owned.values()}
+        return all((one.topic_id, number) in owned for one in listed for number in one.partitions)
 
     def retain(self, partitions: Mapping[bytes, Sequence[int]], begins: Partitions = NONE) -> None:
         """Release all partitions except these and `begins`. If a topic was repartitioned, its new logs count."""
@@ -118,6 +125,8 @@ class ConsumerGroups:
         self._session_timeout_ms = session_timeout_ms
         self._guard = Guard("removing a silent member of a consumer group")
         self._clients: dict[tuple[str, str], ClientMember] = {}
+        self._away: dict[MemberKey, int] = {}
+        """Static members that have left, and when their sessions expire."""
         self._ticked_ms = clock.boot_ms()
         self._admission = Admission(self._clients.__contains__, self._evict, descriptors().members // 2)
 
@@ -130,8 +139,7 @@ class ConsumerGroups:
         for group in groups:
             for one in group.members.values():
                 if one.is_client and not one.is_away:
-                    settings = self._settings(group.group_id, one.client_id, one.instance_id, one.rebalance_timeout_ms)
-                    client = self._create(group.group_id, one.member_id, settings, one.client_host)
+                    client = self._adopt(group.group_id, one)
                     client.membership.take(one.owned)
                     client.assigned_epoch = one.epoch
                     if one.patterns:
@@ -139,6 +147,26 @@ class ConsumerGroups:
         for client in self._clients.values():  # now that no file looks like that of a dead member
             client.membership.needs_refresh = True
             members_of_store(self._engine).add(client.membership)
+
+    def _adopt(self, group_id: str, member: Member) -> ClientMember:
+        """Act for a client that is recorded in its group."""
+        settings = self._settings(group_id, member.client_id, member.instance_id, member.rebalance_timeout_ms)
+        return self._create(group_id, member.member_id, settings, member.client_host)
+
+    def _recorded(self, group_id: str) -> Mapping[str, Member] | None:
+        """Return the members of a consumer group, or None if there is no such group."""
+
+        def members(snapshot: Snapshot) -> Mapping[str, Member] | None:
+            if group_type(snapshot, group_id) != "Consumer":
+                return None
+            return load(snapshot, group_id, self._engine.member_files).group.members
+
+        return self._engine.read(members)
+
+    def is_away(self, group_id: str, member_id: str) -> bool:
+        """Return whether this is a static member that has left, and keeps its partitions for its successor."""
+        member = (self._recorded(group_id) or {}).get(member_id) if member_id else None
+        return member is not None and member.is_away
 
     def knows(self, group_id: str, member_id: str) -> bool:
         """Return whether this member is one of the clients."""
@@ -161,7 +189,11 @@ class ConsumerGroups:
             if request.member_epoch < STATIC_LEAVE_EPOCH:
                 raise RefusalError(INVALID_REQUEST, f"the member epoch {request.member_epoch} is not valid")
             if request.member_epoch < 0:
-                return self._leave(request)
+                self.remove(
+                    request.group_id, request.member_id, request.instance_id,
+                    is_final=request.member_epoch == LEAVE_EPOCH,
+                )  # fmt: skip
+                return HeartbeatOutcome(request.member_id, request.member_epoch)
             if request.member_epoch:
                 client = self._existing(request)
                 self._admission.move((request.group_id, request.member_id), peer)
@@ -178,21 +210,36 @@ class ConsumerGroups:
                 self._forget(lost)
             raise RefusalError(code, str(error)) from error
         except ConfigError as error:  # a classic group with members, or a share group
-            raise RefusalError(GROUP_ID_NOT_FOUND, str(error)) from error
+            raise RefusalError(Code.GROUP_ID_NOT_FOUND, str(error)) from error
 
     def _existing(self, request: ConsumerGroupHeartbeatRequest) -> ClientMember:
-        client = self._find(request.group_id, request.member_id)
-        if client is None:
-            raise RefusalError(
-                Code.UNKNOWN_MEMBER_ID, f"{request.member_id} is not a member of group {request.group_id!r}: join again"
-            )
-        if request.member_epoch > 0 and not client.knows(request.member_epoch):
+        group_id, member_id, epoch = request.group_id, request.member_id, request.member_epoch
+        client = self._find(group_id, member_id)
+        if client is None or request.instance_id not in (None, client.membership.settings["group_instance_id"]):
+            is_away = self._named(group_id, member_id, request.instance_id).is_away
+            code = Code.FENCED_MEMBER_EPOCH if is_away else Code.UNKNOWN_MEMBER_ID
+            raise RefusalError(code, f"{member_id} has left group {group_id!r}: join again")
+        listed = request.topic_partitions
+        if epoch != client.assigned_epoch and not (client.knows(epoch) and listed is not None and client.owns(listed)):
             raise RefusalError(
                 Code.FENCED_MEMBER_EPOCH,
-                f"member {request.member_id} is at epoch {client.assigned_epoch}, not {request.member_epoch}: "
-                "join again",
+                f"member {member_id} is at epoch {client.assigned_epoch}, not {epoch}: join again",
             )
         return client
+
+    def _named(self, group_id: str, member_id: str, instance_id: str | None) -> Member:
+        """Return a recorded client by its instance id if there is one, or else by its id. Raises `RefusalError`."""
+        members = self._recorded(group_id)
+        if members is None:
+            raise RefusalError(Code.GROUP_ID_NOT_FOUND, f"there is no consumer group {group_id!r}: join with epoch 0")
+        member = members.get(member_id)
+        if instance_id is not None:
+            member = next((one for one in members.values() if one.instance_id == instance_id), None)
+        if member is None or not member.is_client:
+            raise RefusalError(Code.UNKNOWN_MEMBER_ID, f"{member_id} is not a member of group {group_id!r}: join again")
+        if member_id not in ("", member.member_id):
+            raise RefusalError(Code.FENCED_INSTANCE_ID, f"instance {instance_id!r} is member {member.member_id} now")
+        return member
 
     def _find(self, group_id: str, member_id: str) -> ClientMember | None:
         """Return a client, unless another process has removed it."""
@@ -227,7 +274,7 @@ class ConsumerGroups:
             client = self._create(request.group_id, member_id, settings, client_host)
             members_of_store(self._engine).add(client.membership)
         client.subscription.clear()
-        client.sent_epoch, client.assigned = 0, NONE
+        client.sent_epoch, client.assigned, client.must_sync = 0, NONE, True
         client.retain({})
         try:
             self._subscribe(client, request, access, peer)
@@ -298,7 +345,7 @@ class ConsumerGroups:
             "max_poll_interval_ms": subscription.get("rebalance_timeout_ms", member.settings["max_poll_interval_ms"]),
         }
         member.join(names, (regex,) if regex else ())
-        client.subscription, client.matched_epoch = subscription, epoch
+        client.subscription, client.matched_epoch, client.must_sync = subscription, epoch, True
 
     def _respond(self, client: ClientMember, request: ConsumerGroupHeartbeatRequest) -> HeartbeatOutcome:
         """Apply the group's changes, and return those that the client has not seen."""
@@ -309,22 +356,32 @@ class ConsumerGroups:
             listed = {one.topic_id: one.partitions for one in request.topic_partitions}
             client.retain(listed, NONE if is_full else client.assigned)
         assigned = client.assigned
-        if request.topic_partitions is not None or request.member_epoch == 0 or member.has_changed():
+        if request.topic_partitions is not None or client.must_sync or member.has_changed():
             assigned, _ = member.sync()
+            client.must_sync = False
             member.take(assigned - member.owned.keys())
             member.applied()
         if not member.epoch:
             raise RefusalError(COORDINATOR_LOAD_IN_PROGRESS, "another member is computing the assignment: retry")
-        is_new = assigned != client.assigned or request.member_epoch == 0 or is_full
+        is_behind = request.member_epoch == 0 or request.member_epoch < client.assigned_epoch
+        is_new = assigned != client.assigned or is_behind or is_full
         client.assigned_epoch, client.assigned = member.epoch, assigned
         return HeartbeatOutcome(member.member_id, member.epoch, client.assignment() if is_new else None)
 
-    def _leave(self, request: ConsumerGroupHeartbeatRequest) -> HeartbeatOutcome:
-        client = self._existing(request)
-        del self._clients[request.group_id, request.member_id]
-        members_of_store(self._engine).remove(client.membership)
-        client.membership.leave(is_final=request.member_epoch == LEAVE_EPOCH)
-        return HeartbeatOutcome(request.member_id, request.member_epoch)
+    def remove(self, group_id: str, member_id: str, instance_id: str | None, *, is_final: bool = True) -> None:
+        """Make a client leave. An administrator may name it by its instance id alone. Raises `RefusalError`."""
+        member = self._named(group_id, member_id, instance_id)
+        client = self._find(group_id, member.member_id)
+        if client is not None:
+            members_of_store(self._engine).remove(client.membership)
+        elif is_final:
+            client = self._adopt(group_id, member)
+        else:
+            return
+        del self._clients[group_id, member.member_id]
+        client.membership.leave(is_final=is_final)
+        if not is_final:
+            self._away[group_id, member.member_id] = clock.boot_ms() + member.session_timeout_ms
 
     def _forget(self, client: ClientMember) -> None:
         """Discard a client that the group has removed, or that failed to join."""
@@ -357,6 +414,11 @@ class ConsumerGroups:
                     with contextlib.suppress(FencedMemberError):  # another process has removed it
                         client.membership.remove(f"it sent no heartbeat for {timeout_ms} ms")
                     self._forget(client)
+        for key in [key for key, deadline_ms in self._away.items() if deadline_ms < now]:
+            del self._away[key]
+            with self._guard:
+                if self.is_away(*key):
+                    self.remove(*key, None)
 
     def close(self) -> None:
         """Unlock the clients' files: other members may remove them now."""
@@ -368,10 +430,14 @@ class ConsumerGroups:
     # Offsets
 
     def refuse_stale(self, group_id: str, member_id: str, epoch: int) -> None:
-        """Raise `StaleMemberEpochError` if a client is not at that epoch. It retries after its next heartbeat."""
+        """Raise `StaleMemberEpochError` if a client is not at that epoch, `RefusalError` if it is not a member."""
         client = self._clients.get((group_id, member_id))
-        if client is not None and not client.knows(epoch):
-            raise StaleMemberEpochError(f"member {member_id} is at epoch {client.assigned_epoch}, not {epoch}")
+        if client is not None:
+            if epoch != client.assigned_epoch:
+                raise StaleMemberEpochError(f"member {member_id} is at epoch {client.assigned_epoch}, not {epoch}")
+        elif (member_id or epoch >= 0) and self._recorded(group_id) is not None:
+            self._named(group_id, member_id, None)
+            raise StaleMemberEpochError(f"member {member_id} has left group {group_id!r}: join again")
 
     def commit(
         self, group_id: str, offsets: Offsets, member_id: str, epoch: int, _instance_id: str | None = None

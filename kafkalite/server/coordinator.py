@@ -10,11 +10,13 @@ from concurrent.futures import Future
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kafkalite.aio.threads import GROUPS, Threads, call_in_loop, outcome
+from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.log import Guard
 from kafkalite.server.admission import Peer
-from kafkalite.server.classic_events import Answer, Event, Rebalance
+from kafkalite.server.classic_events import Answer, Code, Event, Rebalance
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.consumer_groups import ConsumerGroups
+from kafkalite.server.error_code import RefusalError
 from kafkalite.server.transactions import Transactions
 from kafkalite.storage.engine import Engine
 
@@ -32,6 +34,26 @@ class Groups(NamedTuple):
     def of(self, group_id: str, member_id: str) -> ClassicGroups | ConsumerGroups:
         """Return the groups through which this member commits offsets. A non-member commits as in a classic group."""
         return self.consumer if self.consumer.knows(group_id, member_id) else self.classic
+
+    def check_commit(
+        self, group_id: str, member_id: str, epoch: int, *, is_old: bool = False, is_transactional: bool = False
+    ) -> None:
+        """Raise `RefusalError` if a commit does not fit its group's type. `is_old` is a version before KIP-848."""
+        check_group_id(group_id)
+        is_known = self.consumer.knows(group_id, member_id)
+        kind = "Consumer" if is_known else self.classic.type_of(group_id)
+        if kind == "Share" or (kind is None and epoch >= 0):
+            is_generation = kind is None and (is_old or is_transactional)
+            code = Code.ILLEGAL_GENERATION if is_generation else Code.GROUP_ID_NOT_FOUND
+            raise RefusalError(code, f"there is no consumer group {group_id!r}: join it first")
+        is_away = kind == "Consumer" and not is_known and self.consumer.is_away(group_id, member_id)
+        if is_old and (is_known or is_away):
+            raise RefusalError(
+                Code.UNSUPPORTED_VERSION, "a member with group.protocol=consumer needs version 9 or later"
+            )
+        if is_away:
+            code = Code.ILLEGAL_GENERATION if is_transactional else Code.STALE_MEMBER_EPOCH
+            raise RefusalError(code, f"member {member_id} has left group {group_id!r}: join again")
 
 
 class GroupCoordinator:

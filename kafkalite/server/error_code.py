@@ -2,13 +2,15 @@
 
 from typing import Final
 
-from kafkalite.errors import KafkaliteError, NotLeaderError, ProducerFencedError
+from kafkalite.errors import InvalidRequestError, KafkaliteError, NotLeaderError, ProducerFencedError
 
 UNKNOWN_SERVER_ERROR: Final = -1
 COORDINATOR_NOT_AVAILABLE: Final = 15
 NOT_COORDINATOR: Final = 16
 NOT_CONTROLLER: Final = 41
 INVALID_PRODUCER_EPOCH: Final = 47
+INVALID_TXN_STATE: Final = 48
+TRANSACTION_ABORTABLE: Final = 120
 
 
 class RefusalError(KafkaliteError):
@@ -56,3 +58,15 @@ def fencing_code_of(error: KafkaliteError, *, knows_fencing: bool) -> int:
     """Return the code for a transaction's error. Older versions report fencing as INVALID_PRODUCER_EPOCH."""
     is_old = isinstance(error, ProducerFencedError) and not knows_fencing
     return INVALID_PRODUCER_EPOCH if is_old else coordinator_code_of(error)
+
+
+def abortable(code: int) -> int:
+    """Return the code of a write outside of its transaction, for clients that can abort and continue (KIP-890)."""
+    return TRANSACTION_ABORTABLE if code == INVALID_TXN_STATE else code
+
+
+def refuse_blank(**fields: str | None) -> None:
+    """Raise `InvalidRequestError` if a field of a request is empty or only whitespace. Null is allowed."""
+    for name, value in fields.items():
+        if value is not None and not value.strip():
+            raise InvalidRequestError(f"{name}={value[:80]!r} is blank: send a name")

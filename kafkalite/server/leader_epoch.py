@@ -15,7 +15,7 @@ from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 
 FENCED_LEADER_EPOCH: Final = 74
-UNKNOWN_LEADER_EPOCH: Final = 76
+UNKNOWN_LEADER_EPOCH: Final = 75
 NOT_LEADER_OR_FOLLOWER: Final = 6
 UNSPECIFIED: Final = -1
 NOT_LEADING: Final = -2

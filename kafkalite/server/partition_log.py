@@ -15,7 +15,7 @@ aborted transactions, which the client skips.
 """
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Final, NamedTuple, TypeVar
 
@@ -37,11 +37,12 @@ from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.model import TopicPartition
 from kafkalite.server import produce_rules
+from kafkalite.server.error_code import RefusalError
 from kafkalite.server.producer_order import ProducerOrder, Sequenced
+from kafkalite.server.rights import REFUSALS
 from kafkalite.server.transactions import ProducerOf, Transactions
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, Operation
-from kafkalite.storage.encoder import missing_key
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.snapshot import Snapshot
@@ -129,7 +130,7 @@ class AbortedRange(NamedTuple):
 class FetchedPartition(NamedTuple):
     """The fetched batches, and the bounds of the partition. The first batch may begin before the requested offset.
 
-    `last_stable_offset` and `aborted` are only set by a fetch of committed records.
+    `aborted` is only set by a fetch of committed records.
     """
 
     batches: Sequence[bytes | memoryview]
@@ -206,7 +207,8 @@ class PartitionLogs:
             is_next = sequence is None or self.order.receive(sequence)
             if isinstance(batch, SealedBatch):
                 operations[number] = one.attempt[1] if one.attempt else self._operation(one, batch, added)
-                operations[number].may_start_sequence = is_next
+                must_start_at_0 = one.may_begin and batch.fields[1] & TRANSACTIONAL  # its epoch is new (KIP-890)
+                operations[number].may_start_sequence = is_next and not (must_start_at_0 and batch.base_sequence)
         failures: dict[int, KafkaliteError] = {}
         try:
             if operations:
@@ -231,6 +233,11 @@ class PartitionLogs:
         """Append the batches of several requests with a shared flush, and return the outcomes by request."""
         outcomes = iter(self.append([batch for request in requests for batch in request]))
         return [list(islice(outcomes, len(request))) for request in requests]
+
+    def log_start_offsets(self, batches: Iterable[Produced]) -> list[int]:
+        """Return the log start offset of each batch's partition, which must exist."""
+        log_ids = [one.topic.log_id(one.partition) for one in batches]
+        return self._engine.read(lambda snapshot: [snapshot.log_start_offset(log_id) for log_id in log_ids])
 
     def _in_order(self, batch: Sequenced | None, outcome: Appended | KafkaliteError) -> Appended | KafkaliteError:
         if batch is None:
@@ -347,15 +354,15 @@ class PartitionLogs:
                     f"topic {wanted.topic.name!r}, partition {wanted.partition} has offsets {start} to {end}, not "
                     f"{wanted.offset}"
                 )
-            stable_end = end
-            if reads_committed:
-                topic_partition = TopicPartition(wanted.topic.name, wanted.partition)
-                stable_end = self.transactions.stable_end(snapshot, topic_partition, end)
+            stable_end = self.transactions.stable_end(
+                snapshot, TopicPartition(wanted.topic.name, wanted.partition), end
+            )
+            visible_end = stable_end if reads_committed else end
             for row in snapshot.batches(log_id, wanted.offset):
                 if len(rows) >= room.max_batches or (rows and rows[-1].last_offset + 1 >= wanted.end):
                     break
                 size += row.length
-                if row.last_offset >= stable_end or (size > room.max_bytes and (rows or not room.is_first)):
+                if row.last_offset >= visible_end or (size > room.max_bytes and (rows or not room.is_first)):
                     break
                 rows.append(row)
             return FetchedPartition((), start, end, stable_end), rows
@@ -422,8 +429,11 @@ def _check(produced: Produced, budget: Budget, max_bytes: int = MAX_DECOMPRESSED
     topic, partition, batch, *_ = produced
     topic.log_id(partition)  # raises UnknownPartitionError
     produce_rules.check_size(topic, len(batch))
+    produce_rules.check_framing(batch)
     sealed = envelope.from_client(batch)
     checked = kafka_v2.check(sealed, min(MAX_EXPANSION * topic.max_record_bytes, max_bytes), budget)
+    if topic.is_compacted and not checked.have_keys:
+        raise produce_rules.missing_keys(topic, sealed)
     return produce_rules.apply(topic, sealed, checked.max_timestamp), checked
 
 
@@ -431,12 +441,12 @@ def _seal(produced: Produced) -> SealedBatch:
     topic, checked = produced.topic, produced.checked or _check(produced, request_budget(len(produced.batch)))
     if isinstance(checked, KafkaliteError):
         raise checked
-    sealed, (have_keys, max_timestamp) = checked
-    if topic.is_compacted and not have_keys:
-        raise missing_key(topic)
+    sealed, max_timestamp = checked[0], checked[1].max_timestamp
     attributes, _, base_timestamp, *_ = envelope.FIELDS.unpack(sealed.fields)
-    if attributes & TRANSACTIONAL and (produced.transactional_id is None or sealed.producer_id < 0):
-        raise InvalidRecordError("a producer sent a batch of a transaction without its transactional id")
+    if attributes & TRANSACTIONAL and produced.transactional_id is None:
+        raise RefusalError(REFUSALS["TRANSACTIONAL_ID"], "a batch of a transaction needs its transactional id")
+    if attributes & TRANSACTIONAL and sealed.producer_id < 0:
+        raise InvalidRecordError("a batch of a transaction needs a producer id")
     derived = attributes & (CODEC_BITS | TRANSACTIONAL)  # in particular, only compaction sets a delete horizon
     if topic.settings["message_timestamp_type"] == "LogAppendTime":
         derived, max_timestamp = derived | LOG_APPEND_TIME, clock.now_ms()

@@ -192,13 +192,17 @@ class ShareGroups:
         await self._threads.call(session.member.leave)
         await self._forget(session)
 
+    def session(self, group_id: str, member_id: str) -> ShareSession | None:
+        """Return a Kafka client's state, which the caller must not modify. Any thread may call this."""
+        return self._sessions.get((group_id, member_id))
+
     # Share sessions
 
     async def open(self, group_id: str, member_id: str, client: Client, stream: RequestStream) -> ShareSession:
         """Open a share session. If it replaces one on the same connection, it keeps that session's records."""
         known = self._sessions.get((group_id, member_id))
         if known is not None and known.stream is not None and known.stream.is_over:
-            await self.end(known, is_lost=True)
+            await self.end(known)
             known = self._sessions.get((group_id, member_id))
         session = known or await self._enter(group_id, member_id, (), client, stream)
         session.seen_at = clock.monotonic()
@@ -222,10 +226,10 @@ class ShareGroups:
         session.seen_at = clock.monotonic()
         return session
 
-    async def end(self, session: ShareSession, *, is_lost: bool = False) -> None:
+    async def end(self, session: ShareSession) -> None:
         """End a share session, and release its records."""
         session.stream = None
-        await self._threads.call(lambda: session.member.release(is_lost=is_lost))
+        await self._threads.call(session.member.release)
         await self._forget(session)
 
     # Helpers
@@ -283,7 +287,7 @@ class ShareGroups:
                     continue
                 with guard:  # its locks expire in any case
                     if session.stream is not None and session.stream.is_over:
-                        await self.end(session, is_lost=True)
+                        await self.end(session)
                     elif clock.monotonic() - session.seen_at > session.timeout_ms / 1000:
                         del self._sessions[key]
                         await self._threads.call(session.member.end)

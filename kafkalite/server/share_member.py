@@ -31,11 +31,14 @@ from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 from kafkalite.system.member_file import MemberFile, new_name
 
+INVALID_REQUEST: Final = 42
 GROUP_ID_NOT_FOUND: Final = 69
 INVALID_RECORD_STATE: Final = 121
 
 PartitionId = tuple[bytes, int]
 """A partition, by the topic's id and its number."""
+Acknowledgements = Mapping[PartitionId, Sequence[Acknowledgement] | KafkaliteError]
+"""Those of a request, or why a partition's are not valid."""
 FindTopic = Callable[[str | None, bytes], TopicState]
 """Finds a topic by id, or raises an error to report to the client; see `Call.topic`."""
 
@@ -62,7 +65,7 @@ class Acquisition(NamedTuple):
     """The result of a fetch attempt: the acquired records, and what to wait for."""
 
     taken: Mapping[PartitionId, AcquiredPartition]
-    errors: Mapping[PartitionId, int]
+    errors: Mapping[PartitionId, KafkaliteError]
     idle: Sequence[SharePartitionKey]
     """Partitions that had no records."""
     ends: Mapping[SharePartitionKey, int]
@@ -150,34 +153,44 @@ class ServedMember:
         finally:
             self._engine.member_files.end(file)
 
-    def release(self, *, is_lost: bool) -> None:
-        """Release all records. Those of a lost client count as delivered, because one of them may have crashed it."""
+    def release(self) -> None:
+        """Release all records. They count as delivered, because one of them may have crashed the client."""
         holds, self._holds = list(self._holds), set()
-        everything = [Acknowledgement(0, MAX_OFFSET - 1, AcknowledgeType.RETURN)]
         if holds:
-            self._commit(ShareStep(leaves=holds) if is_lost else ShareStep(dict.fromkeys(holds, everything)))
+            self._commit(ShareStep(leaves=holds))
 
     # Acknowledging
 
-    def acknowledge(
-        self, find: FindTopic, acknowledgements: Mapping[PartitionId, Sequence[Acknowledgement]]
-    ) -> dict[PartitionId, int]:
-        """Write acknowledgements, and return an error code for each partition. A refused one does not affect others."""
+    def acknowledge(self, find: FindTopic, acknowledgements: Acknowledgements) -> dict[PartitionId, KafkaliteError]:
+        """Write acknowledgements, and return the errors by partition. Those of a partition succeed or fail together."""
         self._configure()
-        keys, codes = self._find(find, acknowledgements)
-        for partition_id in () if self._config["share_renew_acknowledge_enable"] else list(keys):
-            if any(one.type is AcknowledgeType.RENEW for one in acknowledgements[partition_id]):
-                codes[partition_id] = INVALID_RECORD_STATE
-                del keys[partition_id]
-        step = ShareStep({key: acknowledgements[partition_id] for partition_id, key in keys.items()})
+        keys, errors = self._find(find, acknowledgements)
+        valid: dict[SharePartitionKey, Sequence[Acknowledgement]] = {}
+        for partition_id, key in keys.items():
+            some = acknowledgements[partition_id]
+            if isinstance(some, KafkaliteError):
+                errors[partition_id] = some
+            elif not self._config["share_renew_acknowledge_enable"] and AcknowledgeType.RENEW in {
+                one.type for one in some
+            }:
+                errors[partition_id] = RefusalError(
+                    INVALID_RECORD_STATE, "this group's locks cannot be renewed: set share.renew.acknowledge.enable"
+                )
+            elif some:
+                valid[key] = some
+        step = ShareStep(valid, is_atomic=True)
         try:
-            self._commit(step)
+            if valid:
+                self._commit(step)
         except KafkaliteError as error:
-            return codes | dict.fromkeys(keys, code_of(error))
-        refused = {key for key, _ in step.refused}
-        return codes | {
-            partition_id: INVALID_RECORD_STATE if key in refused else 0 for partition_id, key in keys.items()
-        }
+            return dict.fromkeys(keys, error) | errors
+        for key, one in step.refused:
+            errors[key.topic.topic_id, key.partition] = RefusalError(
+                INVALID_REQUEST if one.is_beyond_end else INVALID_RECORD_STATE,
+                f"this member does not hold offsets {one.first} to {one.last}: acknowledge records once, before their "
+                "locks expire",
+            )
+        return errors
 
     # Acquiring records
 
@@ -229,10 +242,10 @@ class ServedMember:
 
     def _find(
         self, find: FindTopic, partition_ids: Collection[PartitionId]
-    ) -> tuple[dict[PartitionId, SharePartitionKey], dict[PartitionId, int]]:
-        """Return the share partitions, and error codes for those that are forbidden or do not exist."""
+    ) -> tuple[dict[PartitionId, SharePartitionKey], dict[PartitionId, KafkaliteError]]:
+        """Return the share partitions, and errors for those that are forbidden or do not exist."""
         keys: dict[PartitionId, SharePartitionKey] = {}
-        codes: dict[PartitionId, int] = {}
+        errors: dict[PartitionId, KafkaliteError] = {}
         for partition_id in partition_ids:
             topic_id, partition = partition_id
             try:
@@ -242,10 +255,10 @@ class ServedMember:
                     key = self._keys[partition_id] = SharePartitionKey(self.group_id, topic, partition)
             except KafkaliteError as error:
                 self._keys.pop(partition_id, None)
-                codes[partition_id] = code_of(error)
+                errors[partition_id] = error
             else:
                 keys[partition_id] = key
-        return keys, codes
+        return keys, errors
 
     def _commit(self, step: ShareStep) -> None:
         self._engine.commit(Operation(decide=self._state.decide(step)))

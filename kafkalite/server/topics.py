@@ -5,14 +5,21 @@ Unfinished copies are hidden from clients, because an ACL that forbids a topic d
 
 import contextlib
 import threading
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, Final, TypeVar
 
 from kafkalite.api.store import Store, engine_of
-from kafkalite.errors import TopicSettingsError, UnknownTopicError, UnknownTopicIdError
+from kafkalite.errors import (
+    InvalidTopicError,
+    KafkaliteError,
+    TopicSettingsError,
+    UnknownTopicError,
+    UnknownTopicIdError,
+)
 from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.server.error_code import RefusalError
-from kafkalite.storage.catalog import UNFINISHED, TopicState, check_partitions
+from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.storage.catalog import INTERNAL_TOPICS, UNFINISHED, TopicState, check_name, check_partitions
 
 MAX_PARTITIONS_PER_REQUEST: Final = 10_000
 """The maximum number of partitions that a client may request for a topic, or add in one request, as in Kafka."""
@@ -24,6 +31,9 @@ MAX_SUBSCRIPTION_LENGTH: Final = 256 * 1024
 """The maximum total length of a member's subscribed topic names. Each change of the group reads them again."""
 POLICY_VIOLATION: Final = 44
 INVALID_REQUEST: Final = 42
+INVALID_REPLICA_ASSIGNMENT: Final = 39
+
+T = TypeVar("T")
 
 
 def check_count(count: int) -> int:
@@ -42,6 +52,34 @@ def check_subscription(names: Sequence[str]) -> None:
         raise RefusalError(
             INVALID_REQUEST, f"{len(names)} topic names are too many for one subscription: subscribe to a pattern"
         )
+
+
+def check_replicas(assignments: Iterable[Sequence[int]], brokers: Collection[int]) -> None:
+    """Raise `RefusalError` unless each partition is assigned to different brokers that exist."""
+    if not all(ids and len({*ids} & {*brokers}) == len(ids) for ids in assignments):
+        raise RefusalError(
+            INVALID_REPLICA_ASSIGNMENT, f"the brokers are {', '.join(map(str, brokers))}: assign partitions to these"
+        )
+
+
+def repeated(names: Iterable[T]) -> set[T]:
+    """Return what a request names more than once."""
+    return {name for name, count in Counter(names).items() if count > 1}
+
+
+def named_twice(name: str | None) -> RefusalError:
+    """Return the error for a topic that a request would change twice."""
+    return RefusalError(INVALID_REQUEST, f"the request names topic {repr(name)[:MAX_QUOTED]} twice: name it once")
+
+
+def lookup_code_of(error: KafkaliteError, name: str | None) -> int:
+    """Return the code for a topic that cannot be described. Kafka distinguishes a name that no topic can have."""
+    if type(error) is UnknownTopicError and name is not None and name not in INTERNAL_TOPICS:
+        try:
+            check_name(name)
+        except InvalidTopicError as invalid:
+            return code_of(invalid)
+    return code_of(error)
 
 
 class ServedTopics:

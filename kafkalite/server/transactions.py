@@ -12,7 +12,15 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from kafkalite.errors import InvalidProducerEpochError, KafkaliteError, ProducerFencedError, TransactionStateError
+from kafkalite.errors import (
+    ConfigError,
+    InvalidProducerEpochError,
+    InvalidRequestError,
+    KafkaliteError,
+    ProducerFencedError,
+    TransactionStateError,
+    UnknownTransactionalIdError,
+)
 from kafkalite.formats.schemas.internal_records import TransactionLog, check_transactional_id
 from kafkalite.local.groups.group_log import Committed, TopicLookup
 from kafkalite.local.transactions.state_machine import (
@@ -61,7 +69,7 @@ class Transactions:
 
     def claim(self, name: str, timeout_ms: int, claimed: tuple[int, int] | None) -> TransactionalId:
         """Claim an id for a producer, which aborts the previous producer's transaction. See `state_machine.Claim`."""
-        check_transactional_id(name)
+        _check_name(name)
         return self._apply(name, lambda _: Claim(new_producer_id(), timeout_ms, clock.now_ms(), claimed))
 
     def add_partitions(self, producer: ProducerOf, logs: Mapping[TopicPartition, int]) -> None:
@@ -84,7 +92,11 @@ class Transactions:
         found: list[TransactionalId] = []
 
         def decide(snapshot: Snapshot) -> list[Append]:
-            after, appends = self._step(snapshot, name, event_for(snapshot))
+            event = event_for(snapshot)
+            if isinstance(event, Add | End):
+                _check_name(name)
+                _refuse_stranger(read(snapshot, name), event.producer_id)
+            after, appends = self._step(snapshot, name, event)
             found[:] = [after]
             return appends
 
@@ -115,6 +127,7 @@ class Transactions:
         """
         name = producer.transactional_id
         known = (self._cached_state(snapshot, name) if name in self._open else None) or read(snapshot, name)
+        _refuse_stranger(known, producer.producer_id)
         try:
             refuse_fenced(known, producer.producer_id, producer.epoch)
         except ProducerFencedError as error:
@@ -148,6 +161,7 @@ class Transactions:
     ) -> list[Append]:
         """Return the appends for transactional offsets. Raises `ProducerFencedError`, `TransactionStateError`."""
         known = read(snapshot, producer.transactional_id)
+        _refuse_stranger(known, producer.producer_id)
         refuse_fenced(known, producer.producer_id, producer.epoch)
         if not may_begin and group_id not in known.offsets:
             raise TransactionStateError(
@@ -219,6 +233,21 @@ class Transactions:
         for name in self._open.keys() - open_names:
             del self._open[name]
         return []
+
+
+def _check_name(name: str) -> None:
+    try:
+        check_transactional_id(name)
+    except ConfigError as error:
+        raise InvalidRequestError(str(error)) from error
+
+
+def _refuse_stranger(known: TransactionalId, producer_id: int) -> None:
+    """Raise `UnknownTransactionalIdError` for a producer id that the transactional id never had, or has forgotten."""
+    if known.producer_id >= 0 and producer_id not in (known.producer_id, known.previous_producer_id):
+        raise UnknownTransactionalIdError(
+            f"transactional_id={known.name!r} has producer id {known.producer_id}, not {producer_id}: claim it again"
+        )
 
 
 def _added(snapshot: Snapshot, producer: ProducerOf, logs: Mapping[TopicPartition, int]) -> Add:

@@ -525,7 +525,7 @@ class Committer:
         state = self._producers.get(producer) or index.producer_state(transaction, *producer)
         if state is None and not may_start:
             raise SequenceError(
-                f"producer {batch.producer_id} sent sequence {batch.base_sequence}, but an earlier batch was refused: "
+                f"producer {batch.producer_id} sent sequence {batch.base_sequence}, but an earlier batch is missing: "
                 "send that batch again first"
             )
         repeated = known_batch(state, batch)

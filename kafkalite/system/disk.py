@@ -466,6 +466,12 @@ def free_bytes(path: Path) -> int:
     return status.f_bavail * status.f_frsize
 
 
+def total_bytes(path: Path) -> int:
+    """Return the size of the file system of `path`, in bytes."""
+    status = os.statvfs(path)
+    return status.f_blocks * status.f_frsize
+
+
 def used_bytes(path: Path) -> int:
     """Return the disk space that a file uses, in bytes, or 0 if it does not exist."""
     try:

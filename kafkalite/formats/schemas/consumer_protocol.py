@@ -36,6 +36,17 @@ class ConsumerProtocolSubscription(Struct):
     owned_partitions: Mapping[String, Sequence[Int32]]
 
 
+class SubscribedTopics(Struct):
+    """The beginning of a subscription, which all versions have."""
+
+    topics: Sequence[String]
+
+    @classmethod
+    def read(cls, raw: bytes) -> Self:
+        """Return the topics of a subscription; `ValueError` for other bytes."""
+        return decode(cls, raw, NUMBER.size, 0, is_flexible=False)[0]
+
+
 def has_to_revoke(subscription: bytes, assignment: bytes) -> bool:
     """Return whether a consumer joined with a partition that its assignment lacks. Other bytes give False."""
     try:

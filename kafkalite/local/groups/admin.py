@@ -7,9 +7,9 @@ removes members whose process has died: if all members have crashed, no other pr
 
 import contextlib
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, Literal
 
 from kafkalite.errors import (
     GroupNotEmptyError,
@@ -62,6 +62,8 @@ SHARE_EPOCH: Final = 1
 STATEMENT_GROUP: Final = re.compile(r"sql-.+-[0-9a-f]{12}")
 """The ids of the groups in which streaming SQL statements keep their progress."""
 
+GroupType = Literal["Classic", "Consumer", "Share"]
+
 
 def list_groups(engine: Engine) -> list[GroupInfo]:
     """Return all groups that have or had members, or have offsets, sorted by name."""
@@ -81,6 +83,15 @@ def describe_group(engine: Engine, group_id: str) -> GroupInfo:
 def group_ids(engine: Engine) -> list[str]:
     """Return the ids of the groups that `list_groups` describes."""
     return engine.read(lambda snapshot: sorted({*groups(snapshot), *share_groups.share_groups(snapshot)}))
+
+
+def group_type(snapshot: Snapshot, group_id: str) -> GroupType | None:
+    """Return a group's type, or None if it does not exist. As in Kafka, a group that has only offsets is classic."""
+    if is_share_group(snapshot, group_id):
+        return "Share"
+    if snapshot.state(OFFSETS_LOG, ConsumerGroupMetadata.key_of(group_id=group_id)) is not None:
+        return "Consumer"
+    return "Classic" if _exists(snapshot, group_id) else None
 
 
 def outline(engine: Engine, group_id: str) -> GroupInfo | None:
@@ -223,13 +234,32 @@ def delete_offsets(engine: Engine, group_id: str, topic_partitions: Iterable[Top
             topics = TopicLookup(snapshot)
             known = [(existing_topic(topics, name).topic_id, number) for name, number in topic_partitions]
             return share_groups.forget_partitions(snapshot, group_id, known)
-        keys = [
-            OffsetCommit.key_of(group_id=group_id, topic=name, partition=number) for name, number in topic_partitions
-        ]
-        found = [(key, None) for key in keys if snapshot.state(OFFSETS_LOG, key) is not None]
-        return [Append(OFFSETS_LOG, internal.batch_of(found))] if found else []
+        return _offset_deletion(snapshot, group_id, topic_partitions)
 
     engine.decide(decide)
+
+
+def delete_unsubscribed_offsets(
+    engine: Engine, group_id: str, topic_partitions: Collection[TopicPartition]
+) -> set[str]:
+    """Delete a group's offsets, except in topics to which a member of a consumer group subscribes. Return those."""
+    remove_dead(engine)
+    subscribed: set[str] = set()
+
+    def decide(snapshot: WritableSnapshot) -> list[Append]:
+        group, _ = living_group(engine, snapshot, group_id)
+        subscribed.clear()
+        subscribed.update(name for member in group.members.values() for name in member.topics)
+        return _offset_deletion(snapshot, group_id, [one for one in topic_partitions if one.topic not in subscribed])
+
+    engine.decide(decide)
+    return subscribed
+
+
+def _offset_deletion(snapshot: Snapshot, group_id: str, topic_partitions: Iterable[TopicPartition]) -> list[Append]:
+    keys = [OffsetCommit.key_of(group_id=group_id, topic=name, partition=number) for name, number in topic_partitions]
+    found = [(key, None) for key in keys if snapshot.state(OFFSETS_LOG, key) is not None]
+    return [Append(OFFSETS_LOG, internal.batch_of(found))] if found else []
 
 
 def forget_topic(snapshot: WritableSnapshot, name: str, topic_id: bytes) -> list[Append]:

@@ -162,7 +162,9 @@ class Membership:
         """
         self._subscription = topics, patterns
         joining = self._joining(resolved(self._engine, topics, patterns if self._host == LOCAL_HOST else ()))
-        self._step(lambda group: [*self._former(group), *self._expired(group), joining])
+        group = self._step(lambda group: [*self._former(group), *self._expired(group), joining])
+        if self.owned:  # it changes its subscription, and `sync` would find its partitions unchanged
+            self._ensure_target(group)
 
     def _former(self, group: Group) -> list[Event]:
         """Return the events that let this member replace a static member whose process has exited."""

@@ -114,6 +114,8 @@ class ShareStep:
     """Share partitions in which the owner releases all of its remaining records."""
     is_last: bool = False
     """The owner leaves the group."""
+    is_atomic: bool = False
+    """A partition's acknowledgements succeed or fail together; see `Acknowledge`."""
     letters: Mapping[SharePartitionKey, Letters] = field(default_factory=dict)
     taken: list[Taken] = field(default_factory=list)
     refused: list[tuple[SharePartitionKey, Refused]] = field(default_factory=list)
@@ -330,7 +332,7 @@ class ShareState:
         now_ms = clock.boot_ms()
         outputs = partition.step(Tick(), now_ms)
         if acknowledgements := step.acknowledgements.get(key):
-            outputs += partition.step(Acknowledge(self.owner, acknowledgements), now_ms)
+            outputs += partition.step(Acknowledge(self.owner, acknowledgements, step.is_atomic), now_ms)
         gone = self._dead(partition)
         if key in step.leaves:
             gone |= {self.owner}
@@ -338,10 +340,12 @@ class ShareState:
             outputs += partition.step(Gone(gone), now_ms)
         appends = self._finish_archiving(snapshot, step, key, partition, outputs, now_ms)
         left = step.max_records - sum(one.acquired.last - one.acquired.first + 1 for one in step.taken)
-        is_alone = any(one.acquired.delivery_count > 1 for one in step.taken)
+        is_client = bool(self._client.host)
+        shared = partition.max_shared_deliveries(is_client=is_client)
+        is_alone = any(one.acquired.delivery_count > shared for one in step.taken)
         if left > 0 and key in step.candidates and not is_alone:
             end = min(_end(snapshot, key, step.ends), partition.start_offset + self._window(snapshot))
-            outputs += partition.step(Acquire(self.owner, left, end, is_fresh=bool(step.taken)), now_ms)
+            outputs += partition.step(Acquire(self.owner, left, end, bool(step.taken), is_client), now_ms)
         _collect(step, key, outputs)
         return appends
 
@@ -430,12 +434,13 @@ class ShareState:
 
         Raises `ConfigError`.
         """
-        appends = self._become_share_group(snapshot)
+        appends = self.become_share_group(snapshot)
         self.owner = owner
         membership.enter(snapshot, self._engine.member_files, self.group_id, owner, topics, self._client)
         return appends
 
-    def _become_share_group(self, snapshot: Snapshot) -> Sequence[Append]:
+    def become_share_group(self, snapshot: Snapshot) -> Sequence[Append]:
+        """Return the records that create the group, if there is none. Raises `ConfigError`; see `enter`."""
         group_id = self.group_id
         if membership.is_share_group(snapshot, group_id):
             return []

@@ -21,6 +21,7 @@ whose deadlines have passed, so a late acknowledgement is always refused.
 
 The cost of an event depends on the number of spans, not of records, and the window has at most about `MAX_SPANS`. A
 record that was delivered before is acquired alone, so that it affects no other record if it kills its process again.
+Kafka clients get such records together at first, as in Kafka: then fewer at a time, and alone in their last delivery.
 There is no order: a released record is delivered again as soon as possible, before or after later ones.
 """
 
@@ -124,20 +125,25 @@ class Lock(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Acquire:
-    """A member requests up to `max_records` before `end_offset`. With `is_fresh`, only first deliveries."""
+    """A member requests up to `max_records` before `end_offset`. With `is_fresh`, none that must be acquired alone."""
 
     owner: str
     max_records: int
     end_offset: int
     is_fresh: bool = False
+    is_client: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Acknowledge:
-    """A member acknowledges records that it acquired."""
+    """A member acknowledges records that it acquired.
+
+    With `is_atomic`, as in Kafka, one refusal refuses them all, and records before the start offset are ignored.
+    """
 
     owner: str
     acknowledgements: Sequence[Acknowledgement]
+    is_atomic: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,6 +195,8 @@ class Refused:
     first: int
     last: int
     type: AcknowledgeType
+    is_beyond_end: bool = False
+    """Whether an atomic acknowledgement names records that no member has ever acquired."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -365,7 +373,7 @@ class SharePartition:
             case Acquire():
                 return self._acquire(event, now_ms)
             case Acknowledge():
-                return self._acknowledge(event, now_ms)
+                return self._acknowledge_all(event, now_ms) if event.is_atomic else self._acknowledge(event, now_ms)
             case Gone():
                 return self._gone(event)
             case Archive():
@@ -393,24 +401,46 @@ class SharePartition:
             if span.state is State.AVAILABLE and span.delivery_count >= limit:
                 self.spans[at] = _after(span, Trigger.EXHAUST)
 
+    def max_shared_deliveries(self, *, is_client: bool) -> int:
+        """Return how often a record is delivered together with any others."""
+        return max(2, (self.max_delivery_count + 1) // 2) if is_client else 1
+
+    def _alone(self, span: Span, *, is_client: bool) -> int:
+        """Return how many records of a span are acquired without any others, or 0 if it need not be isolated."""
+        excess = span.delivery_count + 1 - self.max_shared_deliveries(is_client=is_client)
+        if span.state is not State.AVAILABLE or excess <= 0:
+            return 0
+        is_last = span.delivery_count + 1 >= self.max_delivery_count
+        return 1 if is_last or not is_client else max(1, (span.last - span.first + 1) >> excess)
+
     def _acquire(self, event: Acquire, now_ms: int) -> list[Output]:
-        left = event.max_records if self.max_delivery_count > 1 else min(1, event.max_records)
+        left = event.max_records if self.max_delivery_count > 1 or event.is_client else min(1, event.max_records)
         until_ms = now_ms + self.acquire_timeout_ms
         if len(self.spans) < MAX_SPANS:
             self._extend(min(event.end_offset, self.end_offset + left) - 1)
         outputs: list[Output] = []
         for span in list(self.spans):
-            is_alone = span.state is State.AVAILABLE and span.delivery_count > 0
-            if left <= 0 or (is_alone and (outputs or event.is_fresh)):
+            alone = self._alone(span, is_client=event.is_client)
+            if left <= 0 or (alone and (outputs or event.is_fresh)):
                 break
             if span.state is State.AVAILABLE and not span.until_ms and span.first < event.end_offset:
-                last = span.first if is_alone else min(span.last, event.end_offset - 1, span.first + left - 1)
+                last = min(span.last, event.end_offset - 1, span.first + min(left, alone or left) - 1)
                 [(at, taken)] = self._overlapping(span.first, last)
                 taken = _after(taken, Trigger.ACQUIRE, event.owner, until_ms)
                 self._put(at, taken)
                 outputs.append(Acquired(taken.first, taken.last, taken.delivery_count, until_ms))
-                left = 0 if is_alone else left - (last - span.first + 1)
+                left = 0 if alone else left - (last - span.first + 1)
         return outputs
+
+    def _acknowledge_all(self, event: Acknowledge, now_ms: int) -> list[Output]:
+        spans, start = list(self.spans), self.start_offset
+        current = [one._replace(first=max(one.first, start)) for one in event.acknowledgements if one.last >= start]
+        outputs = self._acknowledge(Acknowledge(event.owner, current), now_ms)
+        refused = next((one for one in outputs if isinstance(one, Refused)), None)
+        if refused is None:
+            return outputs
+        self.spans = spans
+        return [Refused(refused.first, refused.last, refused.type, refused.first >= self.end_offset)]
 
     def _acknowledge(self, event: Acknowledge, now_ms: int) -> list[Output]:
         outputs: list[Output] = []

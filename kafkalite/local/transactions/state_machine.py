@@ -115,7 +115,7 @@ class End:
 
 @dataclass(frozen=True, slots=True)
 class Expire:
-    """Time has passed: a transaction past its timeout is aborted, and its producer is fenced."""
+    """Time has passed: a transaction past its timeout is aborted. Its producer must claim the id again (KIP-588)."""
 
     now_ms: int
 
@@ -197,10 +197,12 @@ def step(before: TransactionalId, event: Event) -> Step:
 
     Raises `ProducerFencedError`, `UnknownTransactionalIdError` or `TransactionStateError`, without changing anything.
     """
-    if isinstance(event, End) and before.is_repeated_by(event.producer_id, event.epoch):
-        if before.state is not _verdict(event):
+    is_new_end = isinstance(event, End) and event.next_producer_id != NO_PRODUCER
+    if isinstance(event, End) and is_new_end and before.is_repeated_by(event.producer_id, event.epoch):
+        if before.state is _verdict(event):
+            return Step(before)
+        if before.state is State.COMPLETE_COMMIT:
             raise _invalid_transition(before, event)
-        return Step(before)
     if isinstance(event, Whole) and _was_forgotten(before, event):
         before = replace(before, producer_id=event.producer_id, epoch=event.epoch)
     if not isinstance(event, Claim | Expire):
@@ -256,16 +258,15 @@ def _invalid_transition(before: TransactionalId, event: Event) -> TransactionSta
 
 
 def _claim(before: TransactionalId, event: Claim) -> Step:
-    if event.claimed is not None:
-        if before.state is State.EMPTY and before.is_repeated_by(*event.claimed):
-            return Step(before)
-        refuse_fenced(before, *event.claimed)
-    after = replace(
-        _renewed(_completed(before, State.EMPTY, event.now_ms), event.producer_id),
-        timeout_ms=event.timeout_ms,
-        is_renewed=event.claimed is not None,
-    )
-    return Step(after, _fencing(before))
+    claimed = event.claimed if before.producer_id != NO_PRODUCER else None  # a forgotten id is free
+    after = replace(_completed(before, State.EMPTY, event.now_ms), timeout_ms=event.timeout_ms)
+    if claimed is not None:
+        if before.is_repeated_by(*claimed):
+            return Step(before if before.state is State.EMPTY else replace(after, is_renewed=True))
+        refuse_fenced(before, *claimed)
+    elif before.state is State.ONGOING:  # the markers take an epoch of their own
+        after = replace(after, epoch=_fencing_epoch(before))
+    return Step(replace(_renewed(after, event.producer_id), is_renewed=claimed is not None), _fencing(before))
 
 
 def _renewed(before: TransactionalId, producer_id: int) -> TransactionalId:
@@ -329,4 +330,4 @@ def _expire(before: TransactionalId, event: Expire) -> Step:
     if deadline is None or event.now_ms < deadline:
         return Step(before)
     after = replace(_completed(before, State.COMPLETE_ABORT, event.now_ms), epoch=_fencing_epoch(before))
-    return Step(after, _fencing(before))
+    return Step(replace(after, is_renewed=before.epoch < LAST_EPOCH), _fencing(before))

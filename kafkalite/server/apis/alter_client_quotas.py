@@ -34,6 +34,10 @@ def _alter(wanted: AlteredEntry, call: Call, *, is_trial: bool) -> EntryData:
     changes = {one.key: None if one.remove else one.value for one in wanted.ops}
     try:
         call.check("CLUSTER")
+        if len(changes) < len(wanted.ops):
+            raise ConfigError("a quota is changed twice: name each one once")
+        if any(rate % 1 > 0 for rate in changes.values() if rate is not None):
+            raise ConfigError("a byte rate is a whole number: round it")
         alter_quotas(call.broker.engine, entity, changes, is_trial=is_trial)
     except KafkaliteError as error:
         code, message = INVALID_REQUEST if isinstance(error, ConfigError) else forwarded_code_of(error), str(error)

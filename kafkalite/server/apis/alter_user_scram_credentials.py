@@ -14,7 +14,7 @@ from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
-from kafkalite.server.apis.describe_user_scram_credentials import NUMBERS, RESOURCE_NOT_FOUND
+from kafkalite.server.apis.describe_user_scram_credentials import DUPLICATE_RESOURCE, NUMBERS, RESOURCE_NOT_FOUND
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
@@ -28,7 +28,6 @@ MIN_ITERATIONS: Final = 4096
 MIN_SALT_SIZE: Final = 12
 """The minimum salt size in bytes. `scramp` rejects shorter ones."""
 UNSUPPORTED_SASL_MECHANISM: Final = 33
-DUPLICATE_RESOURCE: Final = 92
 UNACCEPTABLE_CREDENTIAL: Final = 93
 
 

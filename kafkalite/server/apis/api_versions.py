@@ -7,6 +7,8 @@ The feature `transaction.version` 2 makes clients use the second version of the 
 `group.version` 1 announces consumer groups (KIP-848), `share.version` 1 share groups (KIP-932).
 """
 
+import re
+
 from kafkalite.aio.threads import READS
 from kafkalite.formats.schemas.apis.api_versions import (
     API_VERSIONS,
@@ -20,12 +22,23 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 
 UNSUPPORTED_VERSION = 35
+INVALID_REQUEST = 42
+FIRST_WITH_SOFTWARE = 3
+SOFTWARE = re.compile(r"(?![.-])[a-zA-Z0-9.-]++(?<![.-])")
+"""A valid name or version of a client's software (KIP-511)."""
 FEATURES = {"group.version": 1, "share.version": 1, "transaction.version": 2}
 """The features that are in use, and their levels."""
 
 
-async def api_versions(_request: ApiVersionsRequest, call: Call) -> ApiVersionsResponse:
+async def api_versions(request: ApiVersionsRequest, call: Call) -> ApiVersionsResponse:
     """Return the same response to every client, with an error if the request's version is unknown."""
+    names = request.client_software_name, request.client_software_version
+    if (
+        call.version >= FIRST_WITH_SOFTWARE
+        and ENDPOINT.serves(call.version)
+        and not all(map(SOFTWARE.fullmatch, names))
+    ):
+        return ApiVersionsResponse(error_code=INVALID_REQUEST, api_keys=())
     return ApiVersionsResponse(
         error_code=0 if ENDPOINT.serves(call.version) else UNSUPPORTED_VERSION,
         api_keys=call.broker.api_versions,

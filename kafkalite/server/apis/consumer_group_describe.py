@@ -16,16 +16,17 @@ from kafkalite.formats.schemas.apis.consumer_group_describe import (
 from kafkalite.formats.schemas.apis.consumer_group_describe import Member as DescribedMember
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups.admin import try_remove_dead
-from kafkalite.local.groups.classic_log import classic_group
 from kafkalite.local.groups.group_log import TopicLookup, living_group
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions
 from kafkalite.server.call import Call
+from kafkalite.server.consumer_groups import ASSIGNORS
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage.snapshot import Snapshot
 
 CONSUMER_TYPE = 1
+KAFKA_NAMES = {ours: name for name, ours in ASSIGNORS.items() if name}
 
 
 async def consumer_group_describe(request: ConsumerGroupDescribeRequest, call: Call) -> ConsumerGroupDescribeResponse:
@@ -44,10 +45,11 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         call.check("GROUP", group_id)
         call.broker.check_coordinates()
         check_group_id(group_id)
+        is_consumer_group = call.broker.coordinator.groups.classic.type_of(group_id) == "Consumer"
 
         def describe(snapshot: Snapshot) -> tuple[Group, list[DescribedMember]]:
             group, topics = living_group(engine, snapshot, group_id)
-            if not group.epoch or classic_group(snapshot, group_id) is not None:
+            if not group.epoch or not is_consumer_group:
                 raise GroupNotFoundError(f"there is no consumer group {group_id!r}")
             members = [_member(one, group, topics) for one in group.members.values()]
             return group, members
@@ -59,14 +61,14 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         for one in members:  # for a local member, these include its patterns' matches
             visible = [name for name in one.subscribed_topic_names if call.allows("TOPIC", name)]
             if len(visible) < len(one.subscribed_topic_names):
-                one.subscribed_topic_names, one.subscribed_topic_regex = visible, None  # the pattern may spell them out
+                one.subscribed_topic_names, one.subscribed_topic_regex = visible, ""  # the pattern may spell them out
         return DescribedGroup(
             error_code=0,
             group_id=group_id,
             group_state=str(group.state).capitalize(),
             group_epoch=group.epoch,
             assignment_epoch=group.target_epoch,
-            assignor_name=group.assignor("uniform"),
+            assignor_name=KAFKA_NAMES.get(assignor := group.assignor("uniform"), assignor),
             members=members,
         )
     except KafkaliteError as error:
@@ -81,7 +83,7 @@ def _member(member: Member, group: Group, topics: TopicLookup) -> DescribedMembe
         client_id=member.client_id,
         client_host=member.client_host,
         subscribed_topic_names=member.topics,
-        subscribed_topic_regex="|".join(member.patterns) or None,
+        subscribed_topic_regex="|".join(member.patterns),
         assignment=_assignment(member.owned, topics),
         target_assignment=_assignment(group.target.get(member.member_id, NONE), topics),
         member_type=CONSUMER_TYPE,

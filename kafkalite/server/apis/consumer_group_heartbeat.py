@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from kafkalite.aio.threads import READS
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import InvalidRequestError, KafkaliteError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
     CONSUMER_GROUP_HEARTBEAT,
     Assignment,
@@ -12,10 +12,11 @@ from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
+from kafkalite.local.groups.state_machine import STATIC_LEAVE_EPOCH
 from kafkalite.server.call import Call
 from kafkalite.server.consumer_groups import TopicAccess
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import coordinator_code_of
+from kafkalite.server.error_code import coordinator_code_of, refuse_blank
 from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
 from kafkalite.server.topics import check_subscription
 
@@ -26,6 +27,7 @@ async def consumer_group_heartbeat(
     """Respond without waiting for other members."""
     try:
         call.check("GROUP", request.group_id)
+        _validate(request, call.version)
         check_subscription(request.subscribed_topic_names or ())
         if request.subscribed_topic_names:
             await call.run(_check_topics, request.subscribed_topic_names, call)
@@ -46,9 +48,23 @@ async def consumer_group_heartbeat(
         error_code=0,
         member_id=outcome.member_id,
         member_epoch=outcome.epoch,
-        heartbeat_interval_ms=settings["consumer_heartbeat_interval_ms"],
+        heartbeat_interval_ms=0 if outcome.epoch < 0 else settings["consumer_heartbeat_interval_ms"],
         assignment=assignment,
     )
+
+
+def _validate(request: ConsumerGroupHeartbeatRequest, version: int) -> None:
+    """Raise `InvalidRequestError` if a field is missing. In version 0 the server may choose a new member's id."""
+    refuse_blank(group_id=request.group_id, instance_id=request.instance_id, rack_id=request.rack_id)
+    if version or request.member_epoch:
+        refuse_blank(member_id=request.member_id)
+    if request.member_epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
+        raise InvalidRequestError("only a static member leaves with epoch -2: send its instance id, or use epoch -1")
+    if request.member_epoch == 0:
+        if request.topic_partitions is None or request.topic_partitions:
+            raise InvalidRequestError("a member that joins owns no partitions: send an empty list")
+        if request.subscribed_topic_names is None and request.subscribed_topic_regex is None:
+            raise InvalidRequestError("a member that joins needs a subscription: send topic names or a pattern")
 
 
 def _check_topics(names: Sequence[str], call: Call) -> None:

@@ -11,23 +11,40 @@ from kafkalite.formats.schemas.apis.create_partitions import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import controller_code_of
+from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.server.topics import PartitionBudget, check_count
+from kafkalite.server.topics import (
+    INVALID_REPLICA_ASSIGNMENT,
+    PartitionBudget,
+    check_count,
+    check_replicas,
+    named_twice,
+    repeated,
+)
 
 
 async def create_partitions(request: CreatePartitionsRequest, call: Call) -> CreatePartitionsResponse:
     """Add the partitions, with a result for each topic."""
-    is_trial, budget = request.validate_only, PartitionBudget(call.broker.topics)
-    results = await call.run(lambda: [_outcome(topic, call, budget, is_trial=is_trial) for topic in request.topics])
+    budget, twice = PartitionBudget(call.broker.topics), repeated(topic.name for topic in request.topics)
+    topics = {topic.name: topic for topic in request.topics}.values()
+    results = await call.run(
+        lambda: [_outcome(one, call, budget, twice, is_trial=request.validate_only) for one in topics]
+    )
     return CreatePartitionsResponse(results=results)
 
 
 def _outcome(
-    wanted: CreatePartitionsTopic, call: Call, budget: PartitionBudget, *, is_trial: bool
+    wanted: CreatePartitionsTopic, call: Call, budget: PartitionBudget, twice: set[str], *, is_trial: bool
 ) -> CreatePartitionsTopicResult:
     try:
-        budget.take(call.topic(wanted.name).missing(check_count(wanted.count)))
+        if wanted.name in twice:
+            raise named_twice(wanted.name)
+        count = call.topic(wanted.name).missing(check_count(wanted.count))
+        if wanted.assignments is not None:
+            if len(wanted.assignments) != count:
+                raise RefusalError(INVALID_REPLICA_ASSIGNMENT, f"{count} partitions are new: assign each of them")
+            check_replicas((one.broker_ids for one in wanted.assignments), call.brokers.addresses)
+        budget.take(count)
         if not is_trial:
             call.broker.store.topic(wanted.name, create=False).alter(partitions=wanted.count)
     except KafkaliteError as error:

@@ -8,7 +8,7 @@ from typing import Any
 
 from kafkalite import config
 from kafkalite.aio.threads import CHORES
-from kafkalite.errors import ConfigError, KafkaliteError
+from kafkalite.errors import ConfigError, InvalidRequestError, InvalidTopicError, KafkaliteError
 from kafkalite.formats.schemas.apis.create_topics import (
     CREATE_TOPICS,
     CreatableTopic,
@@ -24,36 +24,55 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
-from kafkalite.server.topics import PartitionBudget, check_count
+from kafkalite.server.topics import (
+    INVALID_REPLICA_ASSIGNMENT,
+    PartitionBudget,
+    check_count,
+    check_replicas,
+    named_twice,
+    repeated,
+)
 from kafkalite.storage.catalog import check_name
 
 INVALID_REPLICATION_FACTOR = 38
-INVALID_REPLICA_ASSIGNMENT = 39
 
 
 async def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopicsResponse:
     """Create the topics, with a result for each topic."""
-    is_trial, budget = request.validate_only, PartitionBudget(call.broker.topics)
-    topics = await call.run(lambda: [_outcome(topic, call, budget, is_trial=is_trial) for topic in request.topics])
-    return CreateTopicsResponse(topics=topics)
+    return CreateTopicsResponse(topics=await call.run(_create_all, request, call))
 
 
-def _outcome(wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, is_trial: bool) -> CreatableTopicResult:
-    try:
-        return _create(wanted, call, budget, is_trial=is_trial)
-    except KafkaliteError as error:
-        return CreatableTopicResult(
-            name=wanted.name, error_code=controller_code_of(error), error_message=str(error), configs=None
-        )
+def _create_all(request: CreateTopicsRequest, call: Call) -> list[CreatableTopicResult]:
+    budget, twice = PartitionBudget(call.broker.topics), repeated(topic.name for topic in request.topics)
+    similar = {name.replace(".", "_"): name for name in call.broker.engine.topic_names()}
+    results = []
+    for name, wanted in {topic.name: topic for topic in request.topics}.items():
+        try:
+            if name in twice:
+                raise named_twice(name)
+            call.check_creation(name)
+            _check_name(name, similar.get(name.replace(".", "_")), call)
+            results.append(_create(wanted, call, budget, is_trial=request.validate_only))
+            similar[name.replace(".", "_")] = name
+        except KafkaliteError as error:
+            results.append(
+                CreatableTopicResult(name=name, error_code=controller_code_of(error), error_message=str(error))
+            )
+    return results
+
+
+def _check_name(name: str, similar: str | None, call: Call) -> None:
+    """Refuse a name that is invalid or taken. Kafka's metrics cannot tell `a.b` from `a_b`, so it refuses that too."""
+    check_name(name)
+    call.broker.topics.refuse_known(name)
+    if similar is not None:
+        raise InvalidTopicError(f"the name {name!r} differs from another topic's only in '.' and '_': choose another")
 
 
 def _create(wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, is_trial: bool) -> CreatableTopicResult:
-    call.check_creation(wanted.name)
     brokers = call.brokers.addresses.keys()
     partitions = _partitions(wanted, call.broker.settings["num_partitions"], brokers)
     settings = _settings(wanted)
-    check_name(wanted.name)
-    call.broker.topics.refuse_known(wanted.name)
     budget.take(partitions)
     topic_id = NO_UUID
     if not is_trial:
@@ -92,12 +111,14 @@ def _partitions(wanted: CreatableTopic, default: int, brokers: Collection[int]) 
             INVALID_REPLICATION_FACTOR,
             f"the replication factor {wanted.replication_factor} is not valid: the number of brokers is {len(brokers)}",
         )
-    if not all(one.broker_ids and {*one.broker_ids} <= {*brokers} for one in wanted.assignments):
-        raise RefusalError(
-            INVALID_REPLICA_ASSIGNMENT, f"the brokers are {', '.join(map(str, brokers))}: assign partitions to these"
-        )
     if wanted.assignments:
-        return check_count(len(wanted.assignments))
+        if (wanted.num_partitions, wanted.replication_factor) != (-1, -1):
+            raise InvalidRequestError("with assignments, set the number of partitions and the replication factor to -1")
+        check_count(len(wanted.assignments))
+        if sorted(one.partition_index for one in wanted.assignments) != list(range(len(wanted.assignments))):
+            raise RefusalError(INVALID_REPLICA_ASSIGNMENT, "the partitions have gaps or repeats: number them from 0")
+        check_replicas((one.broker_ids for one in wanted.assignments), brokers)
+        return len(wanted.assignments)
     return default if wanted.num_partitions == -1 else check_count(wanted.num_partitions)
 
 

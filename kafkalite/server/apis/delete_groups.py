@@ -1,13 +1,14 @@
 """DeleteGroups, versions 0 to 2: delete groups without members, of any type, with their committed offsets."""
 
 from kafkalite.aio.threads import CHORES
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.formats.schemas.apis.delete_groups import (
     DELETE_GROUPS,
     DeletableGroupResult,
     DeleteGroupsRequest,
     DeleteGroupsResponse,
 )
+from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups.admin import delete_group
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -24,6 +25,10 @@ async def delete_groups(request: DeleteGroupsRequest, call: Call) -> DeleteGroup
 def _delete(group_id: str, call: Call) -> DeletableGroupResult:
     try:
         call.check("GROUP", group_id)
+        groups = call.broker.coordinator.groups.classic
+        check_group_id(group_id)
+        if call.broker.is_coordinator and groups.get(group_id).members:  # its first generation may not be recorded
+            raise GroupNotEmptyError(f"group {group_id!r} has members: stop them, then try again")
         delete_group(call.broker.engine, group_id)
     except KafkaliteError as error:
         return DeletableGroupResult(group_id=group_id, error_code=coordinator_code_of(error))

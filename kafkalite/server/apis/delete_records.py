@@ -15,8 +15,9 @@ from kafkalite.formats.schemas.apis.delete_records import (
 from kafkalite.local.read.log_reader import bounds
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import code_of
+from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
+from kafkalite.server.topics import POLICY_VIOLATION
 from kafkalite.storage.catalog import TopicState
 
 ALL = -1
@@ -42,6 +43,8 @@ def _delete(name: str, wanted: Sequence[DeleteRecordsPartition], call: Call) -> 
     """Delete from the partitions of a topic in one commit."""
     try:
         topic = call.topic(name)
+        if "delete" not in topic.settings["cleanup_policy"]:
+            raise RefusalError(POLICY_VIOLATION, f"topic {name!r} is only compacted: add delete to its cleanup.policy")
         results = [_planned(topic, one, call) for one in wanted]
         accepted = sorted((one.partition_index, one.low_watermark) for one in results if not one.error_code)
         if accepted:

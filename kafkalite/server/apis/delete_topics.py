@@ -1,7 +1,10 @@
 """DeleteTopics, versions 1 to 6: delete topics with all records; since version 6 also by id."""
 
+import contextlib
+from collections.abc import Sequence
+
 from kafkalite.aio.threads import CHORES
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import InvalidRequestError, KafkaliteError
 from kafkalite.formats.schemas.apis.delete_topics import (
     DELETE_TOPICS,
     DeletableTopicResult,
@@ -14,23 +17,44 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.topics import named_twice, repeated
 
 
 async def delete_topics(request: DeleteTopicsRequest, call: Call) -> DeleteTopicsResponse:
     """Delete the topics, with a result for each topic."""
     topics = request.topics or [DeleteTopicState(name=name, topic_id=NO_UUID) for name in request.topic_names]
-    return DeleteTopicsResponse(responses=await call.run(lambda: [_delete(topic, call) for topic in topics]))
+    return DeleteTopicsResponse(responses=await call.run(_delete_all, topics, call))
 
 
-def _delete(wanted: DeleteTopicState, call: Call) -> DeletableTopicResult:
+def _delete_all(topics: Sequence[DeleteTopicState], call: Call) -> list[DeletableTopicResult]:
+    twice, unique = repeated(topics), dict.fromkeys(topics)
+    results = []
+    for one in [one for one in unique if one.name is None]:  # a topic may be named both ways
+        with contextlib.suppress(KafkaliteError):
+            name = call.topic(None, one.topic_id).name
+            if (by_name := DeleteTopicState(name=name, topic_id=NO_UUID)) in unique:
+                del unique[one], unique[by_name]
+                results.append(_refused(DeleteTopicState(name=name, topic_id=one.topic_id), named_twice(name)))
+    return results + [_delete(topic, call, is_repeated=topic in twice) for topic in unique]
+
+
+def _delete(wanted: DeleteTopicState, call: Call, *, is_repeated: bool) -> DeletableTopicResult:
     try:
+        if (wanted.name is None) == (wanted.topic_id == NO_UUID):
+            raise InvalidRequestError("a topic is deleted by its name or by its id: send exactly one of them")
+        if is_repeated:
+            raise named_twice(wanted.name or wanted.topic_id.hex())
         topic = call.topic(wanted.name, wanted.topic_id)
         call.broker.store.delete_topic(topic.name)
     except KafkaliteError as error:
-        return DeletableTopicResult(
-            name=wanted.name, topic_id=wanted.topic_id, error_code=controller_code_of(error), error_message=str(error)
-        )
+        return _refused(wanted, error)
     return DeletableTopicResult(name=topic.name, topic_id=topic.topic_id, error_code=0)
+
+
+def _refused(wanted: DeleteTopicState, error: KafkaliteError) -> DeletableTopicResult:
+    return DeletableTopicResult(
+        name=wanted.name, topic_id=wanted.topic_id, error_code=controller_code_of(error), error_message=str(error)
+    )
 
 
 ENDPOINT = Endpoint(

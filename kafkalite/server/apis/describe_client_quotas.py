@@ -1,9 +1,10 @@
 """DescribeClientQuotas, versions 0 and 1: the quotas that match a filter."""
 
+from collections.abc import Sequence
 from typing import Final
 
 from kafkalite.aio.threads import SCANS
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import InvalidRequestError, KafkaliteError
 from kafkalite.formats.schemas.apis.describe_client_quotas import (
     DESCRIBE_CLIENT_QUOTAS,
     ComponentData,
@@ -15,12 +16,15 @@ from kafkalite.formats.schemas.apis.describe_client_quotas import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import code_of
+from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.storage.quotas import Entity, Quotas, quotas_of
 
 EXACTLY: Final = 0
 DEFAULT: Final = 1
+ANY: Final = 2
+ENTITY_TYPES: Final = ("user", "client-id", "ip")
+UNSUPPORTED_VERSION: Final = 35
 
 
 async def describe_client_quotas(request: DescribeClientQuotasRequest, call: Call) -> DescribeClientQuotasResponse:
@@ -28,6 +32,7 @@ async def describe_client_quotas(request: DescribeClientQuotasRequest, call: Cal
 
     def found() -> Quotas:
         call.check("CLUSTER")
+        _validate(request.components)
         return quotas_of(call.broker.engine)
 
     try:
@@ -43,6 +48,18 @@ async def describe_client_quotas(request: DescribeClientQuotasRequest, call: Cal
         if _passes(entity, request)
     ]
     return DescribeClientQuotasResponse(error_code=0, entries=entries)
+
+
+def _validate(components: Sequence[ComponentData]) -> None:
+    if len({one.entity_type for one in components}) < len(components):
+        raise InvalidRequestError("the filter has an entity type twice: name each one once")
+    for one in components:
+        if one.entity_type not in ENTITY_TYPES:
+            raise RefusalError(
+                UNSUPPORTED_VERSION, f"there is no entity type {one.entity_type[:80]!r}: use user or client-id"
+            )
+        if one.match_type not in (EXACTLY, DEFAULT, ANY) or (one.match is None) == (one.match_type == EXACTLY):
+            raise InvalidRequestError("a filter has match type 0 with a name, or match type 1 or 2 without one")
 
 
 def _passes(entity: Entity, request: DescribeClientQuotasRequest) -> bool:

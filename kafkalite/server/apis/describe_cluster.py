@@ -15,14 +15,17 @@ from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 from kafkalite.server.rights import NOT_ASKED
 
 BROKERS: Final = 1
+CONTROLLERS: Final = 2
 MISMATCHED_ENDPOINT_TYPE: Final = 114
+UNSUPPORTED_ENDPOINT_TYPE: Final = 115
 
 
 async def describe_cluster(request: DescribeClusterRequest, call: Call) -> DescribeClusterResponse:
     """Return the brokers, with their advertised addresses."""
     if request.endpoint_type != BROKERS:
+        code = MISMATCHED_ENDPOINT_TYPE if request.endpoint_type == CONTROLLERS else UNSUPPORTED_ENDPOINT_TYPE
         return DescribeClusterResponse(
-            error_code=MISMATCHED_ENDPOINT_TYPE, error_message="this is a broker, not a controller: ask for brokers",
+            error_code=code, error_message="this is a broker, not a controller: ask for brokers",
             endpoint_type=BROKERS, cluster_id="", brokers=(),
         )  # fmt: skip
     brokers, rights = call.brokers, NOT_ASKED

@@ -1,6 +1,7 @@
 """DescribeGroups, versions 0 to 6: groups with their members.
 
-Consumer groups are also described, in the form of classic groups, so that every tool shows them.
+A consumer group is not found, as in Kafka, unless it is empty or has embedded members. Then it is described in the form
+of a classic group, so that every tool shows the groups of local processes.
 """
 
 from collections import defaultdict
@@ -15,11 +16,13 @@ from kafkalite.formats.schemas.apis.describe_groups import (
     DescribeGroupsResponse,
 )
 from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
+from kafkalite.formats.schemas.group_records import LOCAL_HOST
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups.admin import outline, try_remove_dead
 from kafkalite.model import GroupInfo
 from kafkalite.model import GroupMember as Embedded
 from kafkalite.server.call import Call
+from kafkalite.server.classic_events import State
 from kafkalite.server.classic_group import ClassicGroup
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.endpoint import Endpoint
@@ -45,34 +48,34 @@ def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGro
         call.check("GROUP", group_id)
         call.broker.check_coordinates()
         check_group_id(group_id)
-        classic = groups.get(group_id)
-        if classic.members:
-            return _classic(classic)
+        if groups.type_of(group_id) == "Classic":
+            return _classic(groups.get(group_id))
         info = outline(call.broker.engine, group_id)
         if info is None:
             raise group_not_found(group_id)
-        if info.type == "Share":
-            raise GroupNotFoundError(f"the group {group_id!r} is a share group")
+        if info.type == "Share" or (info.members and all(one.host != LOCAL_HOST for one in info.members)):
+            raise GroupNotFoundError(f"the group {group_id!r} is not a classic group: use {info.type}GroupDescribe")
     except KafkaliteError as error:
         code = 0 if call.version < 6 and isinstance(error, GroupNotFoundError) else code_of(error)
         return DescribedGroup(
             error_code=code, error_message=str(error), group_id=group_id, group_state="Dead", protocol_type="",
             protocol_data="", members=(),
         )  # fmt: skip
-    return _classic(classic) if info.type == "Classic" else _embedded(info, call)
+    return _embedded(info, call)
 
 
 def _classic(group: ClassicGroup) -> DescribedGroup:
+    protocol = group.protocol if group.state is State.STABLE else None
     members = [
         DescribedGroupMember(
             member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
-            client_host=one.client_host, member_metadata=one.metadata(group.protocol), member_assignment=one.assignment,
+            client_host=one.client_host, member_metadata=one.metadata(protocol), member_assignment=one.assignment,
         )
         for one in list(group.members.values())
     ]  # fmt: skip
     return DescribedGroup(
         error_code=0, group_id=group.group_id, group_state=group.state, protocol_type=group.protocol_type,
-        protocol_data=group.protocol or "", members=members,
+        protocol_data=protocol or "", members=members,
     )  # fmt: skip
 
 

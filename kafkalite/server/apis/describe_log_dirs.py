@@ -44,7 +44,11 @@ def _handle(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsRespo
     ]
     path = call.broker.engine.here().path
     result = DescribeLogDirsResult(
-        error_code=0, log_dir=str(path), topics=topics, usable_bytes=disk.free_bytes(path.parent)
+        error_code=0,
+        log_dir=str(path),
+        topics=topics,
+        total_bytes=disk.total_bytes(path.parent),
+        usable_bytes=disk.free_bytes(path.parent),
     )
     return DescribeLogDirsResponse(results=[result])
 

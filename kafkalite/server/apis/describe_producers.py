@@ -16,8 +16,8 @@ from kafkalite.formats.schemas.apis.describe_producers import (
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
+from kafkalite.server.topics import lookup_code_of
 from kafkalite.storage.index import ProducerState as StoredProducerState
 
 NO_COORDINATOR_EPOCH: Final = -1
@@ -52,7 +52,10 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
         }
     except KafkaliteError as error:
         return PartitionResponse(
-            partition_index=number, error_code=code_of(error), error_message=str(error), active_producers=()
+            partition_index=number,
+            error_code=lookup_code_of(error, name),
+            error_message=str(error),
+            active_producers=(),
         )
     return PartitionResponse(
         partition_index=number, error_code=0, active_producers=[_producer(*row, begins) for row in producers.items()]

@@ -40,7 +40,7 @@ async def describe_quorum(request: DescribeQuorumRequest, call: Call) -> Describ
             partitions=[
                 _partition(one.partition_index, end, brokers)
                 if (topic.topic_name, one.partition_index) == (METADATA, 0)
-                else QuorumPartition(partition_index=one.partition_index, error_code=UNKNOWN_TOPIC_OR_PARTITION)
+                else _unknown(one.partition_index)
                 for one in topic.partitions
             ],
         )
@@ -49,8 +49,16 @@ async def describe_quorum(request: DescribeQuorumRequest, call: Call) -> Describ
     nodes = [
         Node(node_id=node_id, listeners=[Listener(name="CONTROLLER", host=host, port=port)])
         for node_id, (host, port) in brokers.addresses.items()
+        if any(topic.topic_name == METADATA for topic in request.topics)
     ]
     return DescribeQuorumResponse(error_code=0, topics=topics, nodes=nodes)
+
+
+def _unknown(number: int) -> QuorumPartition:
+    return QuorumPartition(
+        partition_index=number, error_code=UNKNOWN_TOPIC_OR_PARTITION, leader_id=0, leader_epoch=0, high_watermark=0,
+        error_message=f"only partition 0 of {METADATA} has a quorum",
+    )  # fmt: skip
 
 
 def _end(call: Call) -> int:

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kafkalite.aio.threads import SCANS
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import GroupNotFoundError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
     DESCRIBE_SHARE_GROUP_OFFSETS,
     DescribeShareGroupOffsetsRequest,
@@ -35,11 +35,13 @@ async def describe_share_group_offsets(
 
 def _described(wanted: RequestGroup, call: Call) -> ResponseGroup:
     try:
-        info = share_group(call, wanted.group_id)
+        progress = share_group(call, wanted.group_id).partitions
+    except GroupNotFoundError:  # as in Kafka, it has no offsets
+        progress = ()
     except KafkaliteError as error:
         return ResponseGroup(group_id=wanted.group_id, error_code=code_of(error), error_message=str(error))
     by_topic: dict[str, dict[int, GroupPartition]] = {}
-    for one in info.partitions:
+    for one in progress:
         by_topic.setdefault(one.topic, {})[one.partition] = one
     partitions_by_topic: Mapping[str, Sequence[int]]
     if wanted.topics is None:
@@ -54,6 +56,8 @@ def _topic(known: Mapping[int, GroupPartition], name: str, numbers: Sequence[int
     topic_id, code, message = NO_UUID, 0, None
     try:
         topic_id = call.topic(name).topic_id
+    except UnknownTopicError:
+        known = {}
     except KafkaliteError as error:
         code, message = code_of(error), str(error)
     partitions = []

@@ -16,9 +16,9 @@ from kafkalite.formats.schemas.apis.describe_topic_partitions import (
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import NOT_ASKED
+from kafkalite.server.rights import NOT_ASKED, REFUSALS
+from kafkalite.server.topics import INVALID_REQUEST, lookup_code_of
 
 MAX_PARTITIONS_PER_REQUEST: Final = 2000
 """The maximum number of partitions per page: Kafka's `max.request.partition.size.limit`."""
@@ -33,11 +33,14 @@ async def describe_topic_partitions(
 
 def _page(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicPartitionsResponse:
     names = sorted({topic.name for topic in request.topics})
+    cursor = request.cursor
+    if cursor is not None and (cursor.partition_index < 0 or (names and cursor.topic_name not in names)):
+        return DescribeTopicPartitionsResponse(
+            topics=[_topic(name, NO_UUID, (), call, INVALID_REQUEST) for name in names]
+        )
     if not names:
         names = [one.name for one in call.broker.topics.all() if call.allows("TOPIC", one.name, epoch=one.epoch)]
-    first_name, first = "", 0
-    if request.cursor is not None:
-        first_name, first = request.cursor.topic_name, max(0, request.cursor.partition_index)
+    first_name, first = ("", 0) if cursor is None else (cursor.topic_name, cursor.partition_index)
     remaining = max(1, min(request.response_partition_limit, MAX_PARTITIONS_PER_REQUEST))
     topics: list[DescribeTopicPartitionsResponseTopic] = []
     for name in names:
@@ -51,7 +54,7 @@ def _page(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicP
         try:
             topic = call.topic(name)
         except KafkaliteError as error:
-            topics.append(_topic(name, NO_UUID, (), call, code_of(error)))
+            topics.append(_topic(name, NO_UUID, (), call, lookup_code_of(error, name)))
             continue
         numbers = range(topic.partition_count)[start : start + remaining]
         topics.append(_topic(name, topic.topic_id, numbers, call))
@@ -66,7 +69,7 @@ def _page(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicP
 def _topic(
     name: str, topic_id: bytes, numbers: Sequence[int], call: Call, code: int = 0
 ) -> DescribeTopicPartitionsResponseTopic:
-    brokers = call.brokers
+    brokers, is_refused = call.brokers, code in (INVALID_REQUEST, REFUSALS["TOPIC"])
     replicas, offline = list(brokers.addresses), brokers.offline
     partitions = [
         DescribeTopicPartitionsResponsePartition(
@@ -78,7 +81,7 @@ def _topic(
     ]  # fmt: skip
     return DescribeTopicPartitionsResponseTopic(
         error_code=code, name=name, topic_id=topic_id, partitions=partitions,
-        topic_authorized_operations=NOT_ASKED if code else call.authorized_operations("TOPIC", name),
+        topic_authorized_operations=NOT_ASKED if is_refused else call.authorized_operations("TOPIC", name),
     )  # fmt: skip
 
 

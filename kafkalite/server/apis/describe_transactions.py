@@ -16,6 +16,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
 
+INVALID_REQUEST = 42
 TRANSACTIONAL_ID_NOT_FOUND = 105
 
 
@@ -28,18 +29,17 @@ async def describe_transactions(request: DescribeTransactionsRequest, call: Call
 def _state(name: str, call: Call) -> TransactionState:
     engine = call.broker.engine
     if not call.allows("TRANSACTIONAL_ID", name):
-        return TransactionState(
-            error_code=REFUSALS["TRANSACTIONAL_ID"], transactional_id=name, transaction_state="",
-            transaction_timeout_ms=0, transaction_start_time_ms=0, producer_id=0, producer_epoch=0, topics=(),
-        )  # fmt: skip
+        return _refused(name, REFUSALS["TRANSACTIONAL_ID"])
     found = engine.read(lambda snapshot: read(snapshot, name))
+    if found.producer_id < 0:
+        return _refused(name, TRANSACTIONAL_ID_NOT_FOUND if name else INVALID_REQUEST)
     topics = [
         TopicData(topic=topic, partitions=[one.partition for one in topic_partitions])
         for topic, topic_partitions in groupby(sorted(found.partitions), lambda topic_partition: topic_partition.topic)
         if call.allows("TOPIC", topic)
     ]
     return TransactionState(
-        error_code=0 if found.producer_id >= 0 else TRANSACTIONAL_ID_NOT_FOUND,
+        error_code=0,
         transactional_id=name,
         transaction_state=found.state.kafka_name,
         transaction_timeout_ms=found.timeout_ms,
@@ -48,6 +48,13 @@ def _state(name: str, call: Call) -> TransactionState:
         producer_epoch=found.epoch,
         topics=topics,
     )
+
+
+def _refused(name: str, code: int) -> TransactionState:
+    return TransactionState(
+        error_code=code, transactional_id=name, transaction_state="", transaction_timeout_ms=0,
+        transaction_start_time_ms=0, producer_id=0, producer_epoch=0, topics=(),
+    )  # fmt: skip
 
 
 ENDPOINT = Endpoint(

@@ -14,11 +14,13 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
+from kafkalite.server.topics import repeated
 from kafkalite.storage.users import credentials, user_names
 
 NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 """Kafka's numbers for the mechanisms."""
 RESOURCE_NOT_FOUND: Final = 91
+DUPLICATE_RESOURCE: Final = 92
 
 
 async def describe_user_scram_credentials(
@@ -34,7 +36,14 @@ async def describe_user_scram_credentials(
 def _results(request: DescribeUserScramCredentialsRequest, call: Call) -> list[DescribeUserScramCredentialsResult]:
     call.check("CLUSTER")
     names = dict.fromkeys(user.name for user in request.users or ()) or user_names(call.broker.engine)
-    return [_described(name, call) for name in names]
+    twice = repeated(user.name for user in request.users or ())
+    return [_duplicate(name) if name in twice else _described(name, call) for name in names]
+
+
+def _duplicate(name: str) -> DescribeUserScramCredentialsResult:
+    return DescribeUserScramCredentialsResult(
+        user=name, error_code=DUPLICATE_RESOURCE, error_message=f"the request names user {name!r} twice: name it once"
+    )
 
 
 def _described(name: str, call: Call) -> DescribeUserScramCredentialsResult:
@@ -52,5 +61,5 @@ ENDPOINT = Endpoint(
     describe_user_scram_credentials,
     versions=(0, 0),
     rights={"CLUSTER": "DESCRIBE"},
-    limits=Limits(SCANS, merges_repeats=True),
+    limits=Limits(SCANS),
 )

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kafkalite.aio.threads import READS
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError
 from kafkalite.formats.schemas.apis.fetch import (
     FETCH,
     AbortedTransaction,
@@ -24,7 +24,7 @@ from kafkalite.server.broker import Broker
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.leader_epoch import mismatch
+from kafkalite.server.leader_epoch import UNKNOWN_LEADER_EPOCH, UNSPECIFIED, mismatch
 from kafkalite.server.limits import Limits
 from kafkalite.server.partition_log import MAX_FETCHED_BATCHES, FetchedPartition, Wanted
 from kafkalite.server.request_stream import SMALL_BYTES
@@ -32,6 +32,8 @@ from kafkalite.storage.quotas import CONSUMER
 from kafkalite.system.clock import Deadline
 
 FETCH_SESSION_ID_NOT_FOUND: Final = 70
+FULL_FETCH_EPOCHS: Final = (0, -1)
+"""Session epochs of a request that names all its partitions. Its session id does not matter."""
 READ_COMMITTED: Final = 1
 MAX_RESPONSE_BYTES: Final = 55 * 1024 * 1024
 """The maximum size of one response: Kafka's `fetch.max.bytes`."""
@@ -62,7 +64,7 @@ class _Found(NamedTuple):
 
 async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
     """Read, and wait until there is enough."""
-    if request.session_id:
+    if request.session_epoch not in FULL_FETCH_EPOCHS:
         return FetchResponse(error_code=FETCH_SESSION_ID_NOT_FOUND, responses=())
     deadline = Deadline(min(max(request.max_wait_ms, 0), MAX_WAIT_MS) / 1000)
     found = await _read_in_thread(request, call)
@@ -82,9 +84,10 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
     responses = [
         FetchableTopicResponse(
             topic=topic.topic, topic_id=topic.topic_id,
-            partitions=[_response(one.partition, next(outcomes)) for one in topic.partitions],
+            partitions=[_response(one.partition, next(outcomes), request) for one in topic.partitions],
         )
         for topic in request.topics
+        if topic.partitions
     ]  # fmt: skip
     return FetchResponse(responses=responses)
 
@@ -118,7 +121,7 @@ def _read(request: FetchRequest, call: Call, max_bytes: int) -> _Found:
 
 
 def _wanted(call: Call, topic: FetchTopic) -> list[Wanted | int]:
-    codes = [mismatch(one.current_leader_epoch, call.broker.leader_epoch) for one in topic.partitions]
+    codes = [mismatch(max(one.current_leader_epoch, UNSPECIFIED), call.broker.leader_epoch) for one in topic.partitions]
     try:
         found = call.topic(topic.topic, topic.topic_id)
     except KafkaliteError as error:
@@ -146,16 +149,19 @@ async def _wait_for_change(broker: Broker, found: _Found, deadline: Deadline) ->
     await broker.watch.until(list(found.ends), is_different, deadline)
 
 
-def _response(partition: int, outcome: FetchedPartition | int) -> PartitionData:
+def _response(partition: int, outcome: FetchedPartition | int, request: FetchRequest) -> PartitionData:
     if isinstance(outcome, int):
-        return PartitionData(partition_index=partition, error_code=outcome, high_watermark=-1, records=())
+        return PartitionData(
+            partition_index=partition, error_code=outcome, high_watermark=-1, records=(),
+            aborted_transactions=None if outcome in (OffsetOutOfRangeError.code, UNKNOWN_LEADER_EPOCH) else (),
+        )  # fmt: skip
     aborted = [
         AbortedTransaction(producer_id=one.producer_id, first_offset=one.first_offset) for one in outcome.aborted
     ]
     return PartitionData(
         partition_index=partition, error_code=0, high_watermark=outcome.high_watermark,
         last_stable_offset=outcome.last_stable_offset, log_start_offset=outcome.log_start_offset,
-        aborted_transactions=aborted, records=outcome.batches,
+        aborted_transactions=aborted if request.isolation_level == READ_COMMITTED else None, records=outcome.batches,
     )  # fmt: skip
 
 

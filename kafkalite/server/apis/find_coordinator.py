@@ -33,7 +33,7 @@ async def find_coordinator(request: FindCoordinatorRequest, call: Call) -> FindC
     only = found[0]
     return FindCoordinatorResponse(
         error_code=only.error_code,
-        error_message=only.error_message,
+        error_message=only.error_message or (None if only.error_code else "NONE"),  # as Kafka names no error
         node_id=only.node_id,
         host=only.host,
         port=only.port,

@@ -20,6 +20,7 @@ from kafkalite.server.error_code import RefusalError, fencing_code_of
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 from kafkalite.storage.commit import new_producer_id
 
+INVALID_REQUEST: Final = 42
 INVALID_TRANSACTION_TIMEOUT: Final = 50
 KNOWS_FENCING: Final = 4
 
@@ -28,6 +29,8 @@ async def init_producer_id(request: InitProducerIdRequest, call: Call) -> InitPr
     """Return a producer id and its epoch."""
     name, timeout_ms = request.transactional_id, request.transaction_timeout_ms
     code = await call.run(_refusal, name, call)
+    if not code and (request.producer_id == -1) != (request.producer_epoch == -1):
+        code = INVALID_REQUEST
     if code:
         return InitProducerIdResponse(error_code=code, producer_epoch=-1)
     if name is None:

@@ -33,7 +33,10 @@ async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse
             ),
         )  # fmt: skip
     except KafkaliteError as error:
-        return JoinGroupResponse(error_code=code_of(error), protocol_name="", leader="", member_id="", members=())
+        return JoinGroupResponse(
+            error_code=code_of(error), protocol_name="" if version < 7 else None, leader="",
+            member_id=request.member_id, members=(),
+        )  # fmt: skip
     return JoinGroupResponse(
         error_code=joined.code,
         generation_id=joined.generation,

@@ -21,15 +21,26 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.leader_epoch import mismatch
 from kafkalite.server.limits import Limits
-from kafkalite.server.partition_log import EARLIEST, LATEST
+from kafkalite.server.partition_log import EARLIEST, GREATEST_TIMESTAMP, LATEST
 from kafkalite.system import clock
 
 EARLIEST_LOCAL: Final = -4
 LATEST_REMOTE: Final = -5
+EARLIEST_PENDING_UPLOAD: Final = -6
+FIRST_VERSIONS: Final = {
+    LATEST: 0,
+    EARLIEST: 0,
+    GREATEST_TIMESTAMP: 7,
+    EARLIEST_LOCAL: 8,
+    LATEST_REMOTE: 9,
+    EARLIEST_PENDING_UPLOAD: 11,
+}
+"""The special timestamps, and the versions that introduced them."""
+UNSUPPORTED_VERSION: Final = 35
 READ_COMMITTED: Final = 1
 INVALID_REQUEST: Final = 42
 REQUEST_TIMED_OUT: Final = 7
-BOUNDS: Final = (EARLIEST, LATEST, EARLIEST_LOCAL, LATEST_REMOTE)
+BOUNDS: Final = (EARLIEST, LATEST, EARLIEST_LOCAL, LATEST_REMOTE, EARLIEST_PENDING_UPLOAD)
 MAX_SEARCH_SECONDS: Final = 5.0
 """CPU time for searches by timestamp, each of which decodes a batch. The client retries the other partitions."""
 
@@ -52,7 +63,7 @@ def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
                 _one(topic.name, one, call, reads_committed, cpu_end)
                 if counts[topic.name, one.partition_index] == 1
                 else ListOffsetsPartitionResponse(partition_index=one.partition_index, error_code=INVALID_REQUEST)
-                for one in topic.partitions
+                for one in {one.partition_index: one for one in topic.partitions}.values()
             ],
         )
         for topic in request.topics
@@ -67,10 +78,15 @@ def _one(
     code = mismatch(wanted.current_leader_epoch, call.broker.leader_epoch)
     if not code and timestamp_ms not in BOUNDS and clock.thread_cpu_seconds() > cpu_end:
         code = REQUEST_TIMED_OUT
-    if code or timestamp_ms == LATEST_REMOTE:
+    if timestamp_ms < 0 and call.version < FIRST_VERSIONS.get(timestamp_ms, call.version + 1):
+        code = UNSUPPORTED_VERSION
+    if code:
         return ListOffsetsPartitionResponse(partition_index=number, error_code=code)
     try:
         topic = call.topic(name)
+        if timestamp_ms in (LATEST_REMOTE, EARLIEST_PENDING_UPLOAD):
+            topic.log_id(number)
+            return ListOffsetsPartitionResponse(partition_index=number, error_code=0)
         if timestamp_ms == EARLIEST_LOCAL:
             timestamp_ms = EARLIEST
         found = call.broker.logs.list_offset(topic, number, timestamp_ms, reads_committed=reads_committed)
@@ -78,7 +94,7 @@ def _one(
         return ListOffsetsPartitionResponse(partition_index=number, error_code=code_of(error))
     return ListOffsetsPartitionResponse(
         partition_index=number, error_code=0, timestamp=found.timestamp_ms, offset=found.offset,
-        leader_epoch=call.broker.leader_epoch,
+        leader_epoch=call.broker.leader_epoch if found.offset >= 0 else -1,
     )  # fmt: skip
 
 

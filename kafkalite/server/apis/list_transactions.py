@@ -17,6 +17,9 @@ from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.server.patterns import matching
 from kafkalite.system import clock
 
+TRANSIENT_STATES = {"PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead"}
+"""Kafka's further states. No transaction is ever in one of them here."""
+
 
 async def list_transactions(request: ListTransactionsRequest, call: Call) -> ListTransactionsResponse:
     """List the ids that match all filters of the request."""
@@ -28,7 +31,7 @@ async def list_transactions(request: ListTransactionsRequest, call: Call) -> Lis
         TransactionState(transactional_id=one.name, producer_id=one.producer_id, transaction_state=one.state.kafka_name)
         for one in found
     ]
-    known = {state.kafka_name for state in State}
+    known = {state.kafka_name for state in State} | TRANSIENT_STATES
     unknown = [name for name in request.state_filters if name not in known]
     return ListTransactionsResponse(error_code=0, unknown_state_filters=unknown, transaction_states=states)
 

@@ -21,20 +21,21 @@ from kafkalite.formats.schemas.apis.metadata import (
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
+from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.error_code import RefusalError
 from kafkalite.server.forwarding import forward
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import NOT_ASKED
-from kafkalite.server.topics import MAX_PARTITIONS_PER_REQUEST, PartitionBudget
+from kafkalite.server.topics import INVALID_REQUEST, MAX_PARTITIONS_PER_REQUEST, PartitionBudget, lookup_code_of
 from kafkalite.storage.catalog import TopicState, check_name
 
 LEADER_NOT_AVAILABLE: Final = 5
 """Clients retry, possibly on another broker."""
 FIRST_WITHOUT_NAME: Final = 12
-"""The first version in which the name of a missing topic may be null."""
+"""The first version in which a topic may be named by its id."""
 MAX_CREATED_TOPICS: Final = 100
 """Topics that one request creates. The others get `LEADER_NOT_AVAILABLE`, and the client retries."""
 CREATION_SECONDS: Final = 5.0
@@ -43,6 +44,13 @@ CREATION_SECONDS: Final = 5.0
 
 async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
     """Describe the named topics, or all if the list is null (or empty, in version 0)."""
+    wanted = request.topics or ()
+    if call.version < FIRST_WITHOUT_NAME and any(one.name is None or one.topic_id != NO_UUID for one in wanted):
+        refused = [
+            MetadataResponseTopic(error_code=INVALID_REQUEST, name=one.name or "", topic_id=one.topic_id, partitions=())
+            for one in wanted
+        ]
+        return MetadataResponse(brokers=(), topics=refused)
     topics = await _topics_with_new_ones(request, call)
     if any(topic.error_code == LEADER_NOT_AVAILABLE for topic in topics):
         response: MetadataResponse | None = await forward(METADATA, request, call)
@@ -114,9 +122,11 @@ def _topics(
                 seen.add(topic.topic_id)
                 found.append(_described(topic, brokers, rights(topic)))
         except KafkaliteError as error:
-            name = wanted.name if call.version >= FIRST_WITHOUT_NAME else wanted.name or ""
-            code = LEADER_NOT_AVAILABLE if isinstance(error, NotLeaderError) else code_of(error)
-            found.append(MetadataResponseTopic(error_code=code, name=name, topic_id=wanted.topic_id, partitions=()))
+            code = LEADER_NOT_AVAILABLE if isinstance(error, NotLeaderError) else lookup_code_of(error, wanted.name)
+            missing = MetadataResponseTopic(error_code=code, name=wanted.name, topic_id=wanted.topic_id, partitions=())
+            if request.include_topic_authorized_operations and wanted.name and isinstance(error, UnknownTopicError):
+                missing.topic_authorized_operations = call.authorized_operations("TOPIC", wanted.name)
+            found.append(missing)
     return found
 
 

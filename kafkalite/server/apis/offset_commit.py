@@ -20,10 +20,13 @@ from kafkalite.formats.schemas.apis.offset_commit import (
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
+from kafkalite.server.coordinator import Groups
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
+
+FIRST_WITH_MEMBER_EPOCH = 9
 
 
 async def offset_commit(request: OffsetCommitRequest, call: Call) -> OffsetCommitResponse:
@@ -38,12 +41,14 @@ async def offset_commit(request: OffsetCommitRequest, call: Call) -> OffsetCommi
         for one in topic.partitions
     }
     member = request.member_id, request.generation_id_or_member_epoch, request.group_instance_id
-    codes: Mapping[TopicPartition, int]
+
+    def commit(groups: Groups) -> Mapping[TopicPartition, int]:
+        groups.check_commit(request.group_id, *member[:2], is_old=call.version < FIRST_WITH_MEMBER_EPOCH)
+        return groups.of(request.group_id, request.member_id).commit(request.group_id, offsets, *member)
+
     try:
         call.broker.check_coordinates()
-        codes = await call.broker.coordinator.run(
-            lambda groups: groups.of(request.group_id, request.member_id).commit(request.group_id, offsets, *member)
-        )
+        codes = await call.broker.coordinator.run(commit)
     except KafkaliteError as error:
         codes = dict.fromkeys(offsets, code_of(error))
     return OffsetCommitResponse(

@@ -71,7 +71,8 @@ def _group(
         call.broker.check_coordinates()
         call.broker.coordinator.groups.consumer.refuse_stale(group_id, member_id or "", epoch)
         unstable = call.broker.transactions.unstable(group_id) if is_stable else ()  # first: it may end at any time
-        offsets = read_offsets(call.broker.engine, group_id) | dict.fromkeys(unstable, UNSTABLE)
+        offsets = read_offsets(call.broker.engine, group_id)
+        offsets |= {one: UNSTABLE for one in unstable if topics is not None or one in offsets}
     except KafkaliteError as error:
         return OffsetFetchResponseGroup(group_id=group_id, topics=(), error_code=code_of(error))
     found = _all(offsets, call) if topics is None else [_wanted(topic, offsets, call) for topic in topics]

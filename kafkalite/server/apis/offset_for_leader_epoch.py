@@ -13,7 +13,7 @@ from kafkalite.formats.schemas.apis.offset_for_leader_epoch import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.leader_epoch import end_of, mismatch
+from kafkalite.server.leader_epoch import NOT_LEADER_OR_FOLLOWER, end_of, mismatch
 from kafkalite.server.limits import Limits
 
 
@@ -33,10 +33,14 @@ def _handle(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeader
 def _end(name: str, wanted: OffsetForLeaderPartition, call: Call) -> EpochEndOffset:
     broker, number, epoch = call.broker, wanted.partition, wanted.leader_epoch
     code = mismatch(wanted.current_leader_epoch, broker.leader_epoch)
-    if code or not 0 <= epoch <= broker.leader_epoch:
+    if code == NOT_LEADER_OR_FOLLOWER:
         return EpochEndOffset(error_code=code, partition=number)
     try:
-        end = end_of(broker.engine, call.topic(name), number, epoch)
+        topic = call.topic(name)
+        topic.log_id(number)
+        if code or not 0 <= epoch <= broker.leader_epoch:
+            return EpochEndOffset(error_code=code, partition=number)
+        end = end_of(broker.engine, topic, number, epoch)
     except KafkaliteError as error:
         return EpochEndOffset(error_code=code_of(error), partition=number)
     return EpochEndOffset(error_code=0, partition=number, leader_epoch=epoch, end_offset=end)

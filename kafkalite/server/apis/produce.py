@@ -10,34 +10,39 @@ A batch of a transaction belongs to a partition that the client has added. From 
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, Final
 
 from kafkalite.aio.threads import READS, SCANS
 from kafkalite.errors import (
+    InvalidProducerEpochError,
+    InvalidRecordError,
     InvalidRequestError,
     InvalidTopicError,
     KafkaliteError,
+    SequenceError,
     UnknownTopicError,
     UnknownTopicIdError,
 )
 from kafkalite.formats.records.envelope import CODEC_BITS, PREFIX_SIZE
 from kafkalite.formats.schemas.apis.produce import (
     PRODUCE,
+    BatchIndexAndErrorMessage,
     PartitionProduceResponse,
     ProduceRequest,
     ProduceResponse,
     TopicProduceData,
     TopicProduceResponse,
 )
+from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.error_code import RefusalError, abortable, code_of
 from kafkalite.server.limits import MAX_PRODUCE_ITEMS, Limits
 from kafkalite.server.partition_log import Appended, Produced, WouldWaitError, check_all, check_quickly
-from kafkalite.server.produce_rules import check_replicas
+from kafkalite.server.produce_rules import RefusedRecordsError, check_replicas
 from kafkalite.server.producer_order import Sequenced
-from kafkalite.storage.catalog import check_name
+from kafkalite.storage.catalog import INTERNAL_TOPICS, check_name
 from kafkalite.storage.quotas import PRODUCER
 
 ALL: Final = -1
@@ -45,7 +50,9 @@ NOT_ENOUGH_REPLICAS_AFTER_APPEND: Final = 20
 INVALID_REQUIRED_ACKS: Final = 21
 UNSUPPORTED_FOR_MESSAGE_FORMAT: Final = 43
 FIRST_WITH_BATCHES: Final = 3
+FIRST_ABORTABLE: Final = 11
 FIRST_THAT_ADDS: Final = 12
+FIRST_WITH_IDS: Final = 13
 INLINE_BYTES: Final = 32 * 1024
 """Batches up to this size are usually checked in the event loop: that takes less time than a thread would."""
 LARGE_COMPRESSED_BYTES: Final = 64 * 1024
@@ -62,11 +69,13 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
     appending = _append(batches, call)
 
     async def response() -> ProduceResponse | None:
-        appended = iter(await appending)
-        return _response(
-            request,
-            [_confirmed(one, next(appended), request, call) if isinstance(one, Produced) else one for one in found],
-        )
+        outcomes = [
+            _confirmed(one, outcome, request, call) for one, outcome in zip(batches, await appending, strict=True)
+        ]
+        await broker.until_readable()
+        reached = [one for one, outcome in zip(batches, outcomes, strict=True) if _reached_log(outcome, request)]
+        appended, starts = iter(outcomes), iter(broker.logs.log_start_offsets(reached))
+        return _response(request, [next(appended) if isinstance(one, Produced) else one for one in found], starts, call)
 
     return response
 
@@ -109,7 +118,9 @@ async def _checked(batches: Sequence[Produced], call: Call) -> list[Produced]:
     return await call.broker.threads.call(lambda: check_all(batches), pool)
 
 
-def _response(request: ProduceRequest, outcomes: Sequence[Appended | KafkaliteError]) -> ProduceResponse | None:
+def _response(
+    request: ProduceRequest, outcomes: Sequence[Appended | KafkaliteError], starts: Iterator[int], call: Call
+) -> ProduceResponse | None:
     if request.acks == 0:
         for error in outcomes:
             if isinstance(error, KafkaliteError):
@@ -119,7 +130,9 @@ def _response(request: ProduceRequest, outcomes: Sequence[Appended | KafkaliteEr
     responses = [
         TopicProduceResponse(
             name=topic.name, topic_id=topic.topic_id,
-            partition_responses=[_partition(data.index, next(each)) for data in topic.partition_data],
+            partition_responses=[
+                _partition(data.index, next(each), starts, request, call) for data in topic.partition_data
+            ],
         )
         for topic in request.topic_data
     ]  # fmt: skip
@@ -145,6 +158,10 @@ def _produced(
 ) -> Sequence[Produced | KafkaliteError]:
     if refusal is None:
         try:
+            if topic.name in INTERNAL_TOPICS:
+                check_name(topic.name)
+            if call.version >= FIRST_WITH_IDS and topic.topic_id == NO_UUID:
+                raise UnknownTopicIdError("the topic id is zero: use the one from the topic's metadata")
             found, may_begin = call.topic(topic.name, topic.topic_id), call.version >= FIRST_THAT_ADDS
             if found.has_append_rules and request.acks == ALL and call.broker.is_coordinator:
                 check_replicas(found, len(call.brokers.in_sync))
@@ -164,14 +181,33 @@ def _produced(
     return [refusal] * len(topic.partition_data)
 
 
-def _partition(partition: int, outcome: Appended | KafkaliteError) -> PartitionProduceResponse:
-    if isinstance(outcome, KafkaliteError):
+def _reached_log(outcome: Appended | KafkaliteError, request: ProduceRequest) -> bool:
+    """Return whether the log itself accepted or refused a batch. Then the response has the log start offset."""
+    if isinstance(outcome, InvalidProducerEpochError):
+        return request.transactional_id is None
+    return isinstance(outcome, (Appended, InvalidRecordError, RefusedRecordsError, SequenceError))
+
+
+def _partition(
+    partition: int, outcome: Appended | KafkaliteError, starts: Iterator[int], request: ProduceRequest, call: Call
+) -> PartitionProduceResponse:
+    start = next(starts) if _reached_log(outcome, request) else -1
+    if isinstance(outcome, Appended):
         return PartitionProduceResponse(
-            index=partition, error_code=code_of(outcome), base_offset=-1, error_message=str(outcome)
-        )
+            index=partition, error_code=0, base_offset=outcome.base_offset,
+            log_append_time_ms=outcome.log_append_time_ms, log_start_offset=start,
+        )  # fmt: skip
+    named = []
+    if isinstance(outcome, RefusedRecordsError):
+        named = [
+            BatchIndexAndErrorMessage(batch_index=index, batch_index_error_message=outcome.problem)
+            for index in outcome.indexes
+        ]
+    code = abortable(code_of(outcome)) if call.version >= FIRST_ABORTABLE else code_of(outcome)
     return PartitionProduceResponse(
-        index=partition, error_code=0, base_offset=outcome.base_offset, log_append_time_ms=outcome.log_append_time_ms
-    )
+        index=partition, error_code=code, base_offset=-1, log_start_offset=start, record_errors=named,
+        error_message=str(outcome),
+    )  # fmt: skip
 
 
 ENDPOINT = Endpoint(

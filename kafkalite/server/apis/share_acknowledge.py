@@ -9,7 +9,7 @@ from kafkalite.formats.schemas.apis.share_acknowledge import (
     ShareAcknowledgeResponse,
     ShareAcknowledgeTopicResponse,
 )
-from kafkalite.server.apis.share_fetch import acknowledgements
+from kafkalite.server.apis.share_fetch import SAME_LEADER, acknowledgements, check_names
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
@@ -21,28 +21,24 @@ async def share_acknowledge(request: ShareAcknowledgeRequest, call: Call) -> Sha
     """Respond once the acknowledgements are as durable as the store promises."""
     groups = call.broker.share_groups
     try:
-        call.check("GROUP", request.group_id or "")
-        by_partition = acknowledgements(request.topics)
+        check_names(request, call)
+        by_partition = acknowledgements(request)
         if request.share_session_epoch == OPEN:
             raise RefusalError(INVALID_SHARE_SESSION_EPOCH, "only ShareFetch opens a share session: fetch first")
         session = groups.resume(request.group_id or "", request.member_id or "", request.share_session_epoch)
-        codes = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
+        refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
         if request.share_session_epoch == CLOSE:
             await groups.end(session)
     except KafkaliteError as error:
         return ShareAcknowledgeResponse(error_code=code_of(error), error_message=str(error))
-    responses = [
-        ShareAcknowledgeTopicResponse(
-            topic_id=topic.topic_id,
-            partitions=[
-                PartitionData(
-                    partition_index=one.partition_index, error_code=codes[topic.topic_id, one.partition_index]
-                )
-                for one in topic.partitions
-            ],
-        )
-        for topic in request.topics
-    ]
+    topics: dict[bytes, list[PartitionData]] = {}
+    for (topic_id, number), some in by_partition.items():
+        data = PartitionData(partition_index=number, current_leader=SAME_LEADER)
+        if refusal := refused.get((topic_id, number)):
+            data.error_code, data.error_message = code_of(refusal), str(refusal)
+        if some or refusal:
+            topics.setdefault(topic_id, []).append(data)
+    responses = [ShareAcknowledgeTopicResponse(topic_id=topic_id, partitions=some) for topic_id, some in topics.items()]
     return ShareAcknowledgeResponse(acquisition_lock_timeout_ms=session.member.lock_ms, responses=responses)
 
 

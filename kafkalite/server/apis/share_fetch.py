@@ -1,18 +1,18 @@
 """ShareFetch, versions 1 and 2: acknowledge records of a share group, acquire more, and wait for them.
 
 The response is sent once there are records, or `max_wait_ms` have passed. Appends and released records of any process
-end the wait. `min_bytes` and `batch_size` are ignored, and no more than `max_records` are acquired.
+end the wait. `min_bytes` is ignored, and no more than `max_records` are acquired.
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
 from kafkalite.aio.threads import COMMITS
 from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.share_acknowledge import AcknowledgeTopic
+from kafkalite.formats.schemas.apis.share_acknowledge import AcknowledgeTopic, ShareAcknowledgeRequest
 from kafkalite.formats.schemas.apis.share_fetch import (
     SHARE_FETCH,
     AcknowledgementBatch,
@@ -23,14 +23,16 @@ from kafkalite.formats.schemas.apis.share_fetch import (
     ShareFetchRequest,
     ShareFetchResponse,
 )
+from kafkalite.formats.schemas.leader import LeaderIdAndEpoch
 from kafkalite.local.share_groups.membership import Client
+from kafkalite.local.share_groups.state_machine import Acquired
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.leader_epoch import NOT_LEADER_OR_FOLLOWER, NOT_LEADING
 from kafkalite.server.limits import Limits
 from kafkalite.server.share_groups import CLOSE, INVALID_REQUEST, OPEN, ShareSession
-from kafkalite.server.share_member import AcquiredPartition, Acquisition, PartitionId
+from kafkalite.server.share_member import Acknowledgements, AcquiredPartition, Acquisition, PartitionId
 from kafkalite.storage.quotas import CONSUMER
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -48,6 +50,9 @@ MAX_LOOP_PARTITIONS: Final = 10
 
 With more, only new records end the wait immediately, and released ones are found slightly later.
 """
+BATCH_OPTIMIZED: Final = 0
+SAME_LEADER: Final = LeaderIdAndEpoch(leader_id=0, leader_epoch=0)
+"""What Kafka sends while the leader has not changed."""
 ACKNOWLEDGE_TYPES: Final = (
     AcknowledgeType.SKIP,
     AcknowledgeType.ACCEPT,
@@ -63,47 +68,57 @@ async def share_fetch(request: ShareFetchRequest, call: Call) -> ShareFetchRespo
     if call.broker.leader_epoch == NOT_LEADING:
         return await _not_leading(request)
     try:
-        call.check("GROUP", request.group_id or "")
-        by_partition = acknowledgements(request.topics)
-        session = await _session(request, call, has_acknowledgements=any(by_partition.values()))
-        codes = {partition_id: 0 for partition_id, some in by_partition.items() if some}
-        if codes:
-            codes = await call.run(
-                session.member.acknowledge,
-                call.topic,
-                {partition_id: by_partition[partition_id] for partition_id in codes},
-            )
+        check_names(request, call)
+        if request.is_renew_ack and any(
+            (request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms)
+        ):
+            raise RefusalError(INVALID_REQUEST, "a fetch that renews locks acquires nothing: set its limits to 0")
+        by_partition = {one: some for one, some in acknowledgements(request).items() if some}
+        session = await _session(request, call, has_acknowledgements=bool(by_partition))
+        refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
+        found = Acquisition({}, {}, (), {}, None)
         if request.share_session_epoch == CLOSE:
             await call.broker.share_groups.end(session)
-            return _response(session, codes, {}, {})
-        found = Acquisition({}, {}, (), {}, None) if request.is_renew_ack else await _take(request, session, call)
+        elif not request.is_renew_ack:
+            found = await _take(request, session, call)
     except KafkaliteError as error:
         return ShareFetchResponse(error_code=code_of(error), error_message=str(error))
-    return _response(session, codes, found.taken, found.errors)
+    listed = session.partition_ids if request.share_session_epoch == OPEN else by_partition
+    responses = _responses(listed, refused, found, request)
+    return ShareFetchResponse(acquisition_lock_timeout_ms=session.member.lock_ms, responses=responses)
 
 
-def acknowledgements(topics: Sequence[FetchTopic | AcknowledgeTopic]) -> dict[PartitionId, list[Acknowledgement]]:
-    """Parse a request's acknowledgements, by partition. Raises `RefusalError` if they are invalid."""
+def check_names(request: ShareFetchRequest | ShareAcknowledgeRequest, call: Call) -> None:
+    """Raise `RefusalError` unless a request names a member, and a group that the client may use."""
+    call.check("GROUP", request.group_id or "")
+    if request.group_id is None or not request.member_id:
+        raise RefusalError(INVALID_REQUEST, "the group id or the member id is missing: send both")
+
+
+def acknowledgements(request: ShareFetchRequest | ShareAcknowledgeRequest) -> Acknowledgements:
+    """Parse a request's acknowledgements, by partition. Raises `RefusalError` if they are too many."""
+    topics: Sequence[FetchTopic | AcknowledgeTopic] = request.topics
     by_partition = {
         (topic.topic_id, one.partition_index): one.acknowledgement_batches
         for topic in topics
         for one in topic.partitions
     }
-    count = sum(len(batch.acknowledge_types) for batches in by_partition.values() for batch in batches)
+    count = sum(max(1, len(batch.acknowledge_types)) for batches in by_partition.values() for batch in batches)
     if count > MAX_ACKNOWLEDGEMENTS:
         raise RefusalError(
             INVALID_REQUEST, f"{count} acknowledgements are too many: send at most {MAX_ACKNOWLEDGEMENTS}"
         )
-    return {partition_id: _parse_batches(batches) for partition_id, batches in by_partition.items()}
+    return {one: _parse_batches(batches, may_renew=request.is_renew_ack) for one, batches in by_partition.items()}
 
 
-def _parse_batches(batches: Sequence[AcknowledgementBatch]) -> list[Acknowledgement]:
+def _parse_batches(batches: Sequence[AcknowledgementBatch], *, may_renew: bool) -> list[Acknowledgement] | RefusalError:
     found: list[Acknowledgement] = []
     for batch in batches:
         first, last, types = batch.first_offset, batch.last_offset, batch.acknowledge_types
         is_valid = 0 <= first <= last and len(types) in (1, last - first + 1)
         if not is_valid or not all(0 <= one < len(ACKNOWLEDGE_TYPES) for one in types):
-            raise RefusalError(INVALID_REQUEST, f"{batch} is not valid: send a type for each offset, or one for all")
+            problem = f"the acknowledgement of offsets {first} to {last} is not valid"
+            return RefusalError(INVALID_REQUEST, f"{problem}: send a type from 0 to 4 for each offset, or one for all")
         if len(types) == 1:
             found.append(Acknowledgement(first, last, ACKNOWLEDGE_TYPES[types[0]]))
             continue
@@ -112,8 +127,10 @@ def _parse_batches(batches: Sequence[AcknowledgementBatch]) -> list[Acknowledgem
             if end == len(types) or types[end] != types[start]:
                 found.append(Acknowledgement(first + start, first + end - 1, ACKNOWLEDGE_TYPES[types[start]]))
                 start = end
-    if any(one.last >= other.first for one, other in pairwise(sorted(found))):
-        raise RefusalError(INVALID_REQUEST, "a record is acknowledged twice: acknowledge each offset once")
+    if any(one.last >= other.first for one, other in pairwise(found)):
+        return RefusalError(INVALID_REQUEST, "the offsets do not ascend: acknowledge each offset once, in order")
+    if not may_renew and any(one.type is AcknowledgeType.RENEW for one in found):
+        return RefusalError(INVALID_REQUEST, "this request renews a lock: set IsRenewAck, in version 2 or later")
     return found
 
 
@@ -150,7 +167,7 @@ async def _take(request: ShareFetchRequest, session: ShareSession, call: Call) -
                 session.member.take, call.topic, list(session.partition_ids), max_records, size
             )
         if call.stream.is_over and session.stream is call.stream:  # otherwise the client has reconnected
-            await call.broker.share_groups.end(session, is_lost=True)
+            await call.broker.share_groups.end(session)
         if found.taken or deadline.passed():
             return found
         await _wait_for_change(found, session, call, deadline)
@@ -190,27 +207,42 @@ def _refused(topic: FetchTopic) -> ShareFetchableTopicResponse:
     return ShareFetchableTopicResponse(topic_id=topic.topic_id, partitions=partitions)
 
 
-def _response(
-    session: ShareSession,
-    codes: Mapping[PartitionId, int],
-    taken: Mapping[PartitionId, AcquiredPartition],
-    errors: Mapping[PartitionId, int],
-) -> ShareFetchResponse:
+def _responses(
+    listed: Iterable[PartitionId],
+    refused: Mapping[PartitionId, KafkaliteError],
+    found: Acquisition,
+    request: ShareFetchRequest,
+) -> list[ShareFetchableTopicResponse]:
+    """Describe the `listed` partitions, and those with records or an error."""
     topics: dict[bytes, list[PartitionData]] = {}
-    for partition_id in dict.fromkeys([*codes, *taken, *errors]):
-        topic_id, partition = partition_id
-        found = taken.get(partition_id, AcquiredPartition(errors.get(partition_id, 0)))
-        acquired = [
-            AcquiredRecords(first_offset=one.first, last_offset=one.last, delivery_count=one.delivery_count)
-            for one in found.acquired
-        ]
+    for partition_id in dict.fromkeys([*listed, *found.taken, *found.errors]):
+        taken = found.taken.get(partition_id) or AcquiredPartition()
         data = PartitionData(
-            partition_index=partition, error_code=found.error_code, acknowledge_error_code=codes.get(partition_id, 0),
-            records=found.batches, acquired_records=acquired,
+            partition_index=partition_id[1], error_code=taken.error_code, current_leader=SAME_LEADER,
+            records=taken.batches, acquired_records=_ranges(taken.acquired, request),
         )  # fmt: skip
-        topics.setdefault(topic_id, []).append(data)
-    responses = [ShareFetchableTopicResponse(topic_id=topic_id, partitions=some) for topic_id, some in topics.items()]
-    return ShareFetchResponse(acquisition_lock_timeout_ms=session.member.lock_ms, responses=responses)
+        if error := found.errors.get(partition_id):
+            data.error_code, data.error_message = code_of(error), str(error)
+        if error := refused.get(partition_id):
+            data.acknowledge_error_code, data.acknowledge_error_message = code_of(error), str(error)
+        topics.setdefault(partition_id[0], []).append(data)
+    return [ShareFetchableTopicResponse(topic_id=topic_id, partitions=some) for topic_id, some in topics.items()]
+
+
+def _ranges(acquired: Sequence[Acquired], request: ShareFetchRequest) -> list[AcquiredRecords]:
+    """Join adjacent records with the same delivery count, into ranges of about the request's `batch_size`."""
+    size = request.batch_size if request.share_acquire_mode == BATCH_OPTIMIZED else MAX_RECORDS
+    ranges: list[AcquiredRecords] = []
+    for one in acquired:
+        last = ranges[-1] if ranges else None
+        is_next = last is not None and (last.last_offset + 1, last.delivery_count) == (one.first, one.delivery_count)
+        if last is not None and is_next and one.first - last.first_offset < size:
+            last.last_offset = one.last
+        else:
+            ranges.append(
+                AcquiredRecords(first_offset=one.first, last_offset=one.last, delivery_count=one.delivery_count)
+            )
+    return ranges
 
 
 ENDPOINT = Endpoint(

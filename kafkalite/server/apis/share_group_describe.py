@@ -49,16 +49,17 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
     try:
         info = share_group(call, group_id)
         call.check_topics_of(group_id, {topic for one in info.members for topic, _ in one.partitions})
-        members = [_member(one, call) for one in info.members]
+        members = [_member(group_id, one, call) for one in info.members]
     except KafkaliteError as error:
         return DescribedGroup(error_code=code_of(error), error_message=str(error), group_id=group_id)
+    epoch = max((one.member_epoch for one in members), default=info.epoch)
     return DescribedGroup(
-        error_code=0, group_id=group_id, group_state=info.state, group_epoch=info.epoch, assignment_epoch=info.epoch,
+        error_code=0, group_id=group_id, group_state=info.state, group_epoch=epoch, assignment_epoch=epoch,
         assignor_name="simple", members=members,
     )  # fmt: skip
 
 
-def _member(member: GroupMember, call: Call) -> Member:
+def _member(group_id: str, member: GroupMember, call: Call) -> Member:
     partitions: dict[str, list[int]] = defaultdict(list)
     for topic, number in member.partitions:
         partitions[topic].append(number)
@@ -66,10 +67,13 @@ def _member(member: GroupMember, call: Call) -> Member:
         TopicPartitions(topic_id=call.topic(name).topic_id, topic_name=name, partitions=numbers)
         for name, numbers in partitions.items()
     ]
+    member_id = member.member_id if member.host == LOCAL_HOST else chosen_id(member.member_id)
+    epoch, names = member.epoch, sorted(partitions)
+    if session := call.broker.share_groups.session(group_id, member_id):
+        epoch, names = session.member_epoch, [name for name in session.topics if call.allows("TOPIC", name)]
     return Member(
-        member_id=member.member_id if member.host == LOCAL_HOST else chosen_id(member.member_id),
-        member_epoch=member.epoch,
-        client_id=member.client_id, client_host=member.host, subscribed_topic_names=sorted(partitions),
+        member_id=member_id, member_epoch=epoch, client_id=member.client_id, client_host=member.host,
+        subscribed_topic_names=names,
         assignment=Assignment(topic_partitions=assignment),
     )  # fmt: skip
 

@@ -1,7 +1,7 @@
 """ShareGroupHeartbeat, version 1: a Kafka client joins a share group, stays in it, or leaves it."""
 
 from kafkalite.aio.threads import READS
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import GroupNotFoundError, InvalidRequestError, KafkaliteError
 from kafkalite.formats.schemas.apis.share_group_heartbeat import (
     SHARE_GROUP_HEARTBEAT,
     Assignment,
@@ -9,10 +9,11 @@ from kafkalite.formats.schemas.apis.share_group_heartbeat import (
     ShareGroupHeartbeatResponse,
     TopicPartitions,
 )
+from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import coordinator_code_of
+from kafkalite.server.error_code import coordinator_code_of, refuse_blank
 from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
 from kafkalite.server.share_groups import JOIN, LEAVE
 from kafkalite.server.topics import check_subscription
@@ -24,6 +25,7 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
     try:
         call.check("GROUP", request.group_id)
         call.broker.check_coordinates()
+        await _validate(request, call)
         if request.member_epoch == LEAVE:
             await groups.leave(*names)
             return ShareGroupHeartbeatResponse(error_code=0, member_id=request.member_id, member_epoch=LEAVE)
@@ -39,7 +41,7 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
     except KafkaliteError as error:
         return ShareGroupHeartbeatResponse(error_code=coordinator_code_of(error), error_message=str(error))
     assignment = changed
-    if changed is None and request.member_epoch != session.member_epoch:  # it is joining, or missed a response
+    if topics is not None or request.member_epoch != session.member_epoch:  # it may have missed a response
         assignment = session.assignment
     return ShareGroupHeartbeatResponse(
         error_code=0, member_id=request.member_id, member_epoch=session.member_epoch,
@@ -50,6 +52,21 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
             ]
         ),
     )  # fmt: skip
+
+
+async def _validate(request: ShareGroupHeartbeatRequest, call: Call) -> None:
+    """Raise `InvalidRequestError`, or `GroupNotFoundError` unless this is a share group, or a new one."""
+    group_id, epoch = request.group_id, request.member_epoch
+    refuse_blank(group_id=group_id, member_id=request.member_id, rack_id=request.rack_id)
+    if epoch < LEAVE:
+        raise InvalidRequestError(f"the member epoch {epoch} is not valid: use -1 to leave, or 0 to join")
+    if epoch == JOIN and not request.subscribed_topic_names:
+        raise InvalidRequestError("a member that joins needs a subscription: send topic names")
+    if call.broker.share_groups.session(group_id, request.member_id) is None:
+        check_group_id(group_id)
+        kind = await call.run(call.broker.coordinator.groups.classic.type_of, group_id)
+        if kind != "Share" and (kind or epoch != JOIN):
+            raise GroupNotFoundError(f"there is no share group {group_id!r}: join with an id that no other group has")
 
 
 ENDPOINT = Endpoint(

@@ -1,26 +1,33 @@
 """SyncGroup, versions 0 to 5: a member's assignment; the response is sent when the leader has sent all of them."""
 
+from collections.abc import Hashable
+
 from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupResponse
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import Sync, Synced
+from kafkalite.server.classic_events import Code, Sync, Synced
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import code_of
+from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+
+FIRST_WITH_PROTOCOL = 5
 
 
 async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse:
     """Only the leader's request has assignments."""
     assignments = {one.member_id: bytes(one.assignment) for one in request.assignments}
-    try:
-        synced: Synced = await call.send_to_group(
-            request.group_id,
-            lambda answer: Sync(
-                answer, request.member_id, request.generation_id, assignments, request.group_instance_id,
-                request.protocol_type, request.protocol_name,
-            ),
+
+    def event(answer: Hashable) -> Sync:
+        if call.version >= FIRST_WITH_PROTOCOL and None in (request.protocol_type, request.protocol_name):
+            raise RefusalError(Code.INCONSISTENT_GROUP_PROTOCOL, "the protocol is missing: send its type and name")
+        return Sync(
+            answer, request.member_id, request.generation_id, assignments, request.group_instance_id,
+            request.protocol_type, request.protocol_name,
         )  # fmt: skip
+
+    try:
+        synced: Synced = await call.send_to_group(request.group_id, event)
     except KafkaliteError as error:
         return SyncGroupResponse(error_code=code_of(error), assignment=b"")
     return SyncGroupResponse(

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from kafkalite.aio.threads import READS
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import InvalidRequestError, KafkaliteError
 from kafkalite.formats.schemas.apis.txn_offset_commit import (
     TXN_OFFSET_COMMIT,
     TxnOffsetCommitRequest,
@@ -21,11 +21,12 @@ from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.coordinator import Groups
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import fencing_code_of
+from kafkalite.server.error_code import abortable, fencing_code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
 from kafkalite.server.transactions import ProducerOf
 
+FIRST_ABORTABLE: Final = 4
 FIRST_THAT_ADDS: Final = 5
 
 
@@ -45,6 +46,9 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
     def commit(groups: Groups) -> Mapping[TopicPartition, int]:
         call.check("TRANSACTIONAL_ID", request.transactional_id)
         call.check("GROUP", group_id)
+        if not request.transactional_id:
+            raise InvalidRequestError("the transactional id is empty: send the producer's")
+        groups.check_commit(group_id, request.member_id, request.generation_id, is_transactional=True)
         refused = _refused(offsets, call)
         return refused | groups.of(group_id, request.member_id).commit_in_transaction(
             group_id,
@@ -57,7 +61,8 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
     try:
         codes = await call.broker.coordinator.run(commit)
     except KafkaliteError as error:
-        codes = dict.fromkeys(offsets, fencing_code_of(error, knows_fencing=False))
+        code = fencing_code_of(error, knows_fencing=False)
+        codes = dict.fromkeys(offsets, abortable(code) if call.version >= FIRST_ABORTABLE else code)
     topics = [
         TxnOffsetCommitResponseTopic(
             name=topic.name,

@@ -56,7 +56,8 @@ def test_a_request_with_any_values_is_answered(server: Server, client: WireClien
 
 
 @pytest.mark.parametrize(
-    "request_", [partial(ConsumerGroupHeartbeatRequest, rebalance_timeout_ms=1), ShareGroupHeartbeatRequest]
+    "request_",
+    [partial(ConsumerGroupHeartbeatRequest, rebalance_timeout_ms=1, topic_partitions=()), ShareGroupHeartbeatRequest],
 )
 def test_a_member_cannot_burden_its_group_with_names(client: WireClient, request_: Callable[..., Struct]) -> None:
     api = CONSUMER_GROUP_HEARTBEAT if isinstance(request_, partial) else SHARE_GROUP_HEARTBEAT

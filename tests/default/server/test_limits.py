@@ -233,7 +233,9 @@ def test_one_client_cannot_take_all_places_for_members(
         names = {"group_id": uuid.uuid4().hex, "member_id": str(uuid.uuid4())}
         request = {
             JOIN_GROUP: sample(store, JOIN_GROUP.key),
-            CONSUMER_GROUP_HEARTBEAT: ConsumerGroupHeartbeatRequest(**names, member_epoch=0, rebalance_timeout_ms=1),
+            CONSUMER_GROUP_HEARTBEAT: ConsumerGroupHeartbeatRequest(
+                **names, member_epoch=0, rebalance_timeout_ms=1, subscribed_topic_names=(), topic_partitions=()
+            ),
             SHARE_GROUP_HEARTBEAT: ShareGroupHeartbeatRequest(**names, member_epoch=0, subscribed_topic_names=["t"]),
         }[api]
         request.group_id, request.session_timeout_ms, request.rebalance_timeout_ms = names["group_id"], 600_000, 600_000

@@ -25,6 +25,7 @@ from kafkalite.formats.records.envelope import (
 )
 from kafkalite.local.read import log_reader
 from kafkalite.mirror import Mirror
+from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.partition_log import (
     EARLIEST,
     GREATEST_TIMESTAMP,
@@ -169,13 +170,13 @@ def test_each_batch_has_its_own_outcome(store: kafkalite.Store, logs: PartitionL
             Produced(state(store), 1, sent(b"f")),
         ]
     )
-    assert [one if isinstance(one, Appended) else (type(one), one.code) for one in outcomes] == [
+    assert [one if isinstance(one, Appended) else (type(one), code_of(one)) for one in outcomes] == [
         Appended(0),
         (errors.UnknownPartitionError, 3),
         (errors.CorruptRecordError, 2),
         (errors.UnknownTopicError, 3),
         (errors.InvalidRecordError, 87),
-        (errors.InvalidRecordError, 87),
+        (RefusalError, 53),
         (errors.RecordTooLargeError, 10),
         (errors.InvalidRecordError, 87),
         Appended(0),

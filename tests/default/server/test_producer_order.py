@@ -11,6 +11,7 @@ from kafkalite import errors
 from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.apis.produce import PRODUCE
 from kafkalite.server import producer_order
+from kafkalite.server.error_code import code_of
 from kafkalite.server.partition_log import Appended, PartitionLogs, Produced
 from kafkalite.server.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.server import Server
@@ -34,7 +35,7 @@ def stored(store: kafkalite.Store, name: str = "t") -> list[int]:
 
 def codes(store: kafkalite.Store, logs: PartitionLogs, *batches: bytes, name: str = "t") -> list[int | None]:
     outcomes = logs.append([Produced(engine_of(store).topic(name), 0, one) for one in batches])
-    return [0 if isinstance(one, Appended) else one.code for one in outcomes]
+    return [0 if isinstance(one, Appended) else code_of(one) for one in outcomes]
 
 
 @contextlib.contextmanager

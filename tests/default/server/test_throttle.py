@@ -167,7 +167,7 @@ def altered(client: WireClient, entity: dict[str, str | None], **rates: float | 
 
 
 def test_quotas_are_set_found_and_removed(store: kafkalite.Store, client: WireClient) -> None:
-    assert altered(client, {USER: "bob", CLIENT: "app"}, producer_byte_rate=5.5, consumer_byte_rate=7) == (0, None)
+    assert altered(client, {USER: "bob", CLIENT: "app"}, producer_byte_rate=5, consumer_byte_rate=7) == (0, None)
     assert altered(client, {USER: None}, producer_byte_rate=9) == (0, None)
 
     def found(*parts: tuple[str, int, str | None], strict: bool = False) -> list[dict[str, str | None]]:

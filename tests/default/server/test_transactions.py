@@ -211,7 +211,7 @@ def test_offsets_are_committed_with_the_records(client: WireClient, topic: Any, 
 
 def test_offsets_of_a_member_that_is_gone_are_refused(client: WireClient, topic: Any, version: int) -> None:
     producer = Producer(client, version)
-    assert producer.commit_offset(2, member_id="gone", generation_id=1) == 25
+    assert producer.commit_offset(2, member_id="gone", generation_id=1) == 22
     producer.end(commit=True)
     assert committed_offset(client) == (-1, 0)
 
@@ -239,7 +239,7 @@ def test_a_claim_fences_the_producer_before_and_aborts_its_transaction(
     old = Producer(client, version)
     assert old.send(b"a") == 0
     new = Producer(client, version)
-    assert (new.id, new.epoch) == (old.id, old.epoch + 1)
+    assert (new.id, new.epoch) == (old.id, old.epoch + 2)
     assert old.send(b"b") in FENCED
     assert old.commit_offset(1) in FENCED
     assert old.end(commit=True) in FENCED
@@ -265,8 +265,8 @@ def test_embedded_and_wire_producers_fence_each_other(
 
 def test_requests_without_a_transaction_are_refused(client: WireClient, topic: Any) -> None:
     producer = Producer(client, 1)
-    assert producer.send(b"a", adds=False) == 48
-    assert producer.commit_offset(1, adds=False) == 48
+    assert producer.send(b"a", adds=False) == 120
+    assert producer.commit_offset(1, adds=False) == 120
     assert producer.end(commit=True) == 48
     assert producer.add("missing") == 3
     assert producer.claim(timeout_ms=0) == 50

@@ -83,7 +83,7 @@ def test_every_row_of_the_table_is_reached() -> None:
 def test_what_an_older_epoch_says_is_refused_in_every_state(kind: int) -> None:
     for state in State:
         newer = step(in_state(state), Claim(9, TIMEOUT, 12)).after
-        assert (newer.producer_id, newer.epoch) == (PID, 1)
+        assert (newer.producer_id, newer.epoch) == (PID, 2 if state is State.ONGOING else 1)
         with pytest.raises(ProducerFencedError, match="claimed by a newer producer"):
             step(newer, events(20)[kind])
 
@@ -128,7 +128,7 @@ def test_an_end_with_a_new_epoch_may_be_repeated(is_commit: bool) -> None:
     ended = step(in_state(State.ONGOING), event).after
     assert (ended.producer_id, ended.epoch) == (PID, 1)
     assert step(ended, event) == Step(ended)
-    with pytest.raises(TransactionStateError):
+    with pytest.raises(TransactionStateError if is_commit else ProducerFencedError):
         step(ended, End(PID, 0, 20, not is_commit, NEXT))
     begun = step(ended, Add(PID, 1, 30, ADDED)).after
     with pytest.raises(ProducerFencedError):

@@ -71,7 +71,7 @@ def test_a_fetch_ends_when_its_topic_is_deleted(
     [
         pytest.param("orders", 5, -1, 1, id="behind_the_end"),
         pytest.param("missing", 0, -1, 3, id="no_topic"),
-        pytest.param("orders", 0, 99, 76, id="unknown_epoch"),
+        pytest.param("orders", 0, 99, 75, id="unknown_epoch"),
     ],
 )
 def test_an_error_ends_the_wait(

@@ -163,7 +163,7 @@ def test_administrators_see_all_groups(client: WireClient, store: kafkalite.Stor
         group.poll()
         listed = client.call(LIST_GROUPS, ListGroupsRequest()).groups
         assert [(one.group_id, one.group_state, one.group_type) for one in listed] == [
-            ("embedded", "Stable", "Consumer"), ("g", "Stable", "Classic"),
+            ("embedded", "Stable", "consumer"), ("g", "Stable", "classic"),
         ]  # fmt: skip
         assert len(client.call(LIST_GROUPS, ListGroupsRequest(types_filter=["classic"])).groups) == 1
         assert client.call(LIST_GROUPS, ListGroupsRequest(states_filter=["Empty"])).groups == ()
