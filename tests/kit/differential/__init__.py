@@ -1,0 +1,10 @@
+"""The differential suite: the same requests go to kafkalite and to Apache Kafka, and all response fields are compared.
+
+    probe         sends a scenario's requests to any broker, and normalizes the responses
+    logs, groups, share_groups, transactions, admin
+                  the scenarios
+    suite         runs them, stores Kafka's responses in `recordings`, and compares
+    known         the differences that remain, each with its reason
+
+The default and system tiers compare kafkalite with the recordings. The soak tier compares the recordings with Kafka.
+"""

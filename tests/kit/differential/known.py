@@ -1,0 +1,250 @@
+"""The differences from Apache Kafka that remain. `docs/reference/differences.md` is generated from this table.
+
+`recordings/differences` has a line for each field that differs, with both values. The tests require exactly these
+lines, an entry here for each line, and a line for each entry. A line belongs to the first entry that matches it.
+"""
+
+import re
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+
+class Reason(StrEnum):
+    """The headings of the page. Only the first four justify a difference."""
+
+    BROKERS = "Needs several brokers"
+    LIMIT = "Resource limits"
+    DEFAULT = "Defaults"
+    KAFKA_BUG = "Bugs in Kafka"
+    NOT_FIXED = "Not yet fixed"
+
+
+class Known(NamedTuple):
+    reason: Reason
+    pattern: str
+    """A regular expression that is searched in the lines."""
+    kafka: str
+    kafkalite: str
+
+
+BROKERS, LIMIT, DEFAULT, KAFKA_BUG, NOT_FIXED = Reason
+
+KNOWN: Final = (
+    Known(
+        BROKERS,
+        r"ApiVersions v4 (key (27|64|80|81|8[3-7]) |\w+ (kraft|metadata|eligible\.leader\.replicas)\.version )",
+        "Has APIs and features for other brokers and controllers: WriteTxnMarkers, UnregisterBroker, AddRaftVoter, "
+        "RemoveRaftVoter, the share coordinator's state, `kraft.version`, `metadata.version` and eligible leader "
+        "replicas.",
+        "Does not advertise them.",
+    ),
+    Known(
+        BROKERS,
+        r"FindCoordinator v6 share partition ",
+        "Tells other brokers which one stores a share partition's state (key type 2).",
+        "INVALID_REQUEST.",
+    ),
+    Known(
+        BROKERS,
+        r"Fetch v18 .*last.fetched.epoch",
+        "Tells a follower where its log diverges, from `LastFetchedEpoch` in Fetch.",
+        "Ignores the field. Consumers use OffsetForLeaderEpoch.",
+    ),
+    Known(
+        LIMIT,
+        r"Fetch v18 session -?\d+ epoch 0 \| session_id ",
+        "Keeps up to 1,000 fetch sessions.",
+        "Keeps none, like Kafka with `max.incremental.fetch.session.cache.slots=0`. Clients send full requests.",
+    ),
+    Known(
+        DEFAULT,
+        r"DescribeConfigs v4 default of \S+ \| results\.configs\.value ",
+        "`max.message.bytes` is 1048588. Share groups start at `latest`, and use `read_uncommitted`.",
+        "1048576, `earliest` and `read_committed`. The README lists all such defaults.",
+    ),
+    Known(
+        KAFKA_BUG,
+        r"Produce v13 too few replicas ",
+        "Acknowledges a record with `acks=all` although the topic has fewer replicas than `min.insync.replicas`.",
+        "NOT_ENOUGH_REPLICAS.",
+    ),
+    Known(
+        KAFKA_BUG,
+        r"\| (Create|Describe|Delete)Acls v3 \{.*(\| -1 \| 42$|connection was closed)"
+        r"|Produce v13 (garbage|unknown codec|damaged gzip) \| \S+error_code \| -1 \| 87$"
+        r"|^share_sessions \| Share\w+ v2 unknown topic ",
+        "Responds with UNKNOWN_SERVER_ERROR, or closes the connection, for an invalid ACL, records that cannot be "
+        "decoded, or an unknown topic id in a share session.",
+        "INVALID_REQUEST, INVALID_RECORD or UNKNOWN_TOPIC_ID.",
+    ),
+    Known(
+        KAFKA_BUG,
+        r"Fetch v18 (partition_)?max_bytes -1 ",
+        "Responds with UNKNOWN_SERVER_ERROR to a Fetch with a negative byte limit.",
+        "Returns one batch, as for a limit of 0.",
+    ),
+    Known(
+        KAFKA_BUG,
+        r"Produce v\d+ retry.*log_append_time_ms",
+        "Returns the batch's own timestamp as the log append time of a retried batch, on a topic with CreateTime.",
+        "Returns -1, as for the first attempt.",
+    ),
+    Known(
+        KAFKA_BUG,
+        r"ListOffsets v11 -3 after deleting all ",
+        "Returns a deleted record as the one with the greatest timestamp.",
+        "Returns no offset.",
+    ),
+    Known(
+        KAFKA_BUG,
+        r"_in_ongoing \| (DescribeTransactions v0 after )?InitProducerId v\d (next|later) epoch ",
+        "Aborts the open transaction when InitProducerId names an epoch that no producer was given.",
+        "Refuses the request, and the transaction continues.",
+    ),
+    Known(
+        KAFKA_BUG,
+        r"^lost_heartbeats \| ConsumerGroupHeartbeat v1 only partitions: .*retry \| assignment ",
+        "Does not repeat a lost assignment to a member that lists its partitions at its previous epoch, unless the "
+        "heartbeat is a full one. The new partitions stay unread.",
+        "Repeats the assignment.",
+    ),
+    Known(
+        NOT_FIXED,
+        r'error_message \| (null|"<default>") \| "<message>"$',
+        "Sends many errors without a message.",
+        "Adds a message that says what to do.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"ApiVersions v4 key 1000\d ",
+        "Has no APIs with keys from 10000.",
+        "Advertises its [extension APIs](../decisions/0041-extension-apis.md), which Kafka clients ignore.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"ApiVersions v4 (key 8[89] |\w+ streams\.version )",
+        "Has streams groups (`group.protocol=streams`, KIP-1071).",
+        "Has none. Kafka Streams works with its default, the classic protocol.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^classic_in_\w+ \| .*ConsumerGroupHeartbeat v1 new member |^consumer_in_\w+ \| .*JoinGroup v9 ",
+        "Lets members of the classic and the consumer protocol share a group, for a rolling migration.",
+        "Refuses a member of the other protocol until the group is empty.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"Metadata v\d+ internal |DescribeTransactions .*__consumer_offsets",
+        "Serves `__consumer_offsets`, and lists it among a transaction's partitions.",
+        "Does not serve its internal logs.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"Metadata v13 created ",
+        "Reports an automatically created topic as unknown in the first response.",
+        "Describes it in the first response.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"\| DescribeProducers .*active_producers\.|Produce v11 outside of the transaction ",
+        "Keeps each producer's last timestamp, and the epochs of its markers, in the partition. It refuses a "
+        "nontransactional batch from a producer that has an open transaction there, or that a marker has fenced.",
+        "Reports -1 as the timestamp and the coordinator epoch, and the epoch of the last batch. It accepts such "
+        "a batch.",
+    ),
+    Known(
+        NOT_FIXED,
+        r'transaction_start_time_ms \| "<now>" \| -1$|ListTransactions v2 \{.duration_filter',
+        "Keeps the start time of a transaction that has ended. Its duration filter also lists ids that never had one.",
+        "Reports -1, and its duration filter lists only open transactions. In the file format, -1 means that "
+        "none is open.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^isolation \| Fetch v18 \w+, protocol 2, level \d \| \S+records\.epoch ",
+        "Writes a marker with the producer's next epoch, in the second transaction protocol (KIP-890).",
+        "Writes it with the transaction's own epoch, by which `kafkalite repair` finds the outcome.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^unusual_batches \| \w+ v\d+ (log append time|no timestamp) ",
+        "Accepts a producer's batch that claims LogAppendTime. A batch without timestamps keeps -1 as its greatest.",
+        "Refuses the first with INVALID_RECORD, and gives the second the time of the append as its greatest timestamp.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^classic_values \| \w+ v\d+ no group id",
+        "Accepts commits for the empty group id, and describes and deletes that group.",
+        "INVALID_GROUP_ID.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^classic_in_(pending|unknown) \| .*(DeleteGroups|LeaveGroup|JoinGroup v9 no protocols)"
+        r"|^expired_sessions \| (DescribeGroups v6 after|OffsetCommit v10 classic pending) ",
+        "Keeps a classic group from the first JoinGroup on, even if no member ever completes its join.",
+        "Forgets such a group, and cannot delete it while a member id is pending.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^consumer_in_empty \| DescribeGroups ",
+        "Does not find an empty consumer group in DescribeGroups.",
+        "Describes it, so that older tools show the groups of local processes.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"ConsumerGroupHeartbeat v1 rejoin( as the instance)? ",
+        "Lets a member that rejoins add or drop its instance id, but refuses a static member that rejoins without "
+        "having left.",
+        "Keeps the member's first instance id, and lets a static member rejoin.",
+    ),
+    Known(
+        NOT_FIXED,
+        r'ConsumerGroupDescribe .*(group_state \| "Reconciling" \| "Stable"|new member \| groups.members.member_epoch)',
+        "Describes a consumer group as Reconciling while a static member is away, or until each member's next "
+        "heartbeat.",
+        "Describes it as Stable as soon as no partition has to move.",
+    ),
+    Known(NOT_FIXED, r"members\.rack_id ", "Describes a member's rack.", "Does not keep it."),
+    Known(
+        NOT_FIXED,
+        r"^lost_heartbeats \| OffsetCommit v10 partition 2 ",
+        "Refuses a commit at the member's previous epoch for a partition that it got later.",
+        "Accepts it, because the member owns the partition.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^share_in_empty \| .*ShareGroupHeartbeat v1 rejoin ",
+        "Gives a member that rejoins a share group a higher epoch than before.",
+        "Counts each member's epochs from its join.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^share_(values|in_\w+) \| DescribeShareGroupOffsets ",
+        "Describes a share partition's start offset as -1 until it is fetched from or reset.",
+        "Describes the offset at which a member would start, and -1 after a reset to the log start offset.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^redelivery \| ShareFetch v2 (fetch 14|mode 0, max_records \d) ",
+        "Acquires whole batches, even beyond `max_records`. For a late redelivery, it acquires half of the "
+        "original batch.",
+        "Never exceeds `max_records`, and acquires half of the remaining records.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"\| Sasl\w+ v\d without SASL ",
+        "Refuses SASL requests on a listener without SASL, with ILLEGAL_SASL_STATE.",
+        "Has one listener, which offers SASL even if the store has no users.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^users \| .* (short salt|deleted and added) |^quotas \| AlterClientQuotas v1 type twice ",
+        "Accepts a SCRAM salt of any length, and a quota entity that names a type twice. Deleting and adding an "
+        "unknown credential in one request is RESOURCE_NOT_FOUND.",
+        "Requires a salt of 12 bytes, refuses the entity, and responds with DUPLICATE_RESOURCE.",
+    ),
+)
+
+
+def explanation(line: str) -> Known | None:
+    return next((one for one in KNOWN if re.search(one.pattern, line)), None)

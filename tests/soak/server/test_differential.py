@@ -1,0 +1,21 @@
+"""The recordings of `tests.kit.differential` are what Apache Kafka responds. REWRITE=1 renews them."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.kit.apache_kafka import apache_kafka
+from tests.kit.differential import suite
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.needs("java", "mvn")
+def test_the_recordings_are_kafkas_responses(tmp_path: Path) -> None:
+    with apache_kafka(tmp_path, 1, *suite.KAFKA_SETTINGS, version=suite.KAFKA) as broker:
+        host, port = broker.bootstrap.split(":")
+        found = suite.on_kafka((host, int(port)), suite.SCENARIOS)
+    if os.environ.get("REWRITE"):
+        for name, responses in found.items():
+            suite.record(name, responses)
+    assert [line for name in found for line in suite.differences(name, suite.recorded(name), found[name])] == []
