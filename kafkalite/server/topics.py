@@ -18,8 +18,9 @@ from kafkalite.errors import (
     UnknownTopicIdError,
 )
 from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.storage.catalog import INTERNAL_TOPICS, UNFINISHED, TopicState, check_name, check_partitions
+from kafkalite.storage.catalog import UNFINISHED, TopicState, check_name, check_partitions
 
 MAX_PARTITIONS_PER_REQUEST: Final = 10_000
 """The maximum number of partitions that a client may request for a topic, or add in one request, as in Kafka."""

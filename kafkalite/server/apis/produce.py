@@ -35,6 +35,7 @@ from kafkalite.formats.schemas.apis.produce import (
     TopicProduceResponse,
 )
 from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, abortable, code_of
@@ -42,7 +43,7 @@ from kafkalite.server.limits import MAX_PRODUCE_ITEMS, Limits
 from kafkalite.server.partition_log import Appended, Produced, WouldWaitError, check_all, check_quickly
 from kafkalite.server.produce_rules import RefusedRecordsError, check_replicas
 from kafkalite.server.producer_order import Sequenced
-from kafkalite.storage.catalog import INTERNAL_TOPICS, check_name
+from kafkalite.storage.catalog import check_name
 from kafkalite.storage.quotas import PRODUCER
 
 ALL: Final = -1

@@ -6,7 +6,7 @@ from kafkalite.formats.records import kafka_v2
 from tests.kit.differential.logs import filled, missing, producing
 from tests.kit.differential.probe import NOON, UNKNOWN_ID, Fields, Probe, batch, versions
 
-SOFTWARE = {"client_software_name": "probe", "client_software_version": "1.0"}
+SOFTWARE: Fields = {"client_software_name": "probe", "client_software_version": "1.0"}
 
 
 def cluster(probe: Probe) -> None:

@@ -91,7 +91,7 @@ def classic_in(state: str, probe: Probe, topic: Topic) -> Member:
 
 def consumer_in(state: str, probe: Probe, topic: Topic) -> Member:
     member = Member(probe.name(), probe.name(), 0)
-    static = {"instance_id": probe.name("static")} if state in ("static", "away") else {}
+    static: Fields = {"instance_id": probe.name("static")} if state in ("static", "away") else {}
     joined = probe.call("ConsumerGroupHeartbeat", **beating(member, topic, **static))
     member = member._replace(epoch=joined.member_epoch)
     probe.call("ConsumerGroupHeartbeat", **beating(member, topic, [0, 1], **static))
@@ -253,9 +253,9 @@ def classic_values(probe: Probe) -> None:
         probe.ask(f"session {timeout_ms}", "JoinGroup", **joining(topic, probe.name(), session_timeout_ms=timeout_ms))
     probe.ask("no type", "JoinGroup", **joining(topic, probe.name(), protocol_type=""))
     probe.ask("no group id", "OffsetCommit", **committing(topic, Member("", "", -1)))
-    for label, api, version, fields in any_group_requests(probe, topic, Member("", probe.name("nobody"), 1)):
+    for label, api, number, fields in any_group_requests(probe, topic, Member("", probe.name("nobody"), 1)):
         if api not in ("OffsetCommit", "OffsetFetch"):
-            probe.ask(f"no group id: {label}", api, version, **fields)
+            probe.ask(f"no group id: {label}", api, number, **fields)
     for version in (5, 9):
         probe.next_case()
         member = classic_in("static", probe, topic)
@@ -293,7 +293,13 @@ def committed_offsets(probe: Probe) -> None:
     probe.ask("unknown partitions", "OffsetDelete", group_id=outsider.group_id, topics=unknown)
     probe.call("OffsetCommit", **committing(topic, outsider))
     probe.call("DeleteTopics", 5, topic_names=[topic.name], timeout_ms=30_000)
-    probe.ask("deleted topic", "OffsetFetch", 9, **offsets_of(outsider.group_id))
+    probe.ask(
+        "deleted topic",
+        "OffsetFetch",
+        9,
+        **offsets_of(outsider.group_id),
+        until=lambda response: not response.groups[0].topics,
+    )
 
 
 def listed_groups(probe: Probe) -> None:

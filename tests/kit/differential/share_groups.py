@@ -130,7 +130,7 @@ def share_sessions(probe: Probe) -> None:
 
 def acknowledgements(api: str, probe: Probe) -> None:
     cases: list[list[Acknowledged]] = [
-        *([(0, 3, [kind])] for kind in (-1, GAP, ACCEPT, RELEASE, REJECT, RENEW, 5)),
+        *[list[Acknowledged]([(0, 3, [kind])]) for kind in (-1, GAP, ACCEPT, RELEASE, REJECT, RENEW, 5)],
         [(0, 3, [ACCEPT, RELEASE, RELEASE, REJECT])], [(1, 2, [RELEASE])], [(0, 3, [])], [(0, 3, [ACCEPT, ACCEPT])],
         [(3, 0, [ACCEPT])], [(2, 9, [RELEASE])], [(7, 9, [ACCEPT])], [(0, 2, [ACCEPT]), (1, 3, [ACCEPT])],
         [(2, 3, [ACCEPT]), (0, 1, [ACCEPT])], [(0, 1, [RELEASE]), (7, 9, [ACCEPT])],

@@ -45,7 +45,7 @@ def producer_in(
     name = probe.name()
     if state == "unknown":
         return Producer(name, 2**40, 0)
-    claim = {"transactional_id": name, "transaction_timeout_ms": timeout_ms}
+    claim: Fields = {"transactional_id": name, "transaction_timeout_ms": timeout_ms}
     claimed = probe.call("InitProducerId", **claim)
     producer = Producer(name, claimed.producer_id, claimed.producer_epoch)
     if state != "empty":
@@ -115,10 +115,10 @@ def transaction_values(probe: Probe) -> None:
             )
     producer = producer_in("ongoing", False, probe, topic, 0)
     nameless = producer._replace(transactional_id="")
-    for label, api, version, fields in requests(False, topic, 0, nameless, 1):
+    for label, api, number, fields in requests(False, topic, 0, nameless, 1):
         if label in ("", "commit ") and api != "Produce":
             probe.ask(
-                f"no id: {label}", api, version, **fields | ({"group_id": producer[0]} if "group_id" in fields else {})
+                f"no id: {label}", api, number, **fields | ({"group_id": producer[0]} if "group_id" in fields else {})
             )
     probe.ask("no id", "DescribeTransactions", transactional_ids=[""])
     probe.ask("no id", "Produce", **producer.producing(topic, 0, 1) | {"transactional_id": None})
