@@ -16,7 +16,6 @@ from kafkalite.formats.schemas.apis.alter_configs import (
     AlterConfigsResourceResponse,
     AlterConfigsResponse,
 )
-from kafkalite.local.backend import LocalTopics
 from kafkalite.server import configs
 from kafkalite.server.apis.describe_configs import check_broker, find_group, find_topic
 from kafkalite.server.call import Call
@@ -101,7 +100,9 @@ def _alter(wanted: Alteration, call: Call, *, is_trial: bool) -> None:
         altered = config.changed(topic.overrides, changes)
         config.check_topic(altered)
         if altered != topic.overrides and not is_trial:
-            LocalTopics(engine).alter(topic, changes, None)
+            if changes.get("key_index"):  # this builds the index, and may fail
+                call.broker.store.topic(topic.name, create=False).alter(key_index=True)
+            engine.alter_topic(topic, changes)
     elif wanted.kind == configs.GROUP:
         overrides = find_group(wanted.name, call)
         changes = _parsed("group_config", wanted, overrides)

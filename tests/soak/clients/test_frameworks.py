@@ -44,11 +44,12 @@ def test_flink_copies_exactly_once_while_the_server_is_killed_twice(tmp_path: Pa
     with kafkalite.connect(path) as store, ExitStack() as stack:
         source, copy = (store.topic(name, partitions=2, value=str) for name in ("input", "output"))
 
-        def copied(isolation_level: str = "read_committed") -> list[str]:
-            return [record.value for record in copy.read(isolation_level=isolation_level)]  # type: ignore[arg-type]
+        def copied() -> list[str]:
+            return [record.value for record in copy.read()]
 
         def is_in_transaction(committed: int) -> bool:
-            return committed < len(copied()) < len(copied("read_uncommitted"))
+            ends = copy.end_offsets(isolation_level="read_uncommitted")
+            return len(copied()) > committed and ends != copy.end_offsets(isolation_level="read_committed")
 
         server = stack.enter_context(Child(serve))
         wait_until(engine_of(store).is_served, server)
