@@ -28,6 +28,11 @@ SENSITIVE: Final = {"super.users"}
 
 async def describe_configs(request: DescribeConfigsRequest, call: Call) -> DescribeConfigsResponse:
     """Describe the settings, with a result for each resource."""
+    groups = sum(one.resource_type == configs.GROUP for one in request.resources)
+    if groups > group_config.MAX_GROUPS:  # any group id has settings to describe, so the response would be huge
+        raise InvalidRequestError(
+            f"it asked for the settings of {groups} groups: the limit is {group_config.MAX_GROUPS}"
+        )
     results = await call.run(lambda: [_result(one, request, call) for one in request.resources])
     return DescribeConfigsResponse(results=results)
 

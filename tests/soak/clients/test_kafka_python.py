@@ -1,4 +1,4 @@
-"""kafka-python's own integration tests, written for Apache Kafka, pass on a served store, with known exceptions."""
+"""kafka-python's own integration tests, written for Apache Kafka, pass on a served store."""
 
 import os
 import re
@@ -9,7 +9,6 @@ from importlib.metadata import version
 from pathlib import Path
 
 import kafkalite
-from tests.system.clients.table import KAFKA_PYTHON_FAILURES
 
 FAILED = re.compile(r"^FAILED \S+::(\w+)", re.MULTILINE)
 PASSED = re.compile(r"\b(\d+) passed\b")
@@ -47,6 +46,5 @@ def test_its_own_suite(tmp_path: Path) -> None:
             cwd=source.parent, env=os.environ | kafka, capture_output=True, text=True, check=False, timeout=1200,
         )  # fmt: skip
         assert store.check().ok
-    known = {name for names in KAFKA_PYTHON_FAILURES.values() for name in names}
-    assert set(FAILED.findall(done.stdout)) == known, done.stdout[-20_000:]
+    assert not FAILED.findall(done.stdout), done.stdout[-20_000:]
     assert int(PASSED.findall(done.stdout)[-1]) > 40

@@ -144,12 +144,3 @@ FRAMEWORKS: Final[Mapping[str, Framework]] = {
         "An application that manages its topic's settings starts repeatedly, changes only what differs, and produces.",
     ),
 }
-
-KAFKA_PYTHON_FAILURES: Final[Mapping[str, tuple[str, ...]]] = {
-    "a store has one broker and one replica": (
-        "test_alter_replica_log_dirs",
-        "test_alter_partition_reassignments",
-        "test_list_partition_reassignments",
-    ),
-}
-"""Tests of kafka-python's own integration suite that fail on a served store, by the reason."""

@@ -58,6 +58,7 @@ from kafkalite.server.error_code import COORDINATOR_NOT_AVAILABLE, NOT_COORDINAT
 from kafkalite.storage.follower import Follower
 from tests.default.server.kit import fetch, produce, sent
 from tests.kit.manual_clock import until
+from tests.kit.settings_script import GROUP, SET, TOPIC, Script
 from tests.kit.wire_client import WireClient
 from tests.system.replication.kit import (
     NOT_CONTROLLER,
@@ -136,6 +137,21 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
         until(lambda: [one.value for one in copy.topic("t").read()] == [b"before", b"after"])
         with pytest.raises(NotLeaderError, match=str(hosts.ports["a"])):
             copy.topic("t").append(b"x")
+
+
+@needs_etcd
+def test_settings_are_replicated_and_can_require_every_replica(hosts: Hosts) -> None:
+    hosts.start("abc")
+    until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
+    with hosts.leader("a") as leads, hosts.client("b") as follows:
+        leader, follower = Script(leads), Script(follows)
+        until(lambda: not hosts.problems())
+        three, four = (leader.topic(("min.insync.replicas", count)) for count in "34")
+        until(lambda: leader.produce(three, 0) == 0)
+        assert (leader.produce(four, 0), leader.produce(four, 0, acks=1)) == (19, 0)
+        assert follower.alter(GROUP, "g", ("share.auto.offset.reset", SET, "latest")) == 0
+        until(lambda: list(follower.overrides(GROUP, "g")) == ["share.auto.offset.reset"])
+        assert follower.overrides(TOPIC, four)["min.insync.replicas"][0] == "4"
 
 
 @needs_etcd
