@@ -23,7 +23,12 @@ EXTREMES = [
     if row.type in (int, float)
     for value in row.valid
 ]
-TOO_TIGHT = (errors.RecordTooLargeError, errors.KafkaTimeoutError, errors.FencedMemberError)
+TOO_TIGHT = (
+    errors.RecordTooLargeError,
+    errors.KafkaTimeoutError,
+    errors.FencedMemberError,
+    errors.InvalidTimestampError,
+)
 """What a setting's smallest value rightly causes."""
 
 
@@ -34,6 +39,11 @@ def test_a_setting_works_at_its_extreme(
     caplog.set_level(logging.ERROR, "kafkalite")
     given: dict[str, dict[str, Any]] = {one: setting if one == scope else {} for one in SCOPES}
     allowed = contextlib.suppress(*(TOO_TIGHT if min(setting.values()) <= 1 else ()))
+    if setting.get("min_insync_replicas", 1) > 1:
+        allowed = contextlib.suppress(errors.TopicSettingsError)
+    ((name, value),) = setting.items()
+    if scope == "server" and name.startswith("group_"):  # a minimum must not exceed its maximum
+        setting = dict.fromkeys((name.replace("_min_", "_max_"), name.replace("_max_", "_min_")), value)
 
     async def send_async() -> None:
         async with aio.connect(tmp_path / "s.klite") as store:

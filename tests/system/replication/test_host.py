@@ -52,8 +52,8 @@ from kafkalite.formats.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetc
 from kafkalite.replication import leader
 from kafkalite.replication import node as node_module
 from kafkalite.replication.host import Host, ask
-from kafkalite.server.apis.describe_configs import BROKER
 from kafkalite.server.apis.describe_quorum import METADATA as METADATA_LOG
+from kafkalite.server.configs import BROKER
 from kafkalite.server.error_code import COORDINATOR_NOT_AVAILABLE, NOT_COORDINATOR
 from kafkalite.storage.follower import Follower
 from tests.default.server.kit import fetch, produce, sent
