@@ -110,8 +110,8 @@ def serve(
         if runner_class is not None:
             stack.enter_context(runner_class(stack.enter_context(connect(store))))
         if server is not None:
-            output.note("records are checked in C" if HAS_C_CHECK else PYTHON_CHECK)
             output.note(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop")
+            output.note("records are checked in C" if HAS_C_CHECK else PYTHON_CHECK)
         try:
             _watch(server, screen)
         except KeyboardInterrupt:
