@@ -254,7 +254,7 @@ class Pipeline:
         if self.event_time is not None:
             self.event_time.advance(lags)
             yield from self._close_windows(self.event_time.watermark_ms)
-        elif not lags and aggregation is not None and not aggregation.width and self._query:
+        elif (chunk is not None or not lags) and aggregation is not None and not aggregation.width and self._query:
             group_id = aggregation.id_of([])
             if self.state.get(group_id) is None:  # a query without GROUP BY has a row even without records
                 yield from self._emit({group_id: aggregation.empty()})

@@ -14,7 +14,7 @@ def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunk, "CHUNK_RECORDS", 5)
 
 
-@pytest.mark.parametrize("number", range(5))
+@pytest.mark.parametrize("number", [*range(5), 164])  # 164: no record matches an aggregate without GROUP BY
 def test_the_target_is_the_plain_result_after_every_restart(open_store: OpenStore, number: int) -> None:
     check_persistent(open_store(":memory:"), number)
 
