@@ -16,7 +16,7 @@ def cluster(probe: Probe) -> None:
     for one in (*response.supported_features, *response.finalized_features):
         probe.keep(f"{type(one).__name__} {one.name}", "ApiVersions", None, one)
     for name in ("", "a b", "-a"):
-        response = probe.call("ApiVersions", **SOFTWARE | {"client_software_name": name})
+        response = probe.call("ApiVersions", client_software_name=name, client_software_version="1.0")
         probe.keep(f"error code for software {name!r}", "ApiVersions", None, response.error_code)
     for version in versions("DescribeCluster"):
         probe.ask("valid", "DescribeCluster", version, include_cluster_authorized_operations=bool(version))
