@@ -7,6 +7,7 @@ import pytest
 import kafkalite
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError, SequenceError
 from tests.conftest import OpenStore
+from tests.kit.manual_clock import until
 from tests.kit.plain_server import without_extensions
 
 
@@ -21,7 +22,7 @@ def test_timeouts_hold_while_the_broker_is_down(
     store: kafkalite.Store = request.getfixturevalue(store_name)
     orders = store.topic("orders")
     with store.producer(delivery_timeout_ms=1000, max_block_ms=1000) as producer:
-        producer.send(orders, b"0").result()
+        until(lambda: producer.send(orders, b"0").exception() is None, "it has connected, which may take a second")
         request.getfixturevalue(server_name).close()
         is_refused = False
         while not is_refused:  # unless this process stands still until the record has failed
