@@ -12,7 +12,8 @@ pytest_plugins = ["pytester"]
 def outcomes(pytester: pytest.Pytester, code: str) -> tuple[dict[str, int], str]:
     """What became of the tests in `code`, and what was printed."""
     pytester.makepyfile(code)
-    done = pytester.runpytest_inprocess("-p", "no:cacheprovider", "-p", "no:xdist")
+    # In a checkout, kafkalite.egg-info lists the package `tests`, which pytest would warn that it cannot rewrite.
+    done = pytester.runpytest_inprocess("-p", "no:cacheprovider", "-p", "no:xdist", "--assert=plain")
     return done.parseoutcomes(), str(done.stdout)
 
 
