@@ -81,6 +81,7 @@ def test_sql_and_arrow_read_topics(store: kafkalite.Store) -> None:
     assert sorted(orders.to_arrow().read_all()["count"].to_pylist()) == [1, 2, 4]
 
 
+@pytest.mark.matrix  # tests/system/sql/test_network.py covers a served store
 def test_a_streaming_insert_resumes_where_it_stopped(store: kafkalite.Store) -> None:
     source = store.topic("source", value=kafkalite.JSON)
     for numbers in ([1, 2, 3], [4, 5, 6]):

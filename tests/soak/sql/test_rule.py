@@ -6,8 +6,8 @@ import kafkalite
 
 pytest.importorskip("duckdb")
 
-from tests.default.sql.generated import check_persistent, check_transient
-from tests.default.sql.test_rule import small_chunks
+from tests.system.sql.generated import check_persistent, check_transient
+from tests.system.sql.test_rule import small_chunks
 
 __all__ = ["small_chunks"]  # fixtures
 

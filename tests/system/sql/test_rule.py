@@ -6,7 +6,7 @@ pytest.importorskip("duckdb")
 
 from kafkalite.formats.tables import chunk
 from tests.conftest import OpenStore
-from tests.default.sql.generated import check_persistent, check_transient
+from tests.system.sql.generated import check_persistent, check_transient
 
 
 @pytest.fixture(autouse=True)
