@@ -35,7 +35,7 @@ class Access(TypedDict):
     insecure: bool
 
 
-PYTHON_CHECK: Final = "records are checked in Python, which is slower: install a C compiler, and reinstall kafkalite"
+PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compiler to make that faster"
 
 
 @click.command(
@@ -109,10 +109,10 @@ def serve(
             output.note(f"the schema registry is at {registry.url}")
         if runner_class is not None:
             stack.enter_context(runner_class(stack.enter_context(connect(store))))
-        if server is not None:
-            output.note(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop")
-            output.note("records are checked in C" if HAS_C_CHECK else PYTHON_CHECK)
         try:
+            if server is not None:
+                check = "records are checked in C" if HAS_C_CHECK else PYTHON_CHECK
+                output.note(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
             _watch(server, screen)
         except KeyboardInterrupt:
             output.note("stopping")

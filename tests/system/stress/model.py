@@ -428,5 +428,5 @@ class Round:
                             assert value not in self.state.accepted
                             self.state.accepted.update([value] if acknowledge_type is AcknowledgeType.ACCEPT else [])
                 said = [Acknowledgement(run.first, run.last, acknowledge_type) for run in one.acquired]
-                assert member.acknowledge(find, {place: said}) == {place: 0}
+                assert member.acknowledge(find, {place: said}) == {}
         member.end()
