@@ -95,7 +95,7 @@ class TopicStream:
                 if not held:
                     return chunk
                 break
-            self._held_bytes += _size_of(chunk)
+            self._held_bytes += _held_bytes_of(chunk)
             for row in zip(chunk.partitions, *chunk.columns, strict=True):
                 held[row[0]].append(row)
         rows = []
@@ -109,7 +109,7 @@ class TopicStream:
                 del held[partition]
         partitions, *columns = zip(*rows, strict=True)
         chunk = Chunk(partitions, Columns(*columns))
-        self._held_bytes -= _size_of(chunk)
+        self._held_bytes -= _held_bytes_of(chunk)
         return chunk
 
     def catch_up(self) -> Iterator[Chunk]:
@@ -169,5 +169,5 @@ class TopicStream:
         return [partition for partition, offsets in ranges.items() if self._unread[partition] not in offsets]
 
 
-def _size_of(chunk: Chunk) -> int:
-    return sum(map(len, filter(None, chunk.columns.values))) + HELD_RECORD_BYTES * len(chunk.partitions)
+def _held_bytes_of(chunk: Chunk) -> int:
+    return chunks.size_of(chunk.columns.values) + HELD_RECORD_BYTES * len(chunk.partitions)

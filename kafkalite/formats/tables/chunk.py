@@ -56,7 +56,7 @@ class _Builder:
         self._keys += batch.keys
         self._values += values
         self._headers += batch.headers
-        self._size += _size_of(values)
+        self._size += size_of(values)
         return len(self.partitions) >= CHUNK_RECORDS or self._size >= CHUNK_BYTES
 
     def build(self) -> Chunk:
@@ -64,7 +64,8 @@ class _Builder:
         return Chunk(self.partitions, columns)
 
 
-def _size_of(values: Sequence[Any]) -> int:
+def size_of(values: Sequence[Any]) -> int:
+    """Return the total bytes of values, some of which may be None."""
     try:
         return len(b"".join(values))  # twice as fast as a sum of lengths
     except TypeError:  # a tombstone
@@ -92,7 +93,7 @@ def from_records(records: Iterator[RawRecord]) -> Iterator[Chunk]:
             if not more:
                 break
             rows += more
-            size += _size_of([record.value for record in more])
+            size += size_of([record.value for record in more])
         if not rows:
             return
         _, partitions, *columns = zip(*rows, strict=True)

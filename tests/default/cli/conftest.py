@@ -1,4 +1,4 @@
-"""What tests of verbs share: a place for a store, which is proved sound at the end, and the program in process."""
+"""Fixtures for tests of commands: a store that is checked at the end, and the program in process."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What all verbs share: errors as lines, exit statuses, help."""
+"""What all commands share: errors as lines, exit statuses, help."""
 
 import re
 import shlex
@@ -96,7 +96,7 @@ def test_help_lists_every_verb_with_its_sentence(flag: str) -> None:
     assert all(words[subcommand][0].isupper() for subcommand in COMMANDS)
 
 
-def verbs(group: click.Group, *names: str) -> Iterator[tuple[tuple[str, ...], click.Command]]:
+def all_commands(group: click.Group, *names: str) -> Iterator[tuple[tuple[str, ...], click.Command]]:
     """Every subcommand below a group, with the words that name it."""
     context = click.Context(group)
     for name in group.list_commands(context):
@@ -104,10 +104,10 @@ def verbs(group: click.Group, *names: str) -> Iterator[tuple[tuple[str, ...], cl
         assert command is not None
         yield (*names, name), command
         if isinstance(command, click.Group):
-            yield from verbs(command, *names, name)
+            yield from all_commands(command, *names, name)
 
 
-ALL = dict(verbs(cli))
+ALL = dict(all_commands(cli))
 
 
 @for_each(ALL)

@@ -1,4 +1,4 @@
-"""The verbs of damage: what each changes, that nothing else does, and that it can be undone."""
+"""Each kind of damage changes what it should and nothing else, and can be undone."""
 
 from collections.abc import Callable
 from pathlib import Path
