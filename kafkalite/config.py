@@ -411,6 +411,21 @@ class GroupSettings(TypedDict, total=False):
     dead_letter: Any
 
 
+class GroupConfigSettings(TypedDict, total=False):
+    """The settings that are stored for a group, accepted by `Store.alter_group`. None restores the default."""
+
+    consumer_heartbeat_interval_ms: int | None
+    consumer_session_timeout_ms: int | None
+    share_auto_offset_reset: str | None
+    share_delivery_count_limit: int | None
+    share_heartbeat_interval_ms: int | None
+    share_isolation_level: Literal["read_committed", "read_uncommitted"] | None
+    share_partition_max_record_locks: int | None
+    share_record_lock_duration_ms: int | None
+    share_renew_acknowledge_enable: bool | None
+    share_session_timeout_ms: int | None
+
+
 class ServerSettings(TypedDict, total=False):
     """Server settings, accepted by `serve`."""
 
@@ -469,6 +484,18 @@ def given(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | Non
     return checked
 
 
+def group_changes(settings: Mapping[str, Any], config: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Check changes of a group's settings, as `given` does. None returns a setting to its default."""
+    rows = SETTINGS["group_config"]
+    changes: dict[str, Any] = {}
+    for shown, value in [*settings.items(), *(config or {}).items()]:
+        row = _row(rows, shown.replace(".", "_"), "group_config", shown)
+        if row.name in changes:
+            raise ConfigError(f"{shown!r} is given twice: remove one")
+        changes[row.name] = None if value is None else row.check(value)
+    return changes
+
+
 def resolved(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | None = None) -> dict[str, Any]:
     """Return the scope's defaults, overridden by the caller's settings."""
     return defaults(scope) | given(scope, settings, config)
@@ -521,6 +548,15 @@ def check_topic(settings: Mapping[str, Any]) -> None:
     _check_order(found, "min_compaction_lag_ms", "max_compaction_lag_ms")
     if found["compression_gzip_level"] == 0:
         raise ConfigError("compression_gzip_level=0 is not valid: use 1 to 9, or -1")
+
+
+def check_group(base: Mapping[str, Any], overrides: Mapping[str, Any], changes: Mapping[str, Any]) -> None:
+    """Raise `ConfigError` when changes make a group's settings contradict each other. `base` has the defaults."""
+    found = {**base, **changed(overrides, changes)}
+    for protocol in ("consumer", "share"):
+        interval, timeout = f"{protocol}_heartbeat_interval_ms", f"{protocol}_session_timeout_ms"
+        if (interval in changes or timeout in changes) and found[interval] >= found[timeout]:
+            raise ConfigError(f"{interval}={found[interval]} is too long: use less than {timeout}={found[timeout]}")
 
 
 def check_server(settings: Mapping[str, Any]) -> None:

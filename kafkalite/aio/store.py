@@ -31,7 +31,14 @@ from kafkalite.api import store as sync
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.subscription import given_group_settings, subscription
 from kafkalite.backend import Commit, Writer
-from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
+from kafkalite.config import (
+    ConfigMapping,
+    GroupConfigSettings,
+    GroupSettings,
+    ProducerSettings,
+    StoreSettings,
+    TopicSettings,
+)
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.model import Acl, Durability, GroupInfo, Position, Raw, Record, TopicPartition, Until
@@ -466,6 +473,47 @@ class Store:
         """
         self._context.use()
         await self._context.threads.call(lambda: self._sync.alter_offsets(group_id, offsets))
+
+    async def group_settings(self, group_id: str) -> Mapping[str, Any]:
+        """Return the settings that were set on a group, without those at their defaults.
+
+        Args:
+            group_id: The group id. The group need not exist.
+
+        Returns:
+            The values by name, such as `{"share_auto_offset_reset": "latest"}`.
+
+        Raises:
+            InvalidGroupIdError: The group id is invalid.
+        """
+        self._context.use()
+        return await self._context.threads.call(lambda: self._sync.group_settings(group_id))
+
+    async def alter_group(
+        self,
+        group_id: str,
+        *,
+        config: Mapping[str, str | int | bool | None] | None = None,
+        **settings: Unpack[GroupConfigSettings],
+    ) -> None:
+        """Change the settings that are stored for a group, all or none (`kafka-configs.sh --entity-type groups`).
+
+        As in Kafka, they can be set before the group exists, and they remain when it is deleted.
+
+        Canceling the task does not stop the operation.
+
+        Args:
+            group_id: The group id.
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Settings such as `share_auto_offset_reset`. `None` restores the default. See "Group config
+                settings" in the settings reference.
+
+        Raises:
+            ConfigError: No setting was passed, or one is invalid. A server also applies its own minimums and maximums.
+            InvalidGroupIdError: The group id is invalid.
+        """
+        self._context.use()
+        await self._context.threads.call(lambda: self._sync.alter_group(group_id, config=config, **settings))
 
     async def delete_group(self, group_id: str) -> None:
         """Delete a group that has no members, along with its offsets.

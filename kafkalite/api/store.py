@@ -20,7 +20,14 @@ from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.backend import Backend, Reader, RemoteAccess
-from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
+from kafkalite.config import (
+    ConfigMapping,
+    GroupConfigSettings,
+    GroupSettings,
+    ProducerSettings,
+    StoreSettings,
+    TopicSettings,
+)
 from kafkalite.errors import (
     ConfigError,
     TopicSettingsError,
@@ -508,6 +515,52 @@ class Store:
                 partition = TopicPartition(name, number)
                 check_offset(partition, wanted[partition], *bounds)
         self._backend.admin.alter_offsets(group_id, wanted)
+
+    def group_settings(self, group_id: str) -> Mapping[str, Any]:
+        """Return the settings that were set on a group, without those at their defaults.
+
+        Args:
+            group_id: The group id. The group need not exist.
+
+        Returns:
+            The values by name, such as `{"share_auto_offset_reset": "latest"}`.
+
+        Raises:
+            InvalidGroupIdError: The group id is invalid.
+        """
+        self._handle.use()
+        _check_group_id(group_id)
+        return self._backend.admin.group_settings(group_id)
+
+    def alter_group(
+        self,
+        group_id: str,
+        *,
+        config: Mapping[str, str | int | bool | None] | None = None,
+        **settings: Unpack[GroupConfigSettings],
+    ) -> None:
+        """Change the settings that are stored for a group, all or none (`kafka-configs.sh --entity-type groups`).
+
+        As in Kafka, they can be set before the group exists, and they remain when it is deleted.
+
+        Args:
+            group_id: The group id.
+            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
+            **settings: Settings such as `share_auto_offset_reset`. `None` restores the default. See "Group config
+                settings" in the settings reference.
+
+        Raises:
+            ConfigError: No setting was passed, or one is invalid. A server also applies its own minimums and maximums.
+            InvalidGroupIdError: The group id is invalid.
+        """
+        self._handle.use_to_write()
+        _check_group_id(group_id)
+        changes = config_table.group_changes(settings, config)
+        if not changes:
+            raise ConfigError(
+                "alter_group() was given no setting: name at least one, such as share_auto_offset_reset=…"
+            )
+        self._backend.admin.alter_group(group_id, changes)
 
     def delete_group(self, group_id: str) -> None:
         """Delete a group that has no members, along with its offsets.

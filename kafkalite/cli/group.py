@@ -1,4 +1,4 @@
-"""`kafkalite group`: list, describe, seek, delete."""
+"""`kafkalite group`: list, describe, seek, config, delete."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -16,10 +16,12 @@ from kafkalite.cli.options import (
     is_url,
     json_option,
     open_store,
+    settings_option,
     store_or_url_argument,
 )
 from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
 from kafkalite.cli.topic import is_interactive
+from kafkalite.config import as_text
 
 
 def complete_group(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:
@@ -40,7 +42,7 @@ groups_argument = click.argument("names", nargs=-1, required=True, metavar="GROU
 
 @click.group(cls=LazyGroup, epilog=examples("kafkalite group list shop.klite"))
 def group() -> None:
-    """List, describe, seek and delete consumer groups and share groups."""
+    """List, describe, seek, configure and delete consumer groups and share groups."""
 
 
 @group.command("list", epilog=examples("kafkalite group list shop.klite", "kafkalite group list shop.klite --json"))
@@ -202,6 +204,35 @@ def _known_offsets(
             raise
         return {}
     return {kafkalite.TopicPartition(one.topic, one.partition): one.committed for one in info.partitions}
+
+
+@group.command(
+    epilog=examples(
+        "kafkalite group config -s shop.klite mailers",
+        "kafkalite group config -s shop.klite mailers -c share.auto.offset.reset=latest",
+        "kafkalite group config -s shop.klite mailers --reset share.auto.offset.reset",
+    )
+)
+@store_or_url_argument
+@click.argument("name", metavar="GROUP", shell_complete=complete_group)
+@settings_option
+@click.option("--reset", multiple=True, metavar="NAME", help="Restore the default of a setting. May be repeated.")
+@json_option
+def config(store: str, name: str, *, settings: dict[str, str], reset: Sequence[str], as_json: bool) -> None:
+    """Show the settings that were set on a group, after any changes. The group need not exist yet."""
+    if both := sorted(settings.keys() & set(reset)):
+        raise click.UsageError(f"{both[0]} is both set and reset: remove one")
+    changes = {**settings, **dict.fromkeys(reset)}
+    with open_store(store, write=bool(changes)) as opened:
+        if changes:
+            opened.alter_group(name, config=changes)
+        found = dict(sorted(opened.group_settings(name).items()))
+    if as_json:
+        output.print_json({"group": name, "settings": found})
+    elif found:
+        output.print_facts({setting.replace("_", "."): as_text(value) for setting, value in found.items()})
+    else:
+        output.note(f"all settings of group {name!r} have their defaults")
 
 
 @group.command(

@@ -271,6 +271,16 @@ class LocalAdmin:
 
         alter_offsets(self._engine, group_id, offsets)
 
+    def group_settings(self, group_id: str) -> dict[str, Any]:
+        from kafkalite.storage import group_config
+
+        return self._engine.read(group_config.overrides, group_id)
+
+    def alter_group(self, group_id: str, changes: Mapping[str, Any]) -> None:
+        from kafkalite.local.groups.admin import alter_settings
+
+        alter_settings(self._engine, group_id, changes)
+
     def delete_group(self, group_id: str) -> None:
         from kafkalite.local.groups.admin import delete_group
 

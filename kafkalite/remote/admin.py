@@ -6,13 +6,14 @@ from typing import Any, Final, NoReturn, get_args
 from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka import admin as kafka
 
-from kafkalite import model
+from kafkalite import config, model
 from kafkalite.backend import Topics
 from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
 from kafkalite.model import Acl, GroupInfo, GroupMember, GroupPartition
 from kafkalite.remote.cluster import KafkaCluster
 from kafkalite.remote.failure import failure, unsupported
 from kafkalite.remote.reader import PartitionKey
+from kafkalite.remote.topics import known_settings
 from kafkalite.storage.acls import sorted_acls
 from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 from kafkalite.storage.offsets import group_not_found
@@ -116,6 +117,29 @@ class KafkaAdmin:
                     result.error,
                     f"{self._cluster.name}: {what}, topic {result.topic!r}, partition {result.partition}",
                 )
+
+    def group_settings(self, group_id: str) -> dict[str, Any]:
+        resource = kafka.ConfigResource(kafka.ResourceType.GROUP, group_id)
+        (entries,) = self._cluster.ask(f"settings of group {group_id!r}", "describe_configs", [resource]).values()
+        source = kafka.ConfigSource.GROUP_CONFIG.value
+        return known_settings("group_config", {one.name: one.value for one in entries.values() if one.source == source})
+
+    def alter_group(self, group_id: str, changes: Mapping[str, Any]) -> None:
+        entries = [
+            kafka.ConfigEntry(
+                name.replace("_", "."), config.as_text(value),
+                incremental_operation=kafka.AlterConfigOpType.DELETE if value is None else kafka.AlterConfigOpType.SET,
+            )
+            for name, value in changes.items()
+        ]  # fmt: skip
+        resource = kafka.ConfigResource(kafka.ResourceType.GROUP, group_id, incremental_configs=entries)
+        self._cluster.ask(f"altering group {group_id!r}", "incremental_alter_configs", [resource])
+
+        def is_visible() -> bool:
+            found = self.group_settings(group_id)
+            return all(found.get(name) == value for name, value in changes.items())
+
+        self._cluster.await_change(is_visible, f"group {group_id!r}")
 
     def delete_group(self, group_id: str) -> None:
         """Delete a group; raises `GroupNotFoundError`, `GroupNotEmptyError`."""

@@ -147,6 +147,12 @@ class ServerAdmin:
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         extensions.alter_offsets(self._connection, group_id, offsets)
 
+    def group_settings(self, group_id: str) -> dict[str, Any]:
+        return self._kafka.group_settings(group_id)
+
+    def alter_group(self, group_id: str, changes: Mapping[str, Any]) -> None:
+        self._kafka.alter_group(group_id, changes)
+
     def delete_group(self, group_id: str) -> None:
         extensions.delete_group(self._connection, group_id)
 

@@ -99,7 +99,7 @@ class KafkaTopics:
             "id": topic_id_of(found),
             "created_ms": 0,
             "logs": [[0, len(found.partitions)]],
-            "settings": _known_settings({entry.name: entry.value for entry in entries.values()}),
+            "settings": known_settings("topic", {entry.name: entry.value for entry in entries.values()}),
         }
         return self._states.keep(TopicState(name, value, 0))
 
@@ -242,10 +242,10 @@ def _kafka_configs(settings: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def _known_settings(entries: Mapping[str, str | None]) -> dict[str, Any]:
-    """Return the cluster's topic settings that a store also has, including values that a store would refuse."""
+def known_settings(scope: config.Scope, entries: Mapping[str, str | None]) -> dict[str, Any]:
+    """Return the cluster's settings that a store also has, including values that a store would refuse."""
     found: dict[str, Any] = {}
-    for name, row in SETTINGS["topic"].items():
+    for name, row in SETTINGS[scope].items():
         text = entries.get(name.replace("_", "."))
         if text is None:
             continue

@@ -116,11 +116,7 @@ def check_group(overrides: Mapping[str, Any], changes: Mapping[str, Any], call: 
                 f"{name}={value} is out of range: use {server[minimum]} to {server[maximum]}, or start the server with "
                 f"another {minimum} or {maximum}"
             )
-    found = call.broker.group_defaults | config.changed(overrides, changes)
-    for protocol in ("consumer", "share"):
-        interval, timeout = f"{protocol}_heartbeat_interval_ms", f"{protocol}_session_timeout_ms"
-        if (interval in changes or timeout in changes) and found[interval] >= found[timeout]:
-            raise ConfigError(f"{interval}={found[interval]} is too long: use less than {timeout}={found[timeout]}")
+    config.check_group(call.broker.group_defaults, overrides, changes)
 
 
 def of_topic(overrides: Mapping[str, Any]) -> list[Described]:

@@ -28,7 +28,16 @@ from kafkalite.local.groups.admin import group_type
 from kafkalite.local.groups.group_log import groups_with_clients, load
 from kafkalite.local.groups.heartbeat import LATE_MS, members_of_store
 from kafkalite.local.groups.member import Membership
-from kafkalite.local.groups.state_machine import LEAVE_EPOCH, NONE, STATIC_LEAVE_EPOCH, GroupError, Member, Partitions
+from kafkalite.local.groups.state_machine import (
+    LEAVE_EPOCH,
+    NONE,
+    STATIC_LEAVE_EPOCH,
+    Group,
+    GroupError,
+    GroupState,
+    Member,
+    Partitions,
+)
 from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
 from kafkalite.server.admission import Admission, MemberKey, Peer, subscription_bytes
@@ -54,7 +63,6 @@ CODES: Final[Mapping[str, int]] = {
     "fenced_member_epoch": Code.FENCED_MEMBER_EPOCH,
     "unreleased_instance_id": Code.UNRELEASED_INSTANCE_ID,
     "inconsistent_protocol": Code.UNSUPPORTED_ASSIGNOR,
-    "invalid_request": INVALID_REQUEST,
 }
 """Kafka's codes for the reasons of a `GroupError`."""
 
@@ -91,10 +99,26 @@ class ClientMember:
     assigned_epoch: int = 0
     assigned: Partitions = NONE
     """The last assignment that was sent to it."""
+    assignment_epochs: dict[int, int] = field(default_factory=dict)
+    """The epoch at which it got each partition that it owns, by log id (KIP-1251)."""
 
     def knows(self, epoch: int) -> bool:
         """Return whether it may be at this epoch: the last one sent, or an earlier one if that response was lost."""
         return self.sent_epoch <= epoch <= self.assigned_epoch
+
+    def may_commit(self, epoch: int, offsets: Offsets) -> bool:
+        """Return whether this is its epoch, or an earlier one since which it has owned all these partitions."""
+        if epoch >= self.assigned_epoch:
+            return epoch == self.assigned_epoch
+        owned, epochs = self.membership.owned, self.assignment_epochs
+        kept = {(topic.name, number) for log_id, (topic, number) in owned.items() if epochs[log_id] <= epoch}
+        return offsets.keys() <= kept
+
+    def take(self, gained: Partitions, epoch: int) -> None:
+        """Add partitions to those that it owns."""
+        kept = {log_id: self.assignment_epochs[log_id] for log_id in self.membership.owned}
+        self.assignment_epochs = kept | dict.fromkeys(gained, epoch)
+        self.membership.take(gained)
 
     def owns(self, listed: Iterable[TopicPartitions]) -> bool:
         """Return whether it owns all these partitions."""
@@ -140,7 +164,7 @@ class ConsumerGroups:
             for one in group.members.values():
                 if one.is_client and not one.is_away:
                     client = self._adopt(group.group_id, one)
-                    client.membership.take(one.owned)
+                    client.take(one.owned, 1)  # the epochs are not recorded, and the client may be behind
                     client.assigned_epoch = one.epoch
                     if one.patterns:
                         client.subscription = _recorded_subscription(one)
@@ -151,7 +175,9 @@ class ConsumerGroups:
     def _adopt(self, group_id: str, member: Member) -> ClientMember:
         """Act for a client that is recorded in its group."""
         settings = self._settings(group_id, member.client_id, member.instance_id, member.rebalance_timeout_ms)
-        return self._create(group_id, member.member_id, settings, member.client_host)
+        client = self._create(group_id, member.member_id, settings, member.client_host)
+        client.membership.rack_id = member.rack_id
+        return client
 
     def _recorded(self, group_id: str) -> Mapping[str, Member] | None:
         """Return the members of a consumer group, or None if there is no such group."""
@@ -171,6 +197,19 @@ class ConsumerGroups:
     def knows(self, group_id: str, member_id: str) -> bool:
         """Return whether this member is one of the clients."""
         return (group_id, member_id) in self._clients
+
+    def as_reported(self, group: Group) -> str:
+        """Rewind a loaded group's clients to what they were sent, and return its state. Any thread may call this.
+
+        A step moves all members at once, whereas Kafka's tools expect that each one moves with its own heartbeat.
+        """
+        for member in group.members.values():
+            client = self._clients.get((group.group_id, member.member_id))
+            if client is not None and not member.is_away:
+                member.epoch = client.assigned_epoch
+                member.assigned &= frozenset(client.membership.owned)
+        is_waiting = group.state is GroupState.STABLE and any(one.is_away for one in group.members.values())
+        return str(GroupState.RECONCILING if is_waiting else group.state).capitalize()
 
     def heartbeat(
         self,
@@ -265,24 +304,43 @@ class ConsumerGroups:
             raise RefusalError(INVALID_REQUEST, "a client that joins must send its rebalance timeout")
         client = self._find(request.group_id, member_id)
         is_new = client is None
+        instance_id = self._instance_id(request, client)
         if client is None:
             if self._engine.member_files.is_alive(member_id):
                 raise RefusalError(INVALID_REQUEST, f"{member_id} is a member of another group: use a new UUID")
             self._admission.admit((request.group_id, member_id), peer)
             members_of_store(self._engine).remove_dead_members()
-            settings = self._settings(request.group_id, client_id, request.instance_id, request.rebalance_timeout_ms)
+            settings = self._settings(request.group_id, client_id, instance_id, request.rebalance_timeout_ms)
             client = self._create(request.group_id, member_id, settings, client_host)
             members_of_store(self._engine).add(client.membership)
         client.subscription.clear()
         client.sent_epoch, client.assigned, client.must_sync = 0, NONE, True
         client.retain({})
+        settings_before = client.membership.settings
+        client.membership.settings = {**settings_before, "group_instance_id": instance_id}
         try:
             self._subscribe(client, request, access, peer)
         except KafkaliteError:
+            client.membership.settings = settings_before
             if is_new:  # otherwise it stays a member until it leaves or times out
                 self._forget(client)
             raise
         return client
+
+    def _instance_id(self, request: ConsumerGroupHeartbeatRequest, client: ClientMember | None) -> str | None:
+        """Return the instance id of a client that joins: a member keeps its own, unless it sends another one.
+
+        Raises `RefusalError` for a static member that has not left. It may retry a join until it has used an epoch.
+        """
+        if request.instance_id is None:
+            member = (self._recorded(request.group_id) or {}).get(request.member_id)
+            return None if member is None else member.instance_id
+        if client and client.sent_epoch and client.membership.settings["group_instance_id"] == request.instance_id:
+            raise RefusalError(
+                Code.UNRELEASED_INSTANCE_ID,
+                f"instance {request.instance_id!r} is still a member of group {request.group_id!r}: leave first",
+            )
+        return request.instance_id
 
     def _settings(
         self, group_id: str, client_id: str, instance_id: str | None, rebalance_timeout_ms: int
@@ -318,6 +376,7 @@ class ConsumerGroups:
             "subscribed_topic_names": request.subscribed_topic_names,
             "subscribed_topic_regex": request.subscribed_topic_regex,
             "server_assignor": request.server_assignor,
+            "rack_id": request.rack_id,
             "rebalance_timeout_ms": None if request.rebalance_timeout_ms < 0 else request.rebalance_timeout_ms,
         }
         subscription = client.subscription | {name: value for name, value in fields.items() if value is not None}
@@ -344,6 +403,7 @@ class ConsumerGroups:
             "partition_assignment_strategy": ASSIGNORS[assignor],
             "max_poll_interval_ms": subscription.get("rebalance_timeout_ms", member.settings["max_poll_interval_ms"]),
         }
+        member.rack_id = subscription.get("rack_id", member.rack_id)
         member.join(names, (regex,) if regex else ())
         client.subscription, client.matched_epoch, client.must_sync = subscription, epoch, True
 
@@ -359,7 +419,7 @@ class ConsumerGroups:
         if request.topic_partitions is not None or client.must_sync or member.has_changed():
             assigned, _ = member.sync()
             client.must_sync = False
-            member.take(assigned - member.owned.keys())
+            client.take(assigned - member.owned.keys(), member.epoch)
             member.applied()
         if not member.epoch:
             raise RefusalError(COORDINATOR_LOAD_IN_PROGRESS, "another member is computing the assignment: retry")
@@ -460,7 +520,7 @@ class ConsumerGroups:
         self, group_id: str, offsets: Offsets, member_id: str, epoch: int, write: Write | None = None
     ) -> dict[TopicPartition, Code]:
         client = self._clients[group_id, member_id]
-        code = Code.NONE if client.knows(epoch) else Code.STALE_MEMBER_EPOCH
+        code = Code.NONE if client.may_commit(epoch, offsets) else Code.STALE_MEMBER_EPOCH
         return commit(self._engine, group_id, offsets, code, partial(self._refuse_foreign, client, offsets), write)
 
     def _refuse_foreign(self, client: ClientMember, offsets: Offsets, snapshot: Snapshot) -> None:

@@ -10,6 +10,7 @@ A client of kafkalite uses the Share API instead, and is `Attached`. Both kinds 
 """
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -64,6 +65,10 @@ class ShareSession:
         self.seen_at = clock.monotonic()
         self.member_epoch = JOIN
         """`JOIN` while it is not a member."""
+        self.previous_epoch = JOIN
+        """The epoch that it still has if the response with `member_epoch` was lost."""
+        self.assignment_epoch = JOIN
+        """The epoch at which `assignment` last changed."""
         self.topics: Sequence[str] = ()
         self.assignment: Assignment = {}
         self.stream: RequestStream | None = None
@@ -136,10 +141,8 @@ class ShareGroups:
     async def join(
         self, group_id: str, member_id: str, topics: Sequence[str], client: Client, peer: Peer
     ) -> ShareSession:
-        """Become a member with a subscription. Raises `RefusalError`, `InvalidGroupIdError`."""
-        session = await self._enter(group_id, member_id, topics, client, peer)
-        session.member_epoch = max(session.member_epoch, 1)
-        return session
+        """Record a member's subscription; `assign` gives it an epoch. Raises `RefusalError`, `InvalidGroupIdError`."""
+        return await self._enter(group_id, member_id, topics, client, peer)
 
     async def beat(
         self, group_id: str, member_id: str, epoch: int, topics: Sequence[str] | None, peer: Peer
@@ -148,7 +151,7 @@ class ShareGroups:
         session = self._sessions.get((group_id, member_id))
         if session is None or session.member_epoch == JOIN:
             raise RefusalError(UNKNOWN_MEMBER_ID, f"group {group_id!r} has no member {member_id!r}: join again")
-        if epoch not in (session.member_epoch, session.member_epoch - 1):
+        if epoch not in (session.member_epoch, session.previous_epoch):
             raise RefusalError(
                 FENCED_MEMBER_EPOCH, f"member {member_id!r} has epoch {session.member_epoch}, not {epoch}: join again"
             )
@@ -160,28 +163,28 @@ class ShareGroups:
             session.topics = topics
         return session
 
-    async def assign(self, session: ShareSession, find: Callable[[str], TopicState]) -> Assignment | None:
-        """Return the member's partitions, or None if they are unchanged since the last call.
+    async def assign(self, session: ShareSession, find: Callable[[str], TopicState]) -> None:
+        """Update the member's partitions, and move it to the group's epoch.
 
         Errors from `find` are raised, except for topics that do not exist.
         """
 
-        def assigned() -> Assignment:
-            found: dict[bytes, int] = {}
+        def assigned() -> tuple[Assignment, bool, int]:
+            topics = []
             for name in session.topics:
-                try:
-                    topic = find(name)
-                except UnknownTopicError:  # it may be created later
-                    continue
-                found[topic.topic_id] = topic.partition_count
-            return found
+                with contextlib.suppress(UnknownTopicError):  # it may be created later
+                    topics.append(find(name))
+            found = {topic.topic_id: topic.partition_count for topic in topics}
+            is_new = session.member_epoch == JOIN or found != session.assignment
+            if is_new:
+                session.member.raise_epoch(topics)
+            return found, is_new, session.member.group_epoch()
 
-        assignment = await self._threads.call(assigned)
-        if assignment == session.assignment:
-            return None
-        session.assignment = assignment
-        session.member_epoch += 1
-        return assignment
+        session.assignment, is_new, epoch = await self._threads.call(assigned)
+        if epoch > session.member_epoch:
+            session.previous_epoch, session.member_epoch = session.member_epoch, epoch
+        if is_new:
+            session.assignment_epoch = session.member_epoch
 
     async def leave(self, group_id: str, member_id: str) -> None:
         """End a membership. The client may acknowledge its records until its session ends. Raises `RefusalError`."""
@@ -291,6 +294,8 @@ class ShareGroups:
                     elif clock.monotonic() - session.seen_at > session.timeout_ms / 1000:
                         del self._sessions[key]
                         await self._threads.call(session.member.end)
+                        if session.member_epoch != JOIN:
+                            await self._threads.call(session.member.raise_epoch)
         self._ticking = None
 
     def close(self) -> None:

@@ -18,7 +18,7 @@ from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.local.share_groups.member import report_archived
-from kafkalite.local.share_groups.membership import Client
+from kafkalite.local.share_groups.membership import Client, group_epoch, raise_epoch
 from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
 from kafkalite.model import TopicPartition
@@ -139,9 +139,18 @@ class ServedMember:
             raise
         self._file = file
 
+    def group_epoch(self) -> int:
+        """Return the group's current epoch."""
+        return self._engine.read(group_epoch, self.group_id)
+
+    def raise_epoch(self, assigned: Collection[TopicState] = ()) -> None:
+        """Record that the member has joined, has left, or is assigned other partitions."""
+        self._engine.decide(lambda snapshot: raise_epoch(snapshot, self.group_id, assigned), waits=False)
+
     def leave(self) -> None:
         """Leave the group, and keep the records: the client may still acknowledge them."""
         self._commit(ShareStep(is_last=True))
+        self.raise_epoch()
 
     def end(self) -> None:
         """Remove the member. Even if the commit fails, deleting its file releases its records."""
@@ -195,9 +204,15 @@ class ServedMember:
     # Acquiring records
 
     def take(
-        self, find: FindTopic, partition_ids: Collection[PartitionId], max_records: int, max_bytes: int
+        self,
+        find: FindTopic,
+        partition_ids: Collection[PartitionId],
+        max_records: int,
+        max_bytes: int,
+        *,
+        fills_batch: bool,
     ) -> Acquisition:
-        """Acquire up to `max_records` of the available records."""
+        """Acquire up to `max_records` of the available records, and with `fills_batch` the rest of the last batch."""
         known, errors = self._find(find, partition_ids)
         keys = list(known.values())
         self._configure()
@@ -209,7 +224,7 @@ class ServedMember:
         survey = self._state.survey(keys, ends)
         taken: dict[PartitionId, AcquiredPartition] = {}
         if survey.candidates and max_records > 0:
-            step = ShareStep(candidates=survey.candidates, max_records=max_records, ends=ends)
+            step = ShareStep(candidates=survey.candidates, max_records=max_records, fills_batch=fills_batch, ends=ends)
             self._commit(step)
             self._holds.update(key for key, _ in step.taken)
             taken = self._read(step, max_bytes)

@@ -69,6 +69,13 @@ class Snapshot:
         """Yield a log's batches in order, starting with the first whose last offset is at or after `offset`."""
         return index.batches(self.lmdb_transaction, log_id, offset)
 
+    def batch_bounds(self, log_id: int, offset: int) -> tuple[int, int]:
+        """Return the first and last offset of the batch at an offset. A gap counts as part of the next batch."""
+        before = next(index.batches_backward(self.lmdb_transaction, log_id, offset), None)
+        row = next(self.batches(log_id, offset), None)
+        first = self.log_start_offset(log_id) if before is None else before.last_offset + 1
+        return min(first, offset), offset if row is None else row.last_offset
+
     def first_batch_since(self, log_id: int, timestamp_ms: int, end: int) -> BatchRow | None:
         """Return the first batch before offset `end` in which the log's maximum timestamp reaches `timestamp_ms`."""
         return index.first_batch_since(self.lmdb_transaction, log_id, timestamp_ms, end)

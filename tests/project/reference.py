@@ -245,8 +245,10 @@ def settings_page() -> str:
         "topic": "Pass these to `Store.topic` or `Topic.alter`. They are stored with the topic.",
         "producer": "Pass these to `Store.producer`. They apply only to that producer.",
         "group": "Pass these to `Store.consumer_group`. They apply only to that member.",
-        "group_config": "Set these on a group with any Kafka admin client, such as `kafka-configs.sh --entity-type "
-        "groups`. They are stored, and override the server's `group_*` settings for Kafka clients. kafkalite's own "
+        "group_config": "Set these on a group with `Store.alter_group`, `kafkalite group config`, or any Kafka admin "
+        "client. A server checks them against its `group_*_min_*` and `group_*_max_*` settings; a change to the "
+        "file is checked only against the ranges below. "
+        "They are stored, and override the server's `group_*` settings for Kafka clients. kafkalite's own "
         "share group members follow `share_auto_offset_reset` and `share_partition_max_record_locks`, and must "
         "join with the group's delivery limit and lock duration if those are set.",
         "server": "Pass these to `kafkalite.serve`. They apply only to that server, and cannot change while it "

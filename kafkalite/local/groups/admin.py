@@ -9,8 +9,9 @@ import contextlib
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
+from kafkalite import config
 from kafkalite.errors import (
     GroupNotEmptyError,
     StoreBusyError,
@@ -44,10 +45,10 @@ from kafkalite.local.groups.heartbeat import members_of_store
 from kafkalite.local.groups.state_machine import Group
 from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import admin as share_groups
-from kafkalite.local.share_groups.membership import is_share_group, living
+from kafkalite.local.share_groups.membership import group_epoch, is_share_group, living
 from kafkalite.log import log
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
-from kafkalite.storage import internal
+from kafkalite.storage import group_config, internal
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
@@ -57,8 +58,6 @@ from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 
 DESCRIBE_TIMEOUT: Final = 1.0
 """Seconds that a description waits for the write lock, to remove dead members."""
-SHARE_EPOCH: Final = 1
-"""The assignment epoch of every share group: its members have no assignments that could change."""
 STATEMENT_GROUP: Final = re.compile(r"sql-.+-[0-9a-f]{12}")
 """The ids of the groups in which streaming SQL statements keep their progress."""
 
@@ -103,7 +102,7 @@ def outline(engine: Engine, group_id: str) -> GroupInfo | None:
     def describe(snapshot: Snapshot) -> GroupInfo | None:
         if is_share_group(snapshot, group_id):
             state = "Stable" if living(snapshot, engine.member_files, group_id) else "Empty"
-            return GroupInfo(group_id, state, SHARE_EPOCH, "", (), (), "Share")
+            return GroupInfo(group_id, state, group_epoch(snapshot, group_id), "", (), (), "Share")
         if not _exists(snapshot, group_id):
             return None
         classic = classic_log.classic_group(snapshot, group_id)
@@ -135,6 +134,16 @@ def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition
         committed = {topic_partition: Committed(offset) for topic_partition, offset in offsets.items()}
         records = offset_records(snapshot, group_id, committed)
         return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
+
+    engine.decide(decide)
+
+
+def alter_settings(engine: Engine, group_id: str, changes: Mapping[str, Any]) -> None:
+    """Change a group's settings in one commit. Raises `ConfigError` if they would contradict each other."""
+
+    def decide(snapshot: Snapshot) -> list[Append]:
+        config.check_group(config.defaults("group_config"), group_config.overrides(snapshot, group_id), changes)
+        return group_config.alter(snapshot, group_id, changes)
 
     engine.decide(decide)
 
@@ -292,14 +301,14 @@ def _info(engine: Engine, group_id: str) -> GroupInfo:
 
 def _share_info(engine: Engine, group_id: str) -> GroupInfo:
 
-    def describe(snapshot: Snapshot) -> tuple[list[ShareGroupMemberMetadata], set[TopicState | None]]:
+    def describe(snapshot: Snapshot) -> tuple[list[ShareGroupMemberMetadata], set[TopicState | None], int]:
         topics = TopicLookup(snapshot)
         members = living(snapshot, engine.member_files, group_id)
         found = {topics.identified(topic_id) for topic_id in share_groups.topic_ids(snapshot, group_id)}
         found |= {topics.named(name) for member in members for name in member.subscribed_topic_names}
-        return members, found
+        return members, found, group_epoch(snapshot, group_id)
 
-    members, found = engine.read(describe)
+    members, found, epoch = engine.read(describe)
     states = sorted(filter(None, found), key=lambda topic: topic.name)
     bounds = {topic: log_reader.bounds(engine, topic, range(topic.partition_count)) for topic in states}
     partitions = [
@@ -315,10 +324,10 @@ def _share_info(engine: Engine, group_id: str) -> GroupInfo:
         topic_partitions = tuple(TopicPartition(one.topic, one.partition) for one in partitions if one.topic in names)
         host = member.client_host or LOCAL_HOST
         described.append(
-            GroupMember(member.member_id, member.client_id, host, None, SHARE_EPOCH, topic_partitions, topic_partitions)
+            GroupMember(member.member_id, member.client_id, host, None, epoch, topic_partitions, topic_partitions)
         )
     state = "Stable" if members else "Empty"
-    return GroupInfo(group_id, state, SHARE_EPOCH, "", tuple(described), tuple(partitions), "Share")
+    return GroupInfo(group_id, state, epoch, "", tuple(described), tuple(partitions), "Share")
 
 
 def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:

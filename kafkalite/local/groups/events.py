@@ -51,7 +51,7 @@ class GroupError(Exception):
     """An event was refused. `reason` is a machine-readable code:
 
     unknown_member_id, fenced_member_epoch, stale_member_epoch, unreleased_instance_id, inconsistent_protocol,
-    invalid_request (a member cannot change its instance id), invalid_assignment (a target assigns a partition twice).
+    invalid_assignment (a target assigns a partition twice).
     """
 
     def __init__(self, reason: str, message: str) -> None:
@@ -80,6 +80,7 @@ class Join:
     rebalance_timeout_ms: int = 300_000
     client_id: str = ""
     client_host: str = ""
+    rack_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,6 +258,7 @@ class Member:
     rebalance_timeout_ms: int = 300_000
     client_id: str = ""
     client_host: str = ""
+    rack_id: str | None = None
     epoch: int = 0
     previous_epoch: int = 0
     """The last epoch that the member itself has sent: it may be behind."""

@@ -190,6 +190,7 @@ class Loaded:
                 group_id=group_id,
                 member_id=member.member_id,
                 instance_id=member.instance_id,
+                rack_id=member.rack_id,
                 client_id=member.client_id,
                 client_host=member.client_host,
                 subscribed_topic_names=member.topics,
@@ -266,6 +267,7 @@ def _member(record: ConsumerGroupMemberMetadata) -> Member:
         record.rebalance_timeout_ms,
         record.client_id,
         record.client_host,
+        record.rack_id,
     )
 
 

@@ -74,6 +74,7 @@ class Membership:
         self.settings = settings
         self.member_id = member_id or f"{member_id_prefix(settings['client_id'])}-{new_name()}"
         self._host = host
+        self.rack_id: str | None = None
         self.epoch = 0
         self.applied_epoch = 0
         """The member's epoch when it last brought its positions up to date."""
@@ -189,7 +190,7 @@ class Membership:
         return Join(
             self.member_id, topics, patterns, settings["group_instance_id"],
             () if strategy is None else (named(strategy)[0],), settings["session_timeout_ms"],
-            settings["max_poll_interval_ms"], settings["client_id"], self._host,
+            settings["max_poll_interval_ms"], settings["client_id"], self._host, self.rack_id,
         )  # fmt: skip
 
     def sync(self) -> tuple[Partitions, Partitions]:

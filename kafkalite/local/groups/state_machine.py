@@ -103,8 +103,8 @@ TARGET_TIMEOUT_MS: Final = 1_000
 """How long a member may take to answer `NeedsTarget` before another member is asked."""
 
 JOIN_FIELDS: Final = (
-    "topics", "patterns", "assignors",
-    "session_timeout_ms", "rebalance_timeout_ms", "client_id", "client_host",
+    "topics", "patterns", "instance_id", "assignors",
+    "session_timeout_ms", "rebalance_timeout_ms", "client_id", "client_host", "rack_id",
 )  # fmt: skip
 """The fields that a `Join` may change."""
 
@@ -310,17 +310,12 @@ class Group:
 
     def _refuse_join(self, event: Join, former: Member | None) -> None:
         holder = self._instance(event.instance_id)
-        if holder is not None and holder.member_id != event.member_id and not holder.is_away:
+        replaces_holder = holder is not None and holder is former and holder.is_away
+        if holder is not None and holder.member_id != event.member_id and not replaces_holder:
             raise GroupError(
                 "unreleased_instance_id",
                 f"group {self.group_id!r} has a member with group_instance_id={event.instance_id!r} already "
                 f"({holder.member_id}): stop it first, or use another instance id",
-            )
-        if former is not None and former.instance_id != event.instance_id:
-            raise GroupError(
-                "invalid_request",
-                f"member {event.member_id} of group {self.group_id!r} has group_instance_id={former.instance_id!r}, "
-                f"not {event.instance_id!r}: leave first, then join as another",
             )
         lists = [one.assignors for one in self.members.values() if one is not former] + [event.assignors]
         if not _common(lists) and any(lists):

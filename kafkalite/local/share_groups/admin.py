@@ -4,11 +4,12 @@
 group without members.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from kafkalite.formats.schemas.group_records import ShareGroupMetadata
 from kafkalite.formats.schemas.internal_records import ShareSnapshot, decode, group_prefix
+from kafkalite.local.share_groups.membership import assigned_topics, set_assigned_topics
 from kafkalite.local.share_groups.state import Progress, SharePartitionKey, ShareState
 from kafkalite.storage import internal
 from kafkalite.storage.catalog import TopicState
@@ -28,11 +29,17 @@ def share_groups(snapshot: Snapshot) -> list[str]:
 
 
 def topic_ids(snapshot: Snapshot, group_id: str) -> set[bytes]:
-    """Return the topics from which the group has acquired records, including deleted ones."""
+    """Return the topics that the group was assigned or has acquired records from, including deleted ones."""
     prefix = group_prefix(ShareSnapshot, group_id)
     keys = [key for key, _ in snapshot.states(SHARE_LOG, prefix)]
     keys += snapshot.locked_share_partitions(prefix)
-    return {key[len(prefix) : len(prefix) + TOPIC_ID_SIZE] for key in keys}
+    return {key[len(prefix) : len(prefix) + TOPIC_ID_SIZE] for key in keys} | {*assigned_topics(snapshot, group_id)}
+
+
+def has_state(snapshot: Snapshot, group_id: str, topic_id: bytes, partition: int) -> bool:
+    """Return whether the group has durable state in a partition. Acquiring records creates none."""
+    key = ShareSnapshot.key_of(group_id=group_id, topic_id=topic_id, partition=partition)
+    return snapshot.state(SHARE_LOG, key) is not None
 
 
 def progress(engine: Engine, group_id: str, topics: Iterable[TopicState]) -> list[tuple[SharePartitionKey, Progress]]:
@@ -50,26 +57,36 @@ def restart(
 
 
 def forget_partitions(
-    snapshot: WritableSnapshot, group_id: str, partitions: Iterable[tuple[bytes, int]]
+    snapshot: WritableSnapshot, group_id: str, partitions: Collection[tuple[bytes, int]]
 ) -> list[Append]:
     """Remove the state of these partitions, each identified by its topic id and number."""
     keys = [ShareSnapshot.key_of(group_id=group_id, topic_id=one, partition=number) for one, number in partitions]
     for key in keys:
         snapshot.set_share_locks(key, None)
     states = [(key, None) for key in keys if snapshot.state(SHARE_LOG, key) is not None]
-    return [Append(SHARE_LOG, internal.batch_of(states))] if states else []
+    appends = _unassign(snapshot, group_id, {topic_id for topic_id, _ in partitions})
+    return [Append(SHARE_LOG, internal.batch_of(states)), *appends] if states else appends
 
 
 def forget(snapshot: WritableSnapshot, group_id: str) -> list[Append]:
     """Remove all state of a share group."""
     group = [(ShareGroupMetadata.key_of(group_id=group_id), None)]
-    return [Append(OFFSETS_LOG, internal.batch_of(group)), *_forget(snapshot, group_prefix(ShareSnapshot, group_id))]
+    appends = [Append(OFFSETS_LOG, internal.batch_of(group)), *set_assigned_topics(snapshot, group_id, ())]
+    return appends + _forget(snapshot, group_prefix(ShareSnapshot, group_id))
 
 
 def forget_topic(snapshot: WritableSnapshot, topic_id: bytes) -> list[Append]:
     """Remove the state of a topic from all share groups."""
-    prefixes = [group_prefix(ShareSnapshot, group_id) + topic_id for group_id in share_groups(snapshot)]
-    return [append for prefix in prefixes for append in _forget(snapshot, prefix)]
+    appends: list[Append] = []
+    for group_id in share_groups(snapshot):
+        appends += _unassign(snapshot, group_id, {topic_id})
+        appends += _forget(snapshot, group_prefix(ShareSnapshot, group_id) + topic_id)
+    return appends
+
+
+def _unassign(snapshot: Snapshot, group_id: str, removed: Collection[bytes]) -> list[Append]:
+    kept = [one for one in assigned_topics(snapshot, group_id).values() if one.topic_id not in removed]
+    return set_assigned_topics(snapshot, group_id, kept)
 
 
 def _forget(snapshot: WritableSnapshot, prefix: bytes) -> list[Append]:

@@ -7,13 +7,24 @@ A member adds its row when it joins, and removes it when it leaves. The rows of 
 next member that joins removes them.
 
 A member's id ends with the name of its file (`member_file`), whose lock shows whether the member is alive.
+
+The group's epoch, and the topics that Kafka clients were ever assigned, are durable records of `__consumer_offsets`.
+Only Kafka clients change them: other members have no assignments.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from kafkalite.formats.schemas.group_records import ShareGroupMemberMetadata, ShareGroupMetadata
+from kafkalite.formats.schemas.group_records import (
+    ShareGroupMemberMetadata,
+    ShareGroupMetadata,
+    ShareGroupStatePartitionMetadata,
+    TopicPartitions,
+)
 from kafkalite.formats.schemas.internal_records import decode, group_prefix
+from kafkalite.storage import internal
+from kafkalite.storage.catalog import TopicState
+from kafkalite.storage.commit import Append
 from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system.member_file import MemberFiles
@@ -22,6 +33,44 @@ from kafkalite.system.member_file import MemberFiles
 def is_share_group(snapshot: Snapshot, group_id: str) -> bool:
     """Return whether a share group with this name exists."""
     return snapshot.state(OFFSETS_LOG, ShareGroupMetadata.key_of(group_id=group_id)) is not None
+
+
+def group_epoch(snapshot: Snapshot, group_id: str) -> int:
+    """Return a share group's epoch, or 0 if there is no such group."""
+    key = ShareGroupMetadata.key_of(group_id=group_id)
+    value = snapshot.state(OFFSETS_LOG, key)
+    record = None if value is None else decode(OFFSETS_LOG, key, value)
+    return record.epoch if isinstance(record, ShareGroupMetadata) else 0
+
+
+def raise_epoch(snapshot: Snapshot, group_id: str, assigned: Iterable[TopicState]) -> list[Append]:
+    """Return the records of a group's next epoch, in which a Kafka client is assigned these topics."""
+    epoch = group_epoch(snapshot, group_id)
+    if not epoch:  # it was deleted after its last member left
+        return []
+    topics = assigned_topics(snapshot, group_id)
+    for one in assigned:
+        numbers = tuple(range(one.partition_count))
+        topics[one.topic_id] = TopicPartitions(topic_id=one.topic_id, topic=one.name, partitions=numbers)
+    record = ShareGroupMetadata(group_id=group_id, epoch=epoch + 1)
+    raised = Append(OFFSETS_LOG, internal.batch_of([(record.key(), record.value())]))
+    return [raised, *set_assigned_topics(snapshot, group_id, topics.values())]
+
+
+def assigned_topics(snapshot: Snapshot, group_id: str) -> dict[bytes, TopicPartitions]:
+    """Return the topics that Kafka clients of a group were assigned, by id."""
+    key = ShareGroupStatePartitionMetadata.key_of(group_id=group_id)
+    value = snapshot.state(OFFSETS_LOG, key)
+    record = None if value is None else decode(OFFSETS_LOG, key, value)
+    topics = record.initialized_topics if isinstance(record, ShareGroupStatePartitionMetadata) else ()
+    return {one.topic_id: one for one in topics}
+
+
+def set_assigned_topics(snapshot: Snapshot, group_id: str, topics: Iterable[TopicPartitions]) -> list[Append]:
+    """Return the record that replaces these topics, if they have changed."""
+    record = ShareGroupStatePartitionMetadata(group_id=group_id, initialized_topics=tuple(topics))
+    key, value = record.key(), record.value() if record.initialized_topics else None
+    return [] if snapshot.state(OFFSETS_LOG, key) == value else [Append(OFFSETS_LOG, internal.batch_of([(key, value)]))]
 
 
 class Client(NamedTuple):

@@ -18,6 +18,7 @@ An owner is a member's id (`membership`).
 import struct
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -109,6 +110,8 @@ class ShareStep:
     candidates: Sequence[SharePartitionKey] = ()
     """Share partitions to acquire from: at most `max_records` in total, none at or after their `ends`."""
     max_records: int = 0
+    fills_batch: bool = False
+    """The record batch in which `max_records` is reached is acquired to its end."""
     ends: Mapping[SharePartitionKey, int] | None = None
     leaves: Sequence[SharePartitionKey] = ()
     """Share partitions in which the owner releases all of its remaining records."""
@@ -345,7 +348,9 @@ class ShareState:
         is_alone = any(one.acquired.delivery_count > shared for one in step.taken)
         if left > 0 and key in step.candidates and not is_alone:
             end = min(_end(snapshot, key, step.ends), partition.start_offset + self._window(snapshot))
-            outputs += partition.step(Acquire(self.owner, left, end, bool(step.taken), is_client), now_ms)
+            bounds = partial(snapshot.batch_bounds, key.log_id)
+            acquire = Acquire(self.owner, left, end, bool(step.taken), is_client, step.fills_batch, bounds)
+            outputs += partition.step(acquire, now_ms)
         _collect(step, key, outputs)
         return appends
 

@@ -26,7 +26,7 @@ There is no order: a released record is delivered again as soon as possible, bef
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Any, Final, NamedTuple
@@ -35,6 +35,8 @@ from kafkalite.backend import Acknowledgement, AcknowledgeType
 
 MAX_SPANS: Final = 2000
 """At this limit, new records wait until old ones are finished. See Kafka's `group.share.partition.max.record.locks`."""
+MAX_EXCESS: Final = 50_000
+"""How far filling a batch may exceed `max_records`. A client must be able to acknowledge all in one request."""
 NOBODY: Final = ""
 MAX_OFFSET: Final = 2**63 - 1
 
@@ -132,6 +134,10 @@ class Acquire:
     end_offset: int
     is_fresh: bool = False
     is_client: bool = False
+    fills_batch: bool = False
+    """Whether it also gets the rest of the record batch in which it reaches `max_records`."""
+    batch_bounds: Callable[[int], tuple[int, int]] = lambda offset: (offset, offset)
+    """Returns the first and last offset of the record batch at an offset."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -405,31 +411,47 @@ class SharePartition:
         """Return how often a record is delivered together with any others."""
         return max(2, (self.max_delivery_count + 1) // 2) if is_client else 1
 
-    def _alone(self, span: Span, *, is_client: bool) -> int:
-        """Return how many records of a span are acquired without any others, or 0 if it need not be isolated."""
-        excess = span.delivery_count + 1 - self.max_shared_deliveries(is_client=is_client)
+    def _alone(self, span: Span, event: Acquire) -> int:
+        """Return how many records of a span are acquired without any others, or 0 if it need not be isolated.
+
+        For a Kafka client, each further delivery halves the size of the record batches that contain the span.
+        """
+        excess = span.delivery_count + 1 - self.max_shared_deliveries(is_client=event.is_client)
         if span.state is not State.AVAILABLE or excess <= 0:
             return 0
-        is_last = span.delivery_count + 1 >= self.max_delivery_count
-        return 1 if is_last or not is_client else max(1, (span.last - span.first + 1) >> excess)
+        if span.delivery_count + 1 >= self.max_delivery_count or not event.is_client:
+            return 1
+        (first, _), (_, last) = event.batch_bounds(span.first), event.batch_bounds(span.last)
+        return max(1, (last - first + 1) >> excess)
 
     def _acquire(self, event: Acquire, now_ms: int) -> list[Output]:
         left = event.max_records if self.max_delivery_count > 1 or event.is_client else min(1, event.max_records)
         until_ms = now_ms + self.acquire_timeout_ms
+        end = event.end_offset if left > 0 else 0
         if len(self.spans) < MAX_SPANS:
-            self._extend(min(event.end_offset, self.end_offset + left) - 1)
+            self._extend(end - 1)
         outputs: list[Output] = []
         for span in list(self.spans):
-            alone = self._alone(span, is_client=event.is_client)
-            if left <= 0 or (alone and (outputs or event.is_fresh)):
+            if span.first >= end:
                 break
-            if span.state is State.AVAILABLE and not span.until_ms and span.first < event.end_offset:
-                last = min(span.last, event.end_offset - 1, span.first + min(left, alone or left) - 1)
-                [(at, taken)] = self._overlapping(span.first, last)
-                taken = _after(taken, Trigger.ACQUIRE, event.owner, until_ms)
-                self._put(at, taken)
-                outputs.append(Acquired(taken.first, taken.last, taken.delivery_count, until_ms))
-                left = 0 if alone else left - (last - span.first + 1)
+            alone = self._alone(span, event)
+            if alone and (outputs or event.is_fresh):
+                break
+            if span.state is not State.AVAILABLE or span.until_ms:
+                continue
+            if 0 < left <= span.last - span.first + 1:
+                limit = span.first + left - 1
+                if event.fills_batch:
+                    limit = min(event.batch_bounds(limit)[1], limit + MAX_EXCESS)
+                end = min(end, limit + 1)
+            last = min(span.last, end - 1, span.first + alone - 1 if alone else MAX_OFFSET)
+            [(at, taken)] = self._overlapping(span.first, last)
+            taken = _after(taken, Trigger.ACQUIRE, event.owner, until_ms)
+            self._put(at, taken)
+            outputs.append(Acquired(taken.first, taken.last, taken.delivery_count, until_ms))
+            left -= last - span.first + 1
+            if alone:
+                break
         return outputs
 
     def _acknowledge_all(self, event: Acknowledge, now_ms: int) -> list[Output]:

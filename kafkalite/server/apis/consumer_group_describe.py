@@ -47,14 +47,15 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         check_group_id(group_id)
         is_consumer_group = call.broker.coordinator.groups.classic.type_of(group_id) == "Consumer"
 
-        def describe(snapshot: Snapshot) -> tuple[Group, list[DescribedMember]]:
+        def describe(snapshot: Snapshot) -> tuple[Group, str, list[DescribedMember]]:
             group, topics = living_group(engine, snapshot, group_id)
             if not group.epoch or not is_consumer_group:
                 raise GroupNotFoundError(f"there is no consumer group {group_id!r}")
+            state = call.broker.coordinator.groups.consumer.as_reported(group)
             members = [_member(one, group, topics) for one in group.members.values()]
-            return group, members
+            return group, state, members
 
-        group, members = engine.read(describe)
+        group, state, members = engine.read(describe)
         assignments = [each for one in members for each in (one.assignment, one.target_assignment)]
         names = {topic.topic_name for each in assignments for topic in each.topic_partitions}
         call.check_topics_of(group_id, names)
@@ -65,7 +66,7 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         return DescribedGroup(
             error_code=0,
             group_id=group_id,
-            group_state=str(group.state).capitalize(),
+            group_state=state,
             group_epoch=group.epoch,
             assignment_epoch=group.target_epoch,
             assignor_name=KAFKA_NAMES.get(assignor := group.assignor("uniform"), assignor),
@@ -79,6 +80,7 @@ def _member(member: Member, group: Group, topics: TopicLookup) -> DescribedMembe
     return DescribedMember(
         member_id=member.member_id,
         instance_id=member.instance_id,
+        rack_id=member.rack_id,
         member_epoch=member.epoch,
         client_id=member.client_id,
         client_host=member.client_host,

@@ -15,6 +15,7 @@ from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
     ResponseTopic,
 )
 from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.local.share_groups.admin import has_state
 from kafkalite.model import GroupPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
@@ -23,7 +24,7 @@ from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 NOT_KNOWN: Final = -1
-"""The start offset of a partition from which the group has acquired nothing."""
+"""The start offset of a partition until its first acknowledgement, expired lock or reset, as in Kafka."""
 
 
 async def describe_share_group_offsets(
@@ -48,11 +49,16 @@ def _described(wanted: RequestGroup, call: Call) -> ResponseGroup:
         partitions_by_topic = {name: list(known) for name, known in by_topic.items() if call.allows("TOPIC", name)}
     else:
         partitions_by_topic = {topic.topic_name: topic.partitions for topic in wanted.topics}
-    topics = [_topic(by_topic.get(name, {}), name, numbers, call) for name, numbers in partitions_by_topic.items()]
+    topics = [
+        _topic(wanted.group_id, by_topic.get(name, {}), name, numbers, call)
+        for name, numbers in partitions_by_topic.items()
+    ]
     return ResponseGroup(group_id=wanted.group_id, topics=topics)
 
 
-def _topic(known: Mapping[int, GroupPartition], name: str, numbers: Sequence[int], call: Call) -> ResponseTopic:
+def _topic(
+    group_id: str, known: Mapping[int, GroupPartition], name: str, numbers: Sequence[int], call: Call
+) -> ResponseTopic:
     topic_id, code, message = NO_UUID, 0, None
     try:
         topic_id = call.topic(name).topic_id
@@ -60,9 +66,14 @@ def _topic(known: Mapping[int, GroupPartition], name: str, numbers: Sequence[int
         known = {}
     except KafkaliteError as error:
         code, message = code_of(error), str(error)
+    started = call.broker.engine.read(
+        lambda snapshot: {
+            number: one for number, one in known.items() if has_state(snapshot, group_id, topic_id, number)
+        }
+    )
     partitions = []
     for number in numbers:
-        one = None if code else known.get(number)
+        one = None if code else started.get(number)
         start, lag = (None, None) if one is None else (one.committed, one.lag)
         partitions.append(
             ResponsePartition(

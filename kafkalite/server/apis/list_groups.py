@@ -3,6 +3,7 @@
 from kafkalite.aio.threads import SCANS
 from kafkalite.formats.schemas.apis.list_groups import LIST_GROUPS, ListedGroup, ListGroupsRequest, ListGroupsResponse
 from kafkalite.local.groups.admin import group_ids, outline, try_remove_dead
+from kafkalite.local.groups.group_log import living_group
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, Limits
@@ -33,16 +34,21 @@ def _allowed(call: Call) -> list[str]:
 
 def _listed(group_id: str, call: Call) -> ListedGroup | None:
     groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
-    if groups.type_of(group_id) == "Classic":
+    engine, kind = call.broker.engine, groups.type_of(group_id)
+    if kind == "Consumer":
+        loaded, _ = engine.read(lambda snapshot: living_group(engine, snapshot, group_id))
+        state = call.broker.coordinator.groups.consumer.as_reported(loaded)
+        return ListedGroup(group_id=group_id, protocol_type="consumer", group_state=state, group_type="consumer")
+    if kind == "Classic":
         group = groups.get(group_id)
         return ListedGroup(
             group_id=group_id, protocol_type=group.protocol_type, group_state=group.state, group_type="classic"
         )
-    info = outline(call.broker.engine, group_id)
+    info = outline(engine, group_id)
     if info is None:
         return None
-    kind = info.type.lower()
-    return ListedGroup(group_id=group_id, protocol_type=kind, group_state=info.state, group_type=kind)
+    name = info.type.lower()
+    return ListedGroup(group_id=group_id, protocol_type=name, group_state=info.state, group_type=name)
 
 
 ENDPOINT = Endpoint(

@@ -1,11 +1,13 @@
 """ShareFetch, versions 1 and 2: acknowledge records of a share group, acquire more, and wait for them.
 
 The response is sent once there are records, or `max_wait_ms` have passed. Appends and released records of any process
-end the wait. `min_bytes` is ignored, and no more than `max_records` are acquired.
+end the wait. `min_bytes` is ignored. In the batch-optimized mode, the record batch in which `max_records` is reached is
+acquired to its end; in the record-limit mode, `max_records` is exact (KIP-1206).
 """
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from itertools import pairwise
 from typing import Final
 
@@ -161,11 +163,10 @@ async def _take(request: ShareFetchRequest, session: ShareSession, call: Call) -
         call.client.user, call.client_id, min(request.max_bytes, MAX_RESPONSE_BYTES)
     )
     max_records = min(request.max_records, MAX_RECORDS)
+    take = partial(session.member.take, fills_batch=request.share_acquire_mode == BATCH_OPTIMIZED)
     while True:
         with call.stream.reserving(max_bytes) as size:
-            found: Acquisition = await call.run(
-                session.member.take, call.topic, list(session.partition_ids), max_records, size
-            )
+            found: Acquisition = await call.run(take, call.topic, list(session.partition_ids), max_records, size)
         if call.stream.is_over and session.stream is call.stream:  # otherwise the client has reconnected
             await call.broker.share_groups.end(session)
         if found.taken or deadline.passed():

@@ -52,9 +52,8 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         members = [_member(group_id, one, call) for one in info.members]
     except KafkaliteError as error:
         return DescribedGroup(error_code=code_of(error), error_message=str(error), group_id=group_id)
-    epoch = max((one.member_epoch for one in members), default=info.epoch)
     return DescribedGroup(
-        error_code=0, group_id=group_id, group_state=info.state, group_epoch=epoch, assignment_epoch=epoch,
+        error_code=0, group_id=group_id, group_state=info.state, group_epoch=info.epoch, assignment_epoch=info.epoch,
         assignor_name="simple", members=members,
     )  # fmt: skip
 

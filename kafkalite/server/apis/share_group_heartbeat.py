@@ -35,14 +35,13 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
             session = await groups.join(*names, topics or (), Client(call.client_id, call.client_host), call.stream)
         else:
             session = await groups.beat(*names, request.member_epoch, topics, call.stream)
-        changed = await groups.assign(session, call.topic)
+        await groups.assign(session, call.topic)
         settings = await call.broker.group_config(request.group_id)
         session.timeout_ms = settings["share_session_timeout_ms"]
     except KafkaliteError as error:
         return ShareGroupHeartbeatResponse(error_code=coordinator_code_of(error), error_message=str(error))
-    assignment = changed
-    if topics is not None or request.member_epoch != session.member_epoch:  # it may have missed a response
-        assignment = session.assignment
+    is_needed = topics is not None or request.member_epoch < session.assignment_epoch  # new, or in a lost response
+    assignment = session.assignment if is_needed else None
     return ShareGroupHeartbeatResponse(
         error_code=0, member_id=request.member_id, member_epoch=session.member_epoch,
         heartbeat_interval_ms=settings["share_heartbeat_interval_ms"],

@@ -36,6 +36,18 @@ def test_list_shows_state_members_and_lag(run: Run, billed: Path) -> None:
     }  # fmt: skip
 
 
+def test_config_changes_and_shows_the_settings_of_a_future_group(run: Run, orders: Path) -> None:
+    command = "group", "config", "-s", orders, "mailers"
+    done = run(*command, "-c", "share.auto.offset.reset=latest", "-c", "share.delivery.count.limit=5")
+    assert [line.split()[-1] for line in done.stdout.splitlines()] == ["latest", "5"]
+    with kafkalite.connect(orders) as store, store.share_group("mailers", "orders") as group:
+        assert group.poll(timeout=0) == []
+    assert run(*command, "-c", "share.auto.offset.reset=latest", "--reset", "share.auto.offset.reset").exit_code == 2
+    assert run(*command, "--reset", "share.auto.offset.reset").exit_code == 0
+    shown = json.loads(run(*command, "--json").stdout)
+    assert shown == {"group": "mailers", "settings": {"share_delivery_count_limit": 5}}
+
+
 def test_store_without_groups_has_an_empty_list(run: Run, orders: Path) -> None:
     assert run("group", "list", orders).stdout.split() == ["GROUP", "TYPE", "STATE", "MEMBERS", "LAG"]
     assert run("group", "list", orders, "--json").stdout == ""

@@ -56,6 +56,12 @@ STORE: list[Case] = [
     ("store.groups('')", InvalidGroupIdError),
     ("store.groups('nobody')", GroupNotFoundError),
     ("store.delete_group('nobody')", GroupNotFoundError),
+    ("store.group_settings('')", InvalidGroupIdError),
+    ("store.alter_group('', share_auto_offset_reset='latest')", InvalidGroupIdError),
+    ("store.alter_group('g')", ConfigError),
+    ("store.alter_group('g', share_auto_offset_reset='newest')", ConfigError),
+    ("store.alter_group('g', auto_offset_reset=None)", ConfigError),
+    ("store.alter_group('g', share_isolation_level=None, config={'share.isolation.level': None})", ConfigError),
     ("store.alter_offsets('', {FIRST: 0})", InvalidGroupIdError),
     ("store.alter_offsets('h', {0: 1})", ConfigError),
     ("store.alter_offsets('h', [1])", ConfigError),
@@ -167,7 +173,7 @@ WRITES = [
     "store.delete_topic('t')", "store.producer()", "store.transaction()", "store.consumer_group('g', 't')",
     "store.alter_offsets('g', {FIRST: 0})", "store.delete_group('g')", "store.add_user('alice', 'secret')",
     "store.clear_acls()", "topic.append(b'x')", "topic.append_many([b'x'])", "topic.alter(retention_ms=1)",
-    "topic.delete_records({0: 1})", "topic.repartition(3)",
+    "topic.delete_records({0: 1})", "topic.repartition(3)", "store.alter_group('g', share_isolation_level=None)",
 ]  # fmt: skip
 
 

@@ -183,6 +183,24 @@ def test_a_group_without_members_can_be_deleted(store: kafkalite.Store, topic: k
         store.delete_group("short")
 
 
+def test_group_settings_are_set_shown_and_reset(store: kafkalite.Store) -> None:
+    assert store.group_settings("tuned") == {}
+    store.alter_group("tuned", share_auto_offset_reset="latest", config={"consumer.session.timeout.ms": "50000"})
+    store.alter_group("tuned", share_record_lock_duration_ms=20_000)
+    with pytest.raises(ConfigError):
+        store.alter_group("tuned", share_auto_offset_reset="earliest", consumer_heartbeat_interval_ms=50_000)
+    assert store.group_settings("tuned") == {
+        "share_auto_offset_reset": "latest",
+        "consumer_session_timeout_ms": 50_000,
+        "share_record_lock_duration_ms": 20_000,
+    }
+    assert store.group_settings("other") == {}
+    store.alter_group("tuned", share_auto_offset_reset=None, config={"consumer.session.timeout.ms": None})
+    assert store.group_settings("tuned") == {"share_record_lock_duration_ms": 20_000}
+    store.alter_group("tuned", share_record_lock_duration_ms=None)
+    assert store.group_settings("tuned") == {}
+
+
 def test_a_group_without_offsets_can_be_refused(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
     with (
         pytest.raises(OffsetOutOfRangeError, match="auto_offset_reset='error'"),

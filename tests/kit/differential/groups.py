@@ -390,6 +390,30 @@ def handover(probe: Probe) -> None:
     probe.ask("stable", "ConsumerGroupDescribe", group_ids=[first.group_id])
 
 
+def assignment_epochs(probe: Probe) -> None:
+    """A member gets a partition in its second epoch, and commits at each of its three epochs (KIP-1251)."""
+    topic, api = probe.topic(2), "ConsumerGroupHeartbeat"
+    first = consumer_in("stable", probe, topic)
+    probe.call("CreatePartitions", topics=[topic.with_(count=3, assignments=None)], timeout_ms=30_000)
+    probe.wait(1)
+    second = first._replace(epoch=probe.call(api, until=_has_partitions, **beating(first)).member_epoch)
+    probe.call(api, **beating(second, topic, [0, 1, 2], rack_id="rack"))
+    probe.call(api, **beating(Member(first.group_id, probe.name(), 0), missing(probe)))
+    probe.ask("before its heartbeat", "ListGroups")
+    third = first._replace(epoch=probe.call(api, **beating(second)).member_epoch)
+    probe.call(api, **beating(third))
+    probe.ask("after its heartbeat", "ListGroups")
+    probe.ask("after its heartbeat", "ConsumerGroupDescribe", group_ids=[first.group_id])
+    for label, member in {"first": first, "second": second, "third": third}.items():
+        for numbers in ([0], [2], [0, 2]):
+            topics = [topic.with_(partitions=[{"partition_index": number} for number in numbers])]
+            probe.ask(
+                f"{numbers} at the {label} epoch", "OffsetCommit", **committing(topic, member) | {"topics": topics}
+            )
+    consumer_in("away", probe, topic)
+    probe.ask("a static member is away", "ListGroups", states_filter=["Reconciling"])
+
+
 def expired_sessions(probe: Probe) -> None:
     topic = probe.topic(2)
     classic = {
@@ -417,6 +441,7 @@ HISTORIES = (
     consumer_values,
     lost_heartbeats,
     handover,
+    assignment_epochs,
     expired_sessions,
 )
 SCENARIOS: dict[str, Callable[[Probe], None]] = {

@@ -192,46 +192,6 @@ KNOWN: Final = (
     ),
     Known(
         NOT_FIXED,
-        r"ConsumerGroupHeartbeat v1 rejoin( as the instance)? ",
-        "Lets a member that rejoins add or drop its instance id, but refuses a static member that rejoins without "
-        "having left.",
-        "Keeps the member's first instance id, and lets a static member rejoin.",
-    ),
-    Known(
-        NOT_FIXED,
-        r'ConsumerGroupDescribe .*(group_state \| "Reconciling" \| "Stable"|new member \| groups.members.member_epoch)',
-        "Describes a consumer group as Reconciling while a static member is away, or until each member's next "
-        "heartbeat.",
-        "Describes it as Stable as soon as no partition has to move.",
-    ),
-    Known(NOT_FIXED, r"members\.rack_id ", "Describes a member's rack.", "Does not keep it."),
-    Known(
-        NOT_FIXED,
-        r"^lost_heartbeats \| OffsetCommit v10 partition 2 ",
-        "Refuses a commit at the member's previous epoch for a partition that it got later.",
-        "Accepts it, because the member owns the partition.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^share_in_empty \| .*ShareGroupHeartbeat v1 rejoin ",
-        "Gives a member that rejoins a share group a higher epoch than before.",
-        "Counts each member's epochs from its join.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^share_(values|in_\w+) \| DescribeShareGroupOffsets ",
-        "Describes a share partition's start offset as -1 until it is fetched from or reset.",
-        "Describes the offset at which a member would start, and -1 after a reset to the log start offset.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^redelivery \| ShareFetch v2 (fetch 14|mode 0, max_records \d) ",
-        "Acquires whole batches, even beyond `max_records`. For a late redelivery, it acquires half of the "
-        "original batch.",
-        "Never exceeds `max_records`, and acquires half of the remaining records.",
-    ),
-    Known(
-        NOT_FIXED,
         r"\| Sasl\w+ v\d without SASL ",
         "Refuses SASL requests on a listener without SASL, with ILLEGAL_SASL_STATE.",
         "Has one listener, which offers SASL even if the store has no users.",

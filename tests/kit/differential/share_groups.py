@@ -187,6 +187,29 @@ def redelivery(probe: Probe) -> None:
             )
 
 
+def share_progress(probe: Probe) -> None:
+    """The start offset after each step of a member, whole batches after a release, and the epochs of two members."""
+    session = with_records(probe, 3, 3)
+    first = session.member
+
+    def describe(label: str) -> None:
+        probe.settle()
+        probe.ask(label, "DescribeShareGroupOffsets", **offsets_of(first.group_id))
+
+    describe("empty fetch")
+    probe.call("ShareFetch", **session.fetching())
+    describe("acquired")
+    probe.call("ShareAcknowledge", **session.acknowledging((0, 2, [RELEASE, ACCEPT, RELEASE]), (3, 5, [ACCEPT])))
+    describe("acknowledged")
+    probe.ask("rest of a batch", "ShareFetch", **session.fetching(max_records=1))
+    second = member_in("stable", probe, session.topic, first.group_id)
+    probe.ask("another member joined", "ShareGroupDescribe", group_ids=[first.group_id])
+    for label in ("another member joined", "that response was lost"):
+        probe.ask(label, "ShareGroupHeartbeat", **beating(first))
+    probe.call("ShareGroupHeartbeat", **beating(second._replace(epoch=-1)))
+    probe.ask("it left", "ShareGroupHeartbeat", **beating(first._replace(epoch=second.epoch)))
+
+
 def expired_locks(probe: Probe) -> None:
     late, renewing = holding(probe), holding(probe)
     probe.wait(20)
@@ -205,6 +228,7 @@ def expired_locks(probe: Probe) -> None:
 
 SCENARIOS: dict[str, Callable[[Probe], None]] = {
     **{one.__name__: one for one in (share_values, share_sessions, record_states, redelivery, expired_locks)},
+    "share_progress": share_progress,
     "acknowledgements": partial(acknowledgements, "ShareAcknowledge"),
     "acknowledgements_in_fetches": partial(acknowledgements, "ShareFetch"),
     **{

@@ -191,11 +191,15 @@ def test_a_refused_join_of_a_static_member_leaves_its_place() -> None:
     assert group.owner(1) == "a"
 
 
-def test_a_member_cannot_change_its_instance_id() -> None:
-    group = group_of(a=parts(1))
-    with pytest.raises(GroupError, match="has group_instance_id=None, not 'A': leave first") as caught:
-        group.step(Join("a", ("t",), instance_id="A"), 0)
-    assert caught.value.reason == "invalid_request"
+def test_a_member_may_take_an_instance_id_that_no_other_member_has() -> None:
+    group = group_of(a=parts(1), b=parts(2))
+    group.step(Join("a", ("t",), instance_id="A"), 0)
+    assert (group.members["a"].instance_id, group.owner(1)) == ("A", "a")
+    group.step(Leave("a", is_final=False), 0)
+    with pytest.raises(GroupError, match="group_instance_id='A' already") as caught:
+        group.step(Join("b", ("t",), instance_id="A"), 0)
+    assert caught.value.reason == "unreleased_instance_id"
+    assert group.check() == []
 
 
 def test_leaving_twice_for_now_prolongs_nothing() -> None:
