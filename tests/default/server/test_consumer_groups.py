@@ -235,6 +235,22 @@ def test_a_static_client_finds_its_partitions_again(store: kafkalite.Store, grou
     assert [one.member_id for one in admin.describe_group(engine_of(store), "g").members] == ["new"]
 
 
+def test_a_static_client_may_repeat_its_join_until_it_has_used_its_epoch(groups: ConsumerGroups) -> None:
+    client = Client(groups, instance_id="A")
+    client.join(instance_id="A")
+    assert client.partitions == {0, 1}
+    client.has(0, 1)
+    assert refused(lambda: client.join(instance_id="A")) == Code.UNRELEASED_INSTANCE_ID
+
+
+def test_a_client_keeps_its_instance_id_if_another_one_is_refused(groups: ConsumerGroups) -> None:
+    client = Client(groups, instance_id="A")
+    Client(groups, "two", instance_id="B")
+    epoch = client.epoch
+    assert refused(lambda: client.join(instance_id="B")) == Code.UNRELEASED_INSTANCE_ID
+    assert client.beat(member_epoch=epoch, instance_id="A").member_id == "one"
+
+
 def test_the_next_server_goes_on_with_the_clients(store: kafkalite.Store, groups: ConsumerGroups) -> None:
     client = Client(groups, instance_id="desk-1")
     client.has(0, 1)

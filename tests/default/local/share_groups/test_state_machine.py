@@ -9,6 +9,7 @@ import pytest
 from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.local.share_groups.state_machine import (
     DONE,
+    MAX_EXCESS,
     MAX_SPANS,
     TRANSITIONS,
     Acknowledge,
@@ -443,3 +444,8 @@ def test_simulator_notices_deliveries_that_are_not_counted(monkeypatch: pytest.M
     monkeypatch.setattr(SharePartition, "snapshot", forgetful)
     with pytest.raises(AssertionError, match="delivery_count"):
         simulate_many(20, loses_locks=False)
+
+
+def test_a_huge_batch_is_not_acquired_to_its_end() -> None:
+    acquire = Acquire("a", 10, 10**6, is_client=True, fills_batch=True, batch_bounds=lambda _: (0, 10**6 - 1))
+    assert SharePartition().step(acquire, 0) == [Acquired(0, 9 + MAX_EXCESS, 1, 30_000)]

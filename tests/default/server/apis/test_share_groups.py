@@ -63,6 +63,8 @@ UNKNOWN_TOPIC_ID, INVALID_RECORD_STATE, SHARE_SESSION_NOT_FOUND, INVALID_SHARE_S
 LONG_MS = 20_000
 SESSION_TIMEOUT_S = 45
 """A wait that ends by what the test does."""
+RECORD_LIMIT: dict[str, Any] = {"version": 2, "share_acquire_mode": 1}
+"""The fields of a fetch that never exceeds `max_records`."""
 
 Said = tuple[int, int, list[int]]
 """First and last offset, and types of acknowledgement."""
@@ -222,7 +224,7 @@ def test_a_session_does_not_remember_any_number_of_partitions(topic: Any, worker
 def test_records_of_others_cannot_be_acknowledged(topic: Any, worker: Callable[..., Worker]) -> None:
     topic.append_many([b"a", b"b"])
     one, two = worker(), worker("two")
-    assert one.take(max_records=1) == [(b"a", 1)]
+    assert one.take(max_records=1, **RECORD_LIMIT) == [(b"a", 1)]
     assert two.take() == [(b"b", 1)]
     assert two.acknowledge((0, 1, [ACCEPT])).responses[0].partitions[0].error_code == INVALID_RECORD_STATE
     assert one.acknowledge((0, 0, [ACCEPT])).responses[0].partitions[0].error_code == 0
@@ -233,7 +235,7 @@ def test_kafka_clients_and_embedded_workers_share_one_queue(
 ) -> None:
     topic.append_many([b"a", b"b", b"c"])
     one = worker()
-    assert one.take(max_records=1) == [(b"a", 1)]
+    assert one.take(max_records=1, **RECORD_LIMIT) == [(b"a", 1)]
     with store.share_group("g", topic) as group:
         (mail,) = group.poll(1, timeout=0)
         assert (mail.value, mail.delivery_count) == (b"b", 1)
@@ -287,7 +289,7 @@ def test_a_record_comes_again_when_its_lock_ends(store: kafkalite.Store, topic: 
 def test_a_lock_can_be_renewed(store: kafkalite.Store, topic: Any, worker: Callable[..., Worker]) -> None:
     topic.append_many([b"a", b"b"])
     one = worker()
-    assert one.take(max_records=1) == [(b"a", 1)]
+    assert one.take(max_records=1, **RECORD_LIMIT) == [(b"a", 1)]
 
     def until() -> int:
         with store.share_group("g", topic) as group:
@@ -413,7 +415,7 @@ def test_a_worker_gets_no_more_than_it_asks_for(topic: Any, worker: Callable[...
     topic.append_many([b"%d" % number for number in range(10)])
     topic.append_many([b"x" * 1000])
     one = worker()
-    assert [value for value, _ in one.take(max_records=3)] == [b"0", b"1", b"2"]
+    assert [value for value, _ in one.take(max_records=3, **RECORD_LIMIT)] == [b"0", b"1", b"2"]
     assert [value for value, _ in one.take(max_bytes=1)] == [b"%d" % number for number in range(3, 10)]
     assert one.take(max_records=0) == []
     assert one.take() == [(b"x" * 1000, 1)]  # it was too much before, and that does not count
@@ -573,6 +575,19 @@ def test_a_group_has_one_type(store: kafkalite.Store, topic: Any, worker: Callab
     assert one.beat(0, "mails").error_code == 0
     with pytest.raises(kafkalite.GroupNotEmptyError):
         store.delete_group("g")
+
+
+def test_an_assigned_topic_is_forgotten_with_its_group(
+    store: kafkalite.Store, topic: Any, worker: Callable[..., Worker]
+) -> None:
+    one = worker()
+    first = one.beat(0, "mails").member_epoch
+    one.beat(-1)
+    (group,) = store.groups()
+    assert (group.epoch, [each.topic for each in group.partitions]) == (first + 1, ["mails"])
+    store.delete_group("g")
+    assert one.beat(0, "other").member_epoch == first
+    assert store.groups()[0].partitions == ()
 
 
 def test_a_deleted_topic_is_told_to_its_workers(
