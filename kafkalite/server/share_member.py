@@ -210,7 +210,7 @@ class ServedMember:
         max_records: int,
         max_bytes: int,
         *,
-        fills_batch: bool,
+        fills_batch: bool = False,
     ) -> Acquisition:
         """Acquire up to `max_records` of the available records, and with `fills_batch` the rest of the last batch."""
         known, errors = self._find(find, partition_ids)

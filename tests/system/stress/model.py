@@ -417,7 +417,7 @@ class Round:
 
         while fetches and idle < 12:
             sizes = self.pace.choice([3, 50]), self.pace.choice([200, 10**6])
-            taken = member.take(find, [(one, 0) for one in topics], *sizes).taken
+            taken = member.take(find, [(one, 0) for one in topics], *sizes, fills_batch=fetches % 2 == 0).taken
             fetches, idle = fetches - 1, 0 if taken else idle + 1
             for place, one in taken.items():
                 acknowledge_type = AcknowledgeType.ACCEPT if self.pace.random() < 0.8 else AcknowledgeType.RELEASE
