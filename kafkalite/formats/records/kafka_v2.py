@@ -244,6 +244,8 @@ def _check_in_c(data: bytes | memoryview, count: int, base_timestamp: int, budge
 
 def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Checked:  # noqa: PLR0915  (as `_records`)
     """Follow the lengths in the records as `_records` does, without extracting anything."""
+    if count < 1:
+        raise ValueError("has no records")
     _spend(budget, min(count, len(data)))
     have_keys = True
     timestamp_deltas = set[int]()  # in zigzag form

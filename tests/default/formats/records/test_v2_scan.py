@@ -71,3 +71,8 @@ def compare(seed: int, cases: int) -> int:
 @pytest.mark.skipif(not kafka_v2.HAS_C_CHECK, reason="the C module was not built")
 def test_both_versions_accept_the_same_batches() -> None:
     assert 200 < compare(1, 1500) < 1000
+
+
+def test_both_versions_refuse_a_batch_without_records() -> None:
+    assert outcome(kafka_v2._check, b"", 0, 10) is None
+    assert not kafka_v2.HAS_C_CHECK or outcome(kafka_v2._check_in_c, b"", 0, 10) is None
