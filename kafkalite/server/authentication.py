@@ -9,6 +9,7 @@ reveal whether a user exists.
 With `connections_max_reauth_ms` a login expires. Clients then log in again, on the same connection (KIP-368).
 """
 
+import base64
 import hashlib
 import hmac
 import string
@@ -28,6 +29,7 @@ from kafkalite.system import clock, disk
 
 ANONYMOUS: Final = "ANONYMOUS"
 PLAIN: Final = "PLAIN"
+ILLEGAL_SASL_STATE: Final = 34
 MODELS: Final = 32
 """The number of real users that decoy credentials are modeled on."""
 BASE_36: Final = (string.digits + string.ascii_lowercase).encode()
@@ -51,6 +53,7 @@ class Authentication:
         self._mechanism = ""
         self._scram: Any = None
         self._name = ""
+        self._salt = b""
         self.lifetime_ms = 0
         """The lifetime of the client's last login, or 0 if it does not expire or there was none."""
         self._end_ms = 0
@@ -64,6 +67,12 @@ class Authentication:
             raise AuthenticationError(
                 f"it sent {what} before it logged in: set sasl.username and sasl.password in the client"
             )
+
+    async def is_offered(self) -> bool:
+        """Return whether clients can log in. Without users, the server is like Kafka's listener without SASL."""
+        if not self._broker.authorizer.had_users:
+            await self._broker.until_readable()
+        return self._broker.authorizer.requires_login()
 
     def begin(self, mechanism: str) -> bool:
         """Select a mechanism. Return whether the client may use it."""
@@ -105,20 +114,23 @@ class Authentication:
             raise UnsupportedError(missing_extra("SCRAM authentication", "wire", error)) from error
         try:
             if self._scram is None:
-                self._scram = ScramMechanism(self._mechanism).make_server(
-                    lambda name: self._credential(name, self._mechanism)
-                )
+                self._scram = ScramMechanism(self._mechanism).make_server(self._credential)
                 self._scram.set_client_first(message.decode())
+                self._scram.salt = base64.b64encode(self._salt).decode()
                 return bytes(self._scram.get_server_first().encode())
             self._scram.set_client_final(message.decode())
             return self._succeed(self._scram.get_server_final().encode())
         except ScramException:
             raise ValueError("the proof is wrong") from None
 
-    def _credential(self, name: str, mechanism: str) -> Credential:
-        """Return a user's credential, or a decoy for an unknown name."""
-        self._name = name
-        return _credentials(self._broker.engine, name)[mechanism]
+    def _credential(self, name: str) -> Credential:
+        """Return a user's credential, or a decoy for an unknown name.
+
+        Kafka allows salts that are too short for `scramp`, so it gets a placeholder, which is replaced afterward.
+        """
+        found = _credentials(self._broker.engine, name)[self._mechanism]
+        self._name, self._salt = name, found.salt
+        return found._replace(salt=bytes(users.SALT_SIZE))
 
     def _succeed(self, message: bytes) -> bytes:
         self.client, self._mechanism = ClientIdentity(f"User:{self._name}", self._host), ""

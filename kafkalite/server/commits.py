@@ -154,7 +154,11 @@ class PendingCommit:
         """Return whether an earlier attempt was stored, and if so, set `base_offsets`."""
         log_ids = {one.log_id for one in self.targets} or {OFFSETS_LOG, TRANSACTION_LOG}
         states = {log_id: snapshot.producer(log_id, self.data.producer_id) for log_id in log_ids}
-        ends = {key: one.batches[0][2] for key, one in states.items() if one and one.epoch == self.data.producer_epoch}
+        ends = {
+            key: one.batches[0][2]
+            for key, one in states.items()
+            if one and one.batches and one.epoch == self.data.producer_epoch
+        }
         if ends and (not self.targets or ends.keys() == log_ids):
             offsets = []
             for _, log_id, size in self.targets:

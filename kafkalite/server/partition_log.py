@@ -30,7 +30,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.formats.records.conversion import ConvertedBatches
-from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, TRANSACTIONAL, SealedBatch
+from kafkalite.formats.records.envelope import LOG_APPEND_TIME, NO_TIMESTAMPS, TRANSACTIONAL, SealedBatch
 from kafkalite.formats.records.kafka_v2 import Budget, Checked
 from kafkalite.formats.records.markers import Markers
 from kafkalite.local.read import log_reader
@@ -94,6 +94,11 @@ class Produced(NamedTuple):
     """Set by `check_all`."""
     attempt: tuple[SealedBatch, Operation] | None = None
     """What an append without waiting has begun. The operation may or may not be done."""
+
+    @property
+    def is_transactional(self) -> bool:
+        """Whether the batch, which may be invalid, claims to be part of a transaction."""
+        return len(self.batch) >= envelope.HEADER_SIZE and bool(self.batch[envelope.PREFIX_SIZE + 1] & TRANSACTIONAL)
 
 
 class WouldWaitError(Exception):
@@ -447,11 +452,11 @@ def _seal(produced: Produced) -> SealedBatch:
         raise RefusalError(REFUSALS["TRANSACTIONAL_ID"], "a batch of a transaction needs its transactional id")
     if attributes & TRANSACTIONAL and sealed.producer_id < 0:
         raise InvalidRecordError("a batch of a transaction needs a producer id")
-    derived = attributes & (CODEC_BITS | TRANSACTIONAL)  # in particular, only compaction sets a delete horizon
+    derived = attributes
     if topic.settings["message_timestamp_type"] == "LogAppendTime":
         derived, max_timestamp = derived | LOG_APPEND_TIME, clock.now_ms()
     elif max_timestamp < 0:  # no record has a timestamp: as in Kafka, retention counts from the append
-        max_timestamp = clock.now_ms()
+        derived, max_timestamp = derived | NO_TIMESTAMPS, clock.now_ms()
     if (derived, max_timestamp) == (attributes, sealed.max_timestamp):
         return sealed
     return envelope.seal(

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from kafkalite.errors import KafkaliteError, SequenceError
 from kafkalite.formats.records.envelope import FIELDS, HEADER_SIZE, MAGIC_V2, PREFIX_SIZE
-from kafkalite.storage.commit import SEQUENCE_LIMIT, next_sequence
+from kafkalite.storage.producers import SEQUENCE_LIMIT, next_sequence
 from kafkalite.system import clock
 
 MAX_GAPS: Final = 50_000

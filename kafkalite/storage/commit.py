@@ -25,14 +25,12 @@ leaves the queue, so committing it again after an error appends it only once.
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
-from operator import itemgetter
 from typing import Any, ClassVar, Final, NamedTuple
 
 import lmdb
 
 from kafkalite import config
 from kafkalite.errors import (
-    InvalidProducerEpochError,
     KafkaliteError,
     OffsetConflictError,
     OutcomeUnknownError,
@@ -50,6 +48,7 @@ from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, TopicState
 from kafkalite.storage.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.leadership import Leadership
+from kafkalite.storage.producers import known_batch, next_state
 from kafkalite.storage.segment import BYTE_MASK
 from kafkalite.storage.snapshot import WritableSnapshot
 from kafkalite.system import disk
@@ -57,8 +56,6 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Locks, is_free_within
 from kafkalite.system.shared_page import Flushed, SharedPage
 
-REMEMBERED_BATCHES: Final = 5
-SEQUENCE_LIMIT: Final = 2**31
 CACHED_LOGS: Final = 100_000
 WITHDRAW_TIMEOUT: Final = 1.0
 FAILED_PERMANENTLY: Final = 2
@@ -456,9 +453,9 @@ class Committer:
             left -= 1
             if topic is not None and topic.epoch != group.catalog:
                 catalog.revalidate(transaction, topic, group.catalog)
-            _, _, _, payload, _, count, last_delta, max_timestamp, producer_id, _, base_sequence = batch
+            _, _, _, payload, _, count, last_delta, max_timestamp, producer_id, _, _ = batch
             offset, latest = ends.get(log_id) or _end_of(transaction, log_id, topic)
-            if producer_id >= 0 and base_sequence >= 0:  # a control batch has no sequence
+            if producer_id >= 0:
                 repeated = self._follow_producer(transaction, log_id, batch, offset, rows, operation.may_start_sequence)
                 if repeated is not None:
                     offsets.append(repeated)
@@ -528,9 +525,9 @@ class Committer:
                 f"producer {batch.producer_id} sent sequence {batch.base_sequence}, but an earlier batch is missing: "
                 "send that batch again first"
             )
-        repeated = known_batch(state, batch)
-        if repeated is None:
-            self._producers[producer] = state = next_state(state, batch, offset)
+        repeated = known_batch(state, batch) if batch.base_sequence >= 0 else None  # a marker has no sequence
+        if repeated is None and (state := next_state(state, batch, offset)) is not None:
+            self._producers[producer] = state
             rows.append((_pack_producer_key(index.PRODUCER, *producer), state.encode()))
         return repeated
 
@@ -617,61 +614,6 @@ def new_producer_id() -> int:
     Of a million ids, two are the same with a probability of 1 in 18 million.
     """
     return int.from_bytes(disk.random_bytes(8)) >> 1
-
-
-def known_batch(state: ProducerState | None, batch: SealedBatch) -> int | None:
-    """Return the base offset of a batch that was appended before, or None for the next one in sequence (KIP-98).
-
-    An unknown producer may begin with any sequence: it may have been idle for a long time. Raises
-    `InvalidProducerEpochError` for an older epoch, and `SequenceError` for any other sequence. As in Kafka, that
-    includes sequences before the remembered batches: nothing proves that they were appended.
-    """
-    if state is None:
-        return None
-    if batch.producer_epoch < state.epoch:
-        raise InvalidProducerEpochError(
-            f"producer {batch.producer_id} of epoch {batch.producer_epoch} was fenced by epoch {state.epoch}: close it"
-        )
-    last = next_sequence(batch.base_sequence, batch.last_offset_delta)
-    is_new = batch.producer_epoch > state.epoch
-    for base_sequence, last_sequence, offset in () if is_new else state.batches:
-        if (base_sequence, last_sequence) == (batch.base_sequence, last):
-            return offset
-    expected = 0 if is_new else next_sequence(state.batches[-1][1], 1)
-    if batch.base_sequence == expected:
-        return None
-    raise SequenceError(
-        f"producer {batch.producer_id} sent sequences {batch.base_sequence} to {last}, {expected} is next: open "
-        "another producer"
-    )
-
-
-def next_sequence(sequence: int, count: int) -> int:
-    """Return the sequence number `count` records later. Sequences wrap from 2^31 - 1 to 0."""
-    return (sequence + count) % SEQUENCE_LIMIT
-
-
-def _entry(batch: SealedBatch, offset: int) -> tuple[int, int, int]:
-    """Return the index entry for a producer's batch. Records removed by compaction also had sequence numbers."""
-    return batch.base_sequence, next_sequence(batch.base_sequence, batch.last_offset_delta), offset
-
-
-def next_state(state: ProducerState | None, batch: SealedBatch, offset: int) -> ProducerState:
-    """Return the producer's state once the batch is appended at `offset`."""
-    entry = _entry(batch, offset)
-    if state is None or state.epoch != batch.producer_epoch:
-        return ProducerState(batch.producer_epoch, (entry,))
-    return ProducerState(state.epoch, (*state.batches, entry)[-REMEMBERED_BATCHES:])
-
-
-def state_with_copy(state: ProducerState | None, batch: SealedBatch, offset: int) -> ProducerState:
-    """Return the producer's state with a batch that the cleaner copied, perhaps after later batches."""
-    if state is None or state.epoch < batch.producer_epoch:
-        return ProducerState(batch.producer_epoch, (_entry(batch, offset),))
-    if state.epoch > batch.producer_epoch:
-        return state
-    batches = sorted({*state.batches, _entry(batch, offset)}, key=itemgetter(2))
-    return ProducerState(state.epoch, tuple(batches[-REMEMBERED_BATCHES:]))
 
 
 def conflict(topic: TopicState | None, log_id: int, expected: int, actual: int) -> OffsetConflictError:

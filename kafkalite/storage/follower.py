@@ -22,10 +22,11 @@ from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.storage import frame, index, internal, key_index, segment
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.commit import next_state, segment_row
+from kafkalite.storage.commit import segment_row
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.index import BatchRow, Positions
+from kafkalite.storage.producers import next_state
 from kafkalite.storage.recovery import End, delete_batches, sealed
 from kafkalite.storage.segment import Header
 from kafkalite.system import disk
@@ -278,10 +279,10 @@ class Follower:
         key = index.BATCH_KEY.pack(index.BATCH, log_id, batch.last_offset)
         row = index.BATCH_ROW.pack(found.position, found.length, max(latest, batch.max_timestamp))
         rows: list[tuple[bytes, bytes | None]] = [(key, row)]
-        if batch.producer_id >= 0 and batch.base_sequence >= 0:
-            state = index.producer_state(transaction, log_id, batch.producer_id)
-            producer = index.PRODUCER_KEY.pack(index.PRODUCER, log_id, batch.producer_id)
-            rows.append((producer, next_state(state, sealed(batch), batch.base_offset).encode()))
+        if batch.producer_id >= 0:
+            state = next_state(index.producer_state(transaction, log_id, batch.producer_id), sealed(batch), end)
+            if state is not None:
+                rows.append((index.PRODUCER_KEY.pack(index.PRODUCER, log_id, batch.producer_id), state.encode()))
         if log_id < FIRST_USER_LOG:
             rows += internal.rows(log_id, found.batch)
         elif log_id in self._indexed[1]:

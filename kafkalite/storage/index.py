@@ -12,8 +12,8 @@ pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is
     5 batches      log id (4), last offset (8)   position (8), batch length (4), running maximum timestamp (8):
                                                  the offset index, one row a batch; one byte more (1) when it is the
                                                  cleaner's copy (`removal`)
-    6 producers    log id (4), producer id (8)   epoch (2), then base and last sequence (4 each) and base offset
-                                                 (8) of the last five batches, oldest first
+    6 producers    log id (4), producer id (8)   the fixed fields of `ProducerState` (20), then base and last sequence
+                                                 (4 each) and base offset (8) of the last five batches, oldest first
     7 positions    (nothing)                     `Positions`: where the journal ends; volatile. The shared page
                                                  has later flushes (`Index.seen`)
     8 state        log id (1), record key        record value: the last one of each key of internal logs 1 to 3
@@ -46,6 +46,7 @@ compares the file's inode with the one in the shared page.
 import contextlib
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from itertools import starmap
 from pathlib import Path
 from struct import Struct
 from typing import Any, Final, NamedTuple, cast
@@ -59,7 +60,7 @@ from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import Flushed, SharedPage
 
-SCHEMA: Final = 6
+SCHEMA: Final = 7
 MAP_SIZE: Final = 1 << 34
 """Minimum address space reserved by an open index. A process has 2^47 bytes, enough for 8,000 stores."""
 BUILD_MAP_SIZE: Final = 1 << 40
@@ -101,7 +102,7 @@ COPY: Final = b"\x01"
 LOG_KEY: Final = Struct(">BI")
 LOG_ROW: Final = Struct(">QQq")
 PRODUCER_KEY: Final = Struct(">BIq")
-PRODUCER_EPOCH: Final = Struct(">h")
+PRODUCER_HEAD: Final = Struct(">hQq??")
 PRODUCER_BATCH: Final = Struct(">iiQ")
 SEGMENT_KEY: Final = Struct(">BQ")
 SEGMENT_ROW: Final = Struct(">QI")
@@ -539,18 +540,25 @@ def first_batch_since(transaction: lmdb.Transaction, log_id: int, timestamp_ms: 
 
 
 class ProducerState(NamedTuple):
-    """What a log remembers of a producer: (base sequence, last sequence, base offset) of its last batches."""
+    """What a log remembers of a producer. `storage.producers` has the rules."""
 
     epoch: int
-    batches: tuple[tuple[int, int, int], ...]
+    last_offset: int = 0
+    """The base offset of its last batch or marker."""
+    last_timestamp: int = -1
+    is_in_transaction: bool = False
+    has_marker: bool = False
+    batches: tuple[tuple[int, int, int], ...] = ()
+    """Base sequence, last sequence and base offset of the epoch's last batches. Empty after a marker that fences."""
 
     @classmethod
     def decode(cls, row: bytes) -> "ProducerState":
-        (epoch,) = PRODUCER_EPOCH.unpack_from(row)
-        return cls(epoch, tuple(PRODUCER_BATCH.iter_unpack(row[PRODUCER_EPOCH.size :])))
+        return cls._make(
+            (*PRODUCER_HEAD.unpack_from(row), tuple(PRODUCER_BATCH.iter_unpack(row[PRODUCER_HEAD.size :])))
+        )
 
     def encode(self) -> bytes:
-        return PRODUCER_EPOCH.pack(self.epoch) + b"".join(PRODUCER_BATCH.pack(*batch) for batch in self.batches)
+        return PRODUCER_HEAD.pack(*self[:-1]) + b"".join(starmap(PRODUCER_BATCH.pack, self.batches))
 
 
 def producer_state(transaction: lmdb.Transaction, log_id: int, producer_id: int) -> ProducerState | None:

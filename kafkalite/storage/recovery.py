@@ -43,10 +43,11 @@ from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, SealedBatch, parse
 from kafkalite.storage import frame, index, internal, key_index, segment
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.commit import next_state, segment_row, state_with_copy
+from kafkalite.storage.commit import segment_row
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.index import BatchRow, Index, Positions, ProducerState
 from kafkalite.storage.journal import Journal
+from kafkalite.storage.producers import next_state, state_with_copy
 from kafkalite.storage.removal import Removed
 from kafkalite.storage.segment import Extent, Header
 
@@ -311,9 +312,9 @@ class Derivation:
             raise _gap(log_id, end, envelope.base_offset, found.position)
         self._check_continues(log_id, end, envelope, found.position)
         self._latest[log_id] = latest
-        if envelope.producer_id >= 0 and envelope.base_sequence >= 0:
-            key = (log_id, envelope.producer_id)
-            self._producers[key] = next_state(self._producers.get(key), sealed(envelope), envelope.base_offset)
+        key = (log_id, envelope.producer_id)
+        if key[1] >= 0 and (state := next_state(self._producers.get(key), sealed(envelope), envelope.base_offset)):
+            self._producers[key] = state
         if log_id == CATALOG_LOG:
             self._catalog.append((envelope.base_offset, internal.rows(CATALOG_LOG, found.batch)))
         elif log_id < FIRST_USER_LOG:  # in the log's order: a later record replaces an earlier one
@@ -336,9 +337,9 @@ class Derivation:
         _fill(self._missing.get(log_id, []), first, end)
         if envelope.count < end - first:  # without some records, perhaps a key's last one
             self.indexed.pop(log_id, None)
-        if envelope.producer_id >= 0 and envelope.base_sequence >= 0:
-            key = (log_id, envelope.producer_id)
-            self._producers[key] = state_with_copy(self._producers.get(key), sealed(envelope), first)
+        key = (log_id, envelope.producer_id)
+        if key[1] >= 0 and (state := state_with_copy(self._producers.get(key), sealed(envelope), first)):
+            self._producers[key] = state
 
     def finish(self, headers: Sequence[Header]) -> None:
         """Write the tables that are complete only at the end: segments, producers, and the catalog in its log's
@@ -361,7 +362,8 @@ class Derivation:
                 if offset < removed.starts.get(key[1], 0):  # rewritten after the start, or removed since
                     transaction.delete(key)
             for (log_id, producer_id), state in self._producers.items():
-                if state.batches[-1][2] < removed.starts.get(log_id, 0):  # its later batches may be gone already
+                offset = state.batches[-1][2] if state.batches else state.last_offset
+                if offset < removed.starts.get(log_id, 0):  # its later batches may be gone already
                     transaction.delete(index.PRODUCER_KEY.pack(index.PRODUCER, log_id, producer_id))
             for log_id, start in removed.starts.items():
                 if index.log_end(transaction, log_id)[0] < start:  # its last rows are gone, so no row has its end
@@ -435,7 +437,7 @@ def sealed(envelope: Envelope) -> SealedBatch:
     return SealedBatch(
         envelope.magic,
         envelope.checksum,
-        b"",
+        envelope.attributes.to_bytes(2, signed=True),
         b"",
         0,
         envelope.count,

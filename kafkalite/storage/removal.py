@@ -85,7 +85,8 @@ class Removed:
             return value if int.from_bytes(key[5:], "big") >= start else None
         state = ProducerState.decode(value)
         known = tuple(one for one in state.batches if one[2] >= start and self._is_in_newest_segment(log_id, one[2]))
-        return state._replace(batches=known).encode() if known else None
+        # The other fields depend on markers, which compaction removes.
+        return ProducerState(state.epoch, batches=known).encode() if known else None
 
     def _is_in_newest_segment(self, log_id: int, offset: int) -> bool:
         """Return whether the newest segment has this batch. Only valid while the transaction is open."""

@@ -1,7 +1,7 @@
 """Control records: the markers that end a transaction over the wire, in Kafka's schemas (KIP-98).
 
-A control batch has the bits CONTROL and TRANSACTIONAL, the producer id and epoch of the transaction that it ends, and
-one record, big-endian:
+A control batch has the bits CONTROL and TRANSACTIONAL, the producer id and epoch of the transaction that it ends (with
+the bit NEXT_EPOCH, the epoch after that), and one record, big-endian:
 
     key      int16 version, 0     int16 type: 0 abort, 1 commit
     value    int16 version, 0     int32 coordinator epoch
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch, native
-from kafkalite.formats.records.envelope import CONTROL, TRANSACTIONAL, Envelope, SealedBatch
+from kafkalite.formats.records.envelope import CONTROL, NEXT_EPOCH, TRANSACTIONAL, Envelope, SealedBatch
 
 KEY: Final = Struct(">hh")
 VALUE: Final = Struct(">hi")
@@ -33,17 +33,17 @@ class Marker(NamedTuple):
 
 
 def encode(
-    kind: int, *, producer_id: int, producer_epoch: int, coordinator_epoch: int, timestamp_ms: int
+    kind: int, *, producer_id: int, producer_epoch: int, coordinator_epoch: int, timestamp_ms: int, fences: bool = False
 ) -> SealedBatch:
-    """Return the sealed batch of one marker, `ABORT` or `COMMIT`."""
+    """Return the sealed batch of one marker, `ABORT` or `COMMIT`. One that `fences` gets the next epoch."""
     assert kind in (ABORT, COMMIT)
     return native.encode(
         [VALUE.pack(VERSION, coordinator_epoch)],
         keys=[KEY.pack(VERSION, kind)],
         base_timestamp=timestamp_ms,
-        attributes=CONTROL | TRANSACTIONAL,
+        attributes=CONTROL | TRANSACTIONAL | (NEXT_EPOCH if fences else 0),
         producer_id=producer_id,
-        producer_epoch=producer_epoch,
+        producer_epoch=producer_epoch + fences,
     )
 
 

@@ -4,6 +4,8 @@ A converted batch has the offsets, timestamps, attributes and producer of the na
 every client can read that, and most clients run on the same machine. The exception is a compressed batch that would
 exceed a client's default fetch size: it gets gzip, which every client supports. The last converted batches are cached,
 so a batch that many consumers fetch is converted once.
+
+The attributes that only the store knows are removed, also from a batch that is in Kafka's format already.
 """
 
 import threading
@@ -14,20 +16,33 @@ from typing import Final
 from kafkalite.formats.records import kafka_v2, native
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.formats.records.compression import GZIP, GZIP_FORMAT, NONE
-from kafkalite.formats.records.envelope import CODEC_BITS, FIELDS, HEADER_SIZE, LENGTH_OVERHEAD, MAGIC_V2, PREFIX, parse
+from kafkalite.formats.records.envelope import (
+    CODEC_BITS,
+    FIELDS,
+    HEADER_SIZE,
+    LENGTH_OVERHEAD,
+    MAGIC_V2,
+    NO_TIMESTAMPS,
+    OWN_ATTRIBUTES,
+    PREFIX,
+    PREFIX_SIZE,
+    Envelope,
+    parse,
+)
 
 KEPT_BYTES: Final = 32 << 20
 MAX_UNCOMPRESSED_BYTES: Final = 1 << 20
 
 
 def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
-    """Convert a whole batch to Kafka's v2 format. A v2 batch is returned as it is.
+    """Convert a whole batch to Kafka's v2 format. A v2 batch keeps its payload.
 
     Raises `CorruptRecordError`.
     """
     envelope = parse(batch)
     if envelope.magic == MAGIC_V2:
-        return batch
+        has_own = envelope.attributes & OWN_ATTRIBUTES
+        return _joined(envelope, envelope.codec, memoryview(batch)[HEADER_SIZE:]) if has_own else batch
     offsets, timestamps, keys, values, headers = native.decode(envelope, memoryview(batch)[HEADER_SIZE:])
     base_offset, base_timestamp = envelope.base_offset, envelope.base_timestamp
     payload = kafka_v2.pack(
@@ -40,9 +55,15 @@ def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
     codec = GZIP if envelope.codec and len(payload) > MAX_UNCOMPRESSED_BYTES else NONE
     if codec:
         payload = zlib.compress(payload, 1, GZIP_FORMAT)
-    fields = FIELDS.pack(envelope.attributes & ~CODEC_BITS | codec, *envelope[6:])
+    return _joined(envelope, codec, payload)
+
+
+def _joined(envelope: Envelope, codec: int, payload: bytes | memoryview) -> bytes:
+    if envelope.attributes & NO_TIMESTAMPS:
+        envelope = envelope._replace(max_timestamp=-1)
+    fields = FIELDS.pack(envelope.attributes & ~(CODEC_BITS | OWN_ATTRIBUTES) | codec, *envelope[6:])
     length, checksum = LENGTH_OVERHEAD + len(payload), crc32c(fields, payload)
-    return PREFIX.pack(base_offset, length, envelope.leader_epoch, MAGIC_V2, checksum) + fields + payload
+    return PREFIX.pack(envelope.base_offset, length, envelope.leader_epoch, MAGIC_V2, checksum) + fields + payload
 
 
 class ConvertedBatches:
@@ -56,7 +77,7 @@ class ConvertedBatches:
 
     def get(self, position: int, batch: bytes | memoryview) -> bytes | memoryview:
         """Convert the batch at a position of the journal, or return it from the cache; raises `CorruptRecordError`."""
-        if batch[16] == MAGIC_V2:
+        if batch[16] == MAGIC_V2 and not batch[PREFIX_SIZE]:  # the high byte of the attributes
             return batch
         with self._lock:
             kept = self._kept.get(position)

@@ -7,7 +7,7 @@
     16     1  magic                        2 = Kafka v2 records (`kafka_v2`), 107 = native columns (`native`)
     17     4  checksum                     magic 2: CRC-32C from 21 on; native: low half of `batch_digest`
     21     2  attributes                   bits 0-2 codec, 3 log-append time, 4 transactional, 5 control,
-                                           6 delete horizon
+                                           6 delete horizon; 13 and 14 are the store's own
     23     4  last offset delta            last offset - base offset: compaction keeps it when it removes records
     27     8  base timestamp               of the first record, ms
     35     8  max timestamp                ms; the timestamp of all records when bit 3 is set
@@ -49,6 +49,12 @@ LOG_APPEND_TIME: Final = 0x08
 TRANSACTIONAL: Final = 0x10
 CONTROL: Final = 0x20
 DELETE_HORIZON: Final = 0x40
+NO_TIMESTAMPS: Final = 0x2000
+"""No record has a timestamp. The max timestamp is the time of the append, from which retention counts."""
+NEXT_EPOCH: Final = 0x4000
+"""A marker has the epoch after that of its transaction, which fences the transaction's epoch."""
+OWN_ATTRIBUTES: Final = NO_TIMESTAMPS | NEXT_EPOCH
+"""The bits that Kafka does not have. Clients can neither set nor see them."""
 NO_PRODUCER: Final = -1
 MAX_BATCH_RECORDS: Final = 100_000
 MIN_RECORD_SIZE: Final = 7
@@ -223,7 +229,8 @@ def verify(batch: bytes | memoryview) -> Envelope:
 def from_client(batch: bytes | memoryview) -> SealedBatch:
     """Check the header of a batch that a Kafka client sent, and seal it. `kafka_v2.check` checks the records.
 
-    The payload is not copied: do not change `batch` until it is appended.
+    Attributes that only the store sets, such as LogAppendTime, are cleared. The payload is not copied: do not change
+    `batch` until it is appended.
 
     Raises `CorruptRecordError` if the batch is damaged, and `InvalidRecordError` if it is undamaged, but not one that a
     client may send.
@@ -232,7 +239,13 @@ def from_client(batch: bytes | memoryview) -> SealedBatch:
     trouble = _not_allowed(envelope, len(batch) - HEADER_SIZE)
     if trouble:
         raise InvalidRecordError(f"a producer sent a record batch {trouble}")
-    return sealed(envelope, batch)
+    attributes = envelope.attributes & (CODEC_BITS | TRANSACTIONAL)
+    if attributes == envelope.attributes:
+        return sealed(envelope, batch)
+    return seal(
+        memoryview(batch)[HEADER_SIZE:], envelope.count, envelope.base_timestamp, envelope.max_timestamp, attributes,
+        None, envelope.producer_id, envelope.producer_epoch, envelope.base_sequence, magic=MAGIC_V2,
+    )  # fmt: skip
 
 
 def sealed(envelope: Envelope, batch: bytes | memoryview) -> SealedBatch:
@@ -265,8 +278,6 @@ def _not_allowed(envelope: Envelope, payload_size: int) -> str:
         return f"of {envelope.count} records in {payload_size} bytes"
     if envelope.is_control:
         return "of control records: only the store writes these"
-    if envelope.is_log_append_time:
-        return "with LogAppendTime: only the store assigns that; set the topic's message_timestamp_type instead"
     if envelope.producer_id >= 0 and (envelope.base_sequence < 0 or envelope.producer_epoch < 0):
         return (
             f"of producer {envelope.producer_id} with epoch {envelope.producer_epoch} and sequence"

@@ -267,7 +267,8 @@ class TransactionLog(TransactionKey):
 
     The tags from 100 on are ours, and Kafka ignores them: where the transaction may begin in each of the partitions, in
     their order; its groups and their offsets, which Kafka writes elsewhere; whether its producer received the current
-    epoch in exchange for the previous one.
+    epoch in exchange for the previous one; the start of a transaction that has ended, for which `start_timestamp_ms`
+    is -1 here.
     """
 
     LOG_ID = TRANSACTION_STATE
@@ -289,6 +290,7 @@ class TransactionLog(TransactionKey):
     groups: Sequence[String] = field("1+", tag=101, default=())
     offsets: Sequence[TransactionOffset] = field("1+", tag=102, default=())
     is_renewed: Boolean = field("1+", tag=103, default=False)
+    ended_start_timestamp_ms: Int64 = field("1+", tag=104, default=NO_TIMESTAMP)
 
 
 # Share groups: the state of their partitions (KIP-932)

@@ -18,8 +18,8 @@ ONGOING to COMPLETE_COMMIT. Transactions over the wire first `Add` partitions, a
 says what to mark. A request that the client repeats, because it did not get the first response, changes nothing.
 
 In the second version of the protocol (KIP-890) each transaction has its own epoch: the `End` of one gives the next
-epoch to the producer. Then a late batch of an ended transaction can never become part of the next one. Only in that
-version may a client abort an empty transaction.
+epoch to the producer, and to its markers. Then a late batch of an ended transaction can never become part of the next
+one. Only in that version may a client abort an empty transaction.
 
 The cleaner forgets an id that is unused for a week. The next commit of an embedded producer brings its id back. That
 may be an older producer, which was fenced before: it is fenced again by the next commit of the newest. A Kafka client
@@ -139,13 +139,17 @@ TRANSITIONS: Final[Mapping[tuple[State, type[Event]], frozenset[State]]] = {
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """The partitions to mark in the same commit, with this producer id and epoch, and the offsets to commit."""
+    """The partitions to mark in the same commit, and the offsets to commit.
+
+    `epoch` is the transaction's own. With `fences`, the markers get the next one.
+    """
 
     producer_id: int
     epoch: int
     partitions: Partitions
     offsets: Offsets
     is_commit: bool
+    fences: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +157,8 @@ class TransactionalId:
     """A transactional id: its producer, and the state of its transaction.
 
     `previous_producer_id` is the one whose epochs were exhausted. `is_renewed` means that the current epoch replaced
-    the same producer's previous one: if it still uses that, it missed the response.
+    the same producer's previous one: if it still uses that, it missed the response. `started_ms` belongs to the
+    latest transaction, even if that has ended.
     """
 
     name: str
@@ -181,7 +186,7 @@ class TransactionalId:
         """Assert the invariants."""
         assert 0 <= self.epoch <= LAST_EPOCH + 1, self
         assert self.state is State.ONGOING or not (self.partitions or self.offsets), self
-        assert (self.started_ms == NO_TIMESTAMP) == (self.state is not State.ONGOING), self
+        assert self.state is not State.ONGOING or self.started_ms != NO_TIMESTAMP, self
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,7 +264,7 @@ def _invalid_transition(before: TransactionalId, event: Event) -> TransactionSta
 
 def _claim(before: TransactionalId, event: Claim) -> Step:
     claimed = event.claimed if before.producer_id != NO_PRODUCER else None  # a forgotten id is free
-    after = replace(_completed(before, State.EMPTY, event.now_ms), timeout_ms=event.timeout_ms)
+    after = replace(_completed(before, State.EMPTY, event.now_ms), timeout_ms=event.timeout_ms, started_ms=NO_TIMESTAMP)
     if claimed is not None:
         if before.is_repeated_by(*claimed):
             return Step(before if before.state is State.EMPTY else replace(after, is_renewed=True))
@@ -280,7 +285,7 @@ def _fencing(before: TransactionalId) -> Ended | None:
     """Abort a transaction without its producer. Its markers have the epoch that fences it, as in Kafka."""
     if before.state is not State.ONGOING:
         return None
-    return Ended(before.producer_id, _fencing_epoch(before), before.partitions, before.offsets, is_commit=False)
+    return Ended(before.producer_id, before.epoch, before.partitions, before.offsets, is_commit=False, fences=True)
 
 
 def _fencing_epoch(before: TransactionalId) -> int:
@@ -301,10 +306,10 @@ def _added(before: TransactionalId, event: Add) -> TransactionalId:
 
 
 def _completed(before: TransactionalId, state: State, now_ms: int) -> TransactionalId:
+    started_ms = before.started_ms if before.state is State.ONGOING else now_ms
     return replace(
-        before, state=state, updated_ms=now_ms, started_ms=NO_TIMESTAMP, partitions={}, offsets={},
-        is_renewed=False,
-    )  # fmt: skip
+        before, state=state, updated_ms=now_ms, started_ms=started_ms, partitions={}, offsets={}, is_renewed=False
+    )
 
 
 def _verdict(event: End) -> State:
@@ -322,7 +327,8 @@ def _end(before: TransactionalId, event: End) -> Step:
         after = _renewed(after, event.next_producer_id)
     if before.state is not State.ONGOING:
         return Step(after)
-    return Step(after, Ended(before.producer_id, before.epoch, before.partitions, before.offsets, event.is_commit))
+    ended = Ended(before.producer_id, before.epoch, before.partitions, before.offsets, event.is_commit, gets_epoch)
+    return Step(after, ended)
 
 
 def _expire(before: TransactionalId, event: Expire) -> Step:

@@ -53,7 +53,7 @@ def _outcome(engine: Engine, snapshot: Snapshot, ended: Ended, now_ms: int) -> l
     marker = control.encode(
         control.COMMIT if ended.is_commit else control.ABORT,
         producer_id=ended.producer_id, producer_epoch=ended.epoch, coordinator_epoch=COORDINATOR_EPOCH,
-        timestamp_ms=now_ms,
+        timestamp_ms=now_ms, fences=ended.fences,
     )  # fmt: skip
     appends = []
     for name, number in ended.partitions:
@@ -135,7 +135,8 @@ def decoded(key: bytes, value: bytes) -> TransactionalId:
     ]
     return TransactionalId(
         record.transactional_id, record.producer_id, record.producer_epoch, State(record.status),
-        record.transaction_timeout_ms, record.last_update_timestamp_ms, record.start_timestamp_ms,
+        record.transaction_timeout_ms, record.last_update_timestamp_ms,
+        max(record.start_timestamp_ms, record.ended_start_timestamp_ms),
         dict(zip(topic_partitions, record.begins, strict=True)), _offsets(record), record.previous_producer_id,
         record.is_renewed,
     )  # fmt: skip
@@ -151,7 +152,7 @@ def _offsets(record: TransactionLog) -> Offsets:
 
 
 def _record(state: TransactionalId) -> internal.KeyedRecord:
-    topic_partitions = sorted(state.partitions)
+    topic_partitions, is_open = sorted(state.partitions), state.state is State.ONGOING
     record = TransactionLog(
         transactional_id=state.name,
         producer_id=state.producer_id,
@@ -162,7 +163,7 @@ def _record(state: TransactionalId) -> internal.KeyedRecord:
         partitions={name: [one.partition for one in found] for name, found in groupby(topic_partitions, itemgetter(0))}
         or None,
         last_update_timestamp_ms=state.updated_ms,
-        start_timestamp_ms=state.started_ms,
+        start_timestamp_ms=state.started_ms if is_open else core.NO_TIMESTAMP,
         begins=[state.partitions[topic_partition] for topic_partition in topic_partitions],
         groups=list(state.offsets),
         offsets=[
@@ -178,5 +179,6 @@ def _record(state: TransactionalId) -> internal.KeyedRecord:
             for (topic, number), one in offsets.items()
         ],
         is_renewed=state.is_renewed,
+        ended_start_timestamp_ms=core.NO_TIMESTAMP if is_open else state.started_ms,
     )
     return record.key(), record.value()

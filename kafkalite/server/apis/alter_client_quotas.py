@@ -30,7 +30,8 @@ async def alter_client_quotas(request: AlterClientQuotasRequest, call: Call) -> 
 
 def _alter(wanted: AlteredEntry, call: Call, *, is_trial: bool) -> EntryData:
     code, message = 0, None
-    entity = tuple(sorted(((one.entity_type, one.entity_name) for one in wanted.entity), key=lambda part: part[0]))
+    parts = {one.entity_type: one for one in wanted.entity}  # as in Kafka, the last name of a type applies
+    entity = tuple((kind, parts[kind].entity_name) for kind in sorted(parts))
     changes = {one.key: None if one.remove else one.value for one in wanted.ops}
     try:
         call.check("CLUSTER")
@@ -41,7 +42,7 @@ def _alter(wanted: AlteredEntry, call: Call, *, is_trial: bool) -> EntryData:
         alter_quotas(call.broker.engine, entity, changes, is_trial=is_trial)
     except KafkaliteError as error:
         code, message = INVALID_REQUEST if isinstance(error, ConfigError) else forwarded_code_of(error), str(error)
-    return EntryData(error_code=code, error_message=message, entity=wanted.entity)
+    return EntryData(error_code=code, error_message=message, entity=list(parts.values()))
 
 
 ENDPOINT = Endpoint(

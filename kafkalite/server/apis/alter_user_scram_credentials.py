@@ -19,14 +19,20 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.storage.users import ITERATIONS, MECHANISMS, Credential, change_user, check_user_name, of_salted
+from kafkalite.storage.users import (
+    ITERATIONS,
+    MECHANISMS,
+    Credential,
+    change_user,
+    check_user_name,
+    credentials,
+    of_salted,
+)
 
 Change = ScramCredentialDeletion | ScramCredentialUpsertion
 
 BY_NUMBER: Final = {number: mechanism for mechanism, number in NUMBERS.items()}
 MIN_ITERATIONS: Final = 4096
-MIN_SALT_SIZE: Final = 12
-"""The minimum salt size in bytes. `scramp` rejects shorter ones."""
 UNSUPPORTED_SASL_MECHANISM: Final = 33
 UNACCEPTABLE_CREDENTIAL: Final = 93
 
@@ -46,7 +52,7 @@ async def alter_user_scram_credentials(
 def _alter(name: str, changes: Sequence[Change], call: Call) -> AlterUserScramCredentialsResult:
     try:
         call.check("CLUSTER")
-        error_code, message = _refusal(name, changes)
+        error_code, message = _refusal(name, changes, call)
         if not error_code:
             change_user(call.broker.engine, name, {BY_NUMBER[one.mechanism]: _credential(one) for one in changes})
     except KafkaliteError as error:
@@ -55,12 +61,15 @@ def _alter(name: str, changes: Sequence[Change], call: Call) -> AlterUserScramCr
     return AlterUserScramCredentialsResult(user=name, error_code=error_code, error_message=message)
 
 
-def _refusal(name: str, changes: Sequence[Change]) -> tuple[int, str | None]:
+def _refusal(name: str, changes: Sequence[Change], call: Call) -> tuple[int, str | None]:
     """Return Kafka's error code and message for invalid changes, or 0 and None."""
     mechanisms = {change.mechanism for change in changes}
     if not mechanisms <= BY_NUMBER.keys():
         return UNSUPPORTED_SASL_MECHANISM, f"use one of {', '.join(NUMBERS)}"
     if len(mechanisms) < len(changes):
+        first = BY_NUMBER[changes[0].mechanism]
+        if isinstance(changes[0], ScramCredentialDeletion) and first not in credentials(call.broker.engine, name):
+            return RESOURCE_NOT_FOUND, f"user {name!r} has no {first} credential to delete"
         return DUPLICATE_RESOURCE, f"a credential of user {name!r} is changed twice"
     try:
         check_user_name(name)
@@ -68,16 +77,16 @@ def _refusal(name: str, changes: Sequence[Change]) -> tuple[int, str | None]:
         return UNACCEPTABLE_CREDENTIAL, str(error)
     for change in changes:
         if isinstance(change, ScramCredentialUpsertion) and not _is_valid(change):
-            return UNACCEPTABLE_CREDENTIAL, (
-                f"use {MIN_ITERATIONS} to {ITERATIONS} iterations, and a salt of at least {MIN_SALT_SIZE} bytes"
+            return (
+                UNACCEPTABLE_CREDENTIAL,
+                f"use {MIN_ITERATIONS} to {ITERATIONS} iterations, and a salted password of the hash's size",
             )
     return 0, None
 
 
 def _is_valid(upsertion: ScramCredentialUpsertion) -> bool:
     size = hashlib.new(MECHANISMS[BY_NUMBER[upsertion.mechanism]]).digest_size
-    is_salted = len(upsertion.salt) >= MIN_SALT_SIZE and len(upsertion.salted_password) == size
-    return is_salted and MIN_ITERATIONS <= upsertion.iterations <= ITERATIONS
+    return len(upsertion.salted_password) == size and MIN_ITERATIONS <= upsertion.iterations <= ITERATIONS
 
 
 def _credential(change: Change) -> Credential | None:

@@ -13,6 +13,7 @@ from kafkalite.formats.schemas.apis.describe_producers import (
     ProducerState,
     TopicResponse,
 )
+from kafkalite.local.transactions.transaction_log import COORDINATOR_EPOCH
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -21,6 +22,7 @@ from kafkalite.server.topics import lookup_code_of
 from kafkalite.storage.index import ProducerState as StoredProducerState
 
 NO_COORDINATOR_EPOCH: Final = -1
+NO_SEQUENCE: Final = -1
 NO_TRANSACTION: Final = -1
 
 
@@ -64,9 +66,13 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
 
 def _producer(producer_id: int, state: StoredProducerState, begins: Mapping[int, int]) -> ProducerState:
     return ProducerState(
-        producer_id=producer_id, producer_epoch=state.epoch, last_sequence=state.batches[-1][1],
-        coordinator_epoch=NO_COORDINATOR_EPOCH, current_txn_start_offset=begins.get(producer_id, NO_TRANSACTION),
-    )  # fmt: skip
+        producer_id=producer_id,
+        producer_epoch=state.epoch,
+        last_sequence=state.batches[-1][1] if state.batches else NO_SEQUENCE,
+        last_timestamp=state.last_timestamp,
+        coordinator_epoch=COORDINATOR_EPOCH if state.has_marker else NO_COORDINATOR_EPOCH,
+        current_txn_start_offset=begins.get(producer_id, NO_TRANSACTION),
+    )
 
 
 ENDPOINT = Endpoint(

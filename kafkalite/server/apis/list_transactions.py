@@ -46,7 +46,7 @@ def _listed(request: ListTransactionsRequest, call: Call) -> list[TransactionalI
         for one in found
         if (not states or one.state.kafka_name in states)
         and (not producers or one.producer_id in producers)
-        and (request.duration_filter < 0 or 0 <= one.started_ms < now_ms - request.duration_filter)
+        and (request.duration_filter < 0 or one.started_ms < now_ms - request.duration_filter)
         and call.allows("TRANSACTIONAL_ID", one.name)
     }
     pattern = request.transactional_id_pattern

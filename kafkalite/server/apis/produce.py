@@ -10,7 +10,8 @@ A batch of a transaction belongs to a partition that the client has added. From 
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import compress
 from typing import Any, Final
 
 from kafkalite.aio.threads import READS, SCANS
@@ -21,6 +22,7 @@ from kafkalite.errors import (
     InvalidTopicError,
     KafkaliteError,
     SequenceError,
+    TransactionStateError,
     UnknownTopicError,
     UnknownTopicIdError,
 )
@@ -74,9 +76,10 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
             _confirmed(one, outcome, request, call) for one, outcome in zip(batches, await appending, strict=True)
         ]
         await broker.until_readable()
-        reached = [one for one, outcome in zip(batches, outcomes, strict=True) if _reached_log(outcome, request)]
-        appended, starts = iter(outcomes), iter(broker.logs.log_start_offsets(reached))
-        return _response(request, [next(appended) if isinstance(one, Produced) else one for one in found], starts, call)
+        reached = list(map(_reached_log, batches, outcomes))
+        starts = iter(broker.logs.log_start_offsets(compress(batches, reached)))
+        results = ((one, next(starts) if has_start else -1) for one, has_start in zip(outcomes, reached, strict=True))
+        return _response(request, [next(results) if isinstance(one, Produced) else (one, -1) for one in found], call)
 
     return response
 
@@ -120,10 +123,11 @@ async def _checked(batches: Sequence[Produced], call: Call) -> list[Produced]:
 
 
 def _response(
-    request: ProduceRequest, outcomes: Sequence[Appended | KafkaliteError], starts: Iterator[int], call: Call
+    request: ProduceRequest, outcomes: Sequence[tuple[Appended | KafkaliteError, int]], call: Call
 ) -> ProduceResponse | None:
+    """Build the response from each batch's outcome and log start offset."""
     if request.acks == 0:
-        for error in outcomes:
+        for error, _ in outcomes:
             if isinstance(error, KafkaliteError):
                 raise InvalidRequestError(f"it appended without acknowledgement, and that failed: {error}") from error
         return None
@@ -131,9 +135,7 @@ def _response(
     responses = [
         TopicProduceResponse(
             name=topic.name, topic_id=topic.topic_id,
-            partition_responses=[
-                _partition(data.index, next(each), starts, request, call) for data in topic.partition_data
-            ],
+            partition_responses=[_partition(data.index, *next(each), call) for data in topic.partition_data],
         )
         for topic in request.topic_data
     ]  # fmt: skip
@@ -182,17 +184,14 @@ def _produced(
     return [refusal] * len(topic.partition_data)
 
 
-def _reached_log(outcome: Appended | KafkaliteError, request: ProduceRequest) -> bool:
+def _reached_log(batch: Produced, outcome: Appended | KafkaliteError) -> bool:
     """Return whether the log itself accepted or refused a batch. Then the response has the log start offset."""
-    if isinstance(outcome, InvalidProducerEpochError):
-        return request.transactional_id is None
+    if isinstance(outcome, (InvalidProducerEpochError, TransactionStateError)):
+        return not batch.is_transactional
     return isinstance(outcome, (Appended, InvalidRecordError, RefusedRecordsError, SequenceError))
 
 
-def _partition(
-    partition: int, outcome: Appended | KafkaliteError, starts: Iterator[int], request: ProduceRequest, call: Call
-) -> PartitionProduceResponse:
-    start = next(starts) if _reached_log(outcome, request) else -1
+def _partition(partition: int, outcome: Appended | KafkaliteError, start: int, call: Call) -> PartitionProduceResponse:
     if isinstance(outcome, Appended):
         return PartitionProduceResponse(
             index=partition, error_code=0, base_offset=outcome.base_offset,
@@ -204,7 +203,7 @@ def _partition(
             BatchIndexAndErrorMessage(batch_index=index, batch_index_error_message=outcome.problem)
             for index in outcome.indexes
         ]
-    code = abortable(code_of(outcome)) if call.version >= FIRST_ABORTABLE else code_of(outcome)
+    code = abortable(code_of(outcome)) if call.version >= FIRST_ABORTABLE and start < 0 else code_of(outcome)
     return PartitionProduceResponse(
         index=partition, error_code=code, base_offset=-1, log_start_offset=start, record_errors=named,
         error_message=str(outcome),

@@ -8,6 +8,7 @@ from kafkalite.formats.schemas.apis.sasl_authenticate import (
     SaslAuthenticateResponse,
 )
 from kafkalite.log import log
+from kafkalite.server.authentication import ILLEGAL_SASL_STATE
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
@@ -17,6 +18,9 @@ from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 async def sasl_authenticate(request: SaslAuthenticateRequest, call: Call) -> SaslAuthenticateResponse:
     """Respond to a SASL message, or report that the login failed."""
     login = call.authentication
+    if not await login.is_offered():
+        message = "the store has no users: run `kafkalite user add`, or disable SASL in the client"
+        return SaslAuthenticateResponse(error_code=ILLEGAL_SASL_STATE, error_message=message, auth_bytes=b"")
     try:
         reply = await login.answer(bytes(request.auth_bytes))
     except AuthenticationError as error:

@@ -427,7 +427,7 @@ def _is_idle(transaction: lmdb.Transaction, key: bytes, value: bytes, end: int, 
     removed, or copied to the journal's end. If no batch of the log is left, their timestamps decide.
     """
     _, log_id, _ = index.PRODUCER_KEY.unpack(key)
-    last_offset = ProducerState.decode(value).batches[-1][2]
+    last_offset = ProducerState.decode(value).last_offset
     rows = list(islice(index.batches(transaction, log_id, last_offset), LOOKAHEAD_ROWS))
     if not rows:
         return index.log_end(transaction, log_id)[1] < oldest_ms

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kafkalite.formats.records import control
 from kafkalite.formats.records.batch import opened
-from kafkalite.formats.records.envelope import CONTROL, TRANSACTIONAL
+from kafkalite.formats.records.envelope import CONTROL, NEXT_EPOCH, TRANSACTIONAL
 from kafkalite.formats.schemas.internal_records import NO_TIMESTAMP, TransactionLog, decode
 from kafkalite.storage import frame
 from kafkalite.storage.internal import TRANSACTION_LOG
@@ -127,7 +127,8 @@ class LostOutcomes:
         if kind not in (control.COMMIT, control.ABORT):
             return
         is_commit, is_copy = kind == control.COMMIT, bool(one.flags & frame.RELOCATED)
-        self._verdicts.setdefault((producer_id, one.batch.producer_epoch), set()).add(is_commit)
+        epoch = envelope.producer_epoch - bool(envelope.attributes & NEXT_EPOCH)
+        self._verdicts.setdefault((producer_id, epoch), set()).add(is_commit)
         if not is_copy:
             self._end(producer_id, is_commit=is_commit)
         now = self._producers.get(producer_id, _Producer()).number

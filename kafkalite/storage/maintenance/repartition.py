@@ -62,11 +62,12 @@ from kafkalite.log import log
 from kafkalite.model import REPARTITION_GAP, REPEATS
 from kafkalite.storage import catalog, index, internal
 from kafkalite.storage.catalog import CATALOG_LOG, UNFINISHED, TopicState
-from kafkalite.storage.commit import Append, next_sequence
+from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG, TRANSACTION_LOG, KeyedRecord
 from kafkalite.storage.maintenance import transfer
 from kafkalite.storage.maintenance.copy_topics import Progress, commit_size
+from kafkalite.storage.producers import next_sequence
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline

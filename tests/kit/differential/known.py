@@ -146,33 +146,6 @@ KNOWN: Final = (
     ),
     Known(
         NOT_FIXED,
-        r"\| DescribeProducers .*active_producers\.|Produce v11 outside of the transaction ",
-        "Keeps each producer's last timestamp, and the epochs of its markers, in the partition. It refuses a "
-        "nontransactional batch from a producer that has an open transaction there, or that a marker has fenced.",
-        "Reports -1 as the timestamp and the coordinator epoch, and the epoch of the last batch. It accepts such "
-        "a batch.",
-    ),
-    Known(
-        NOT_FIXED,
-        r'transaction_start_time_ms \| "<now>" \| -1$|ListTransactions v2 \{.duration_filter',
-        "Keeps the start time of a transaction that has ended. Its duration filter also lists ids that never had one.",
-        "Reports -1, and its duration filter lists only open transactions. In the file format, -1 means that "
-        "none is open.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^isolation \| Fetch v18 \w+, protocol 2, level \d \| \S+records\.epoch ",
-        "Writes a marker with the producer's next epoch, in the second transaction protocol (KIP-890).",
-        "Writes it with the transaction's own epoch, by which `kafkalite repair` finds the outcome.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^unusual_batches \| \w+ v\d+ (log append time|no timestamp) ",
-        "Accepts a producer's batch that claims LogAppendTime. A batch without timestamps keeps -1 as its greatest.",
-        "Refuses the first with INVALID_RECORD, and gives the second the time of the append as its greatest timestamp.",
-    ),
-    Known(
-        NOT_FIXED,
         r"^classic_values \| \w+ v\d+ no group id",
         "Accepts commits for the empty group id, and describes and deletes that group.",
         "INVALID_GROUP_ID.",
@@ -229,19 +202,6 @@ KNOWN: Final = (
         "Acquires whole batches, even beyond `max_records`. For a late redelivery, it acquires half of the "
         "original batch.",
         "Never exceeds `max_records`, and acquires half of the remaining records.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"\| Sasl\w+ v\d without SASL ",
-        "Refuses SASL requests on a listener without SASL, with ILLEGAL_SASL_STATE.",
-        "Has one listener, which offers SASL even if the store has no users.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^users \| .* (short salt|deleted and added) |^quotas \| AlterClientQuotas v1 type twice ",
-        "Accepts a SCRAM salt of any length, and a quota entity that names a type twice. Deleting and adding an "
-        "unknown credential in one request is RESOURCE_NOT_FOUND.",
-        "Requires a salt of 12 bytes, refuses the entity, and responds with DUPLICATE_RESOURCE.",
     ),
 )
 
