@@ -88,6 +88,22 @@ class Transactions:
         )
         return self._apply(producer.transactional_id, lambda _: event)
 
+    def abort(self, producer_id: int, epoch: int, topic_partition: TopicPartition) -> None:
+        """Abort a producer's transaction if it includes this partition. Raises `InvalidProducerEpochError`."""
+
+        def decide(snapshot: Snapshot) -> list[Append]:
+            for one in self.open(snapshot):
+                if one.producer_id == producer_id and topic_partition in one.partitions:
+                    if epoch < one.epoch:
+                        raise InvalidProducerEpochError(
+                            f"the transaction of producer {producer_id} has epoch {one.epoch}, not {epoch}: describe "
+                            "the producer again"
+                        )
+                    return self._step(snapshot, one.name, Expire(clock.now_ms(), is_forced=True))[1]
+            return []
+
+        self._engine.decide(decide)
+
     def _apply(self, name: str, event_for: EventFor, *, waits: bool = True) -> TransactionalId:
         found: list[TransactionalId] = []
 

@@ -115,9 +115,13 @@ class End:
 
 @dataclass(frozen=True, slots=True)
 class Expire:
-    """Time has passed: a transaction past its timeout is aborted. Its producer must claim the id again (KIP-588)."""
+    """Time has passed: a transaction past its timeout is aborted. Its producer must claim the id again (KIP-588).
+
+    With `is_forced`, an administrator aborts it before its timeout.
+    """
 
     now_ms: int
+    is_forced: bool = False
 
 
 Event = Claim | Add | Whole | End | Expire
@@ -333,7 +337,7 @@ def _end(before: TransactionalId, event: End) -> Step:
 
 def _expire(before: TransactionalId, event: Expire) -> Step:
     deadline = before.next_deadline()
-    if deadline is None or event.now_ms < deadline:
+    if deadline is None or (event.now_ms < deadline and not event.is_forced):
         return Step(before)
     after = replace(_completed(before, State.COMPLETE_ABORT, event.now_ms), epoch=_fencing_epoch(before))
     return Step(replace(after, is_renewed=before.epoch < LAST_EPOCH), _fencing(before))

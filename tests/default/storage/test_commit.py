@@ -19,11 +19,12 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.local.read.log_reader import LogReader
-from kafkalite.storage import commit, index, segment
-from kafkalite.storage.commit import SEQUENCE_LIMIT, Append, NeedsSegment, Operation
+from kafkalite.storage import index, segment
+from kafkalite.storage.commit import Append, NeedsSegment, Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import HEADER_SIZE
 from kafkalite.storage.index import ProducerState
+from kafkalite.storage.producers import SEQUENCE_LIMIT, known_batch, next_state
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk, locks
 from kafkalite.system.clock import Deadline
@@ -304,12 +305,13 @@ def test_the_state_of_a_producer_step_by_step() -> None:
     state: ProducerState | None = None
     for number in range(7):
         sealed = batch(b"x", producer_id=7, producer_epoch=0, base_sequence=number)
-        assert commit.known_batch(state, sealed) is None
-        state = commit.next_state(state, sealed, number * 10)
+        assert known_batch(state, sealed) is None
+        state = next_state(state, sealed, number * 10)
     assert state is not None
     assert [entry[2] for entry in state.batches] == [20, 30, 40, 50, 60]
-    newer = commit.next_state(state, batch(b"x", producer_id=7, producer_epoch=1, base_sequence=0), 70)
-    assert newer == ProducerState(1, ((0, 0, 70),))
+    newer = next_state(state, batch(b"x", producer_id=7, producer_epoch=1, base_sequence=0), 70)
+    assert newer is not None
+    assert (newer.epoch, newer.batches) == (1, ((0, 0, 70),))
 
 
 # Rolls

@@ -238,8 +238,8 @@ def users(probe: Probe) -> None:
     probe.ask("unknown", "DescribeUserScramCredentials", users=[{"name": name}])
     probe.ask("twice", "DescribeUserScramCredentials", users=[{"name": name}] * 2)
     probe.ask("all", "DescribeUserScramCredentials", users=None)
-    probe.ask("short salt", api, upsertions=[valid | {"salt": b"salt"}])
-    probe.ask("valid", api, upsertions=[valid])
+    short_salt = valid | {"name": probe.name("short-salt"), "salt": b"salt"}
+    probe.ask("valid", api, upsertions=[valid, short_salt])  # last, because clients of kafkalite must now log in
 
 
 def settings(probe: Probe) -> None:

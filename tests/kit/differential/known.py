@@ -32,8 +32,8 @@ BROKERS, LIMIT, DEFAULT, KAFKA_BUG, NOT_FIXED = Reason
 KNOWN: Final = (
     Known(
         BROKERS,
-        r"ApiVersions v4 (key (27|64|80|81|8[3-7]) |\w+ (kraft|metadata|eligible\.leader\.replicas)\.version )",
-        "Has APIs and features for other brokers and controllers: WriteTxnMarkers, UnregisterBroker, AddRaftVoter, "
+        r"ApiVersions v4 (key (64|80|81|8[3-7]) |\w+ (kraft|metadata|eligible\.leader\.replicas)\.version )",
+        "Has APIs and features for other brokers and controllers: UnregisterBroker, AddRaftVoter, "
         "RemoveRaftVoter, the share coordinator's state, `kraft.version`, `metadata.version` and eligible leader "
         "replicas.",
         "Does not advertise them.",
@@ -49,6 +49,12 @@ KNOWN: Final = (
         r"Fetch v18 .*last.fetched.epoch",
         "Tells a follower where its log diverges, from `LastFetchedEpoch` in Fetch.",
         "Ignores the field. Consumers use OffsetForLeaderEpoch.",
+    ),
+    Known(
+        BROKERS,
+        r"^aborted_by_administrator \| \w+ v\d+ (after )?commit ",
+        "Accepts commit markers in WriteTxnMarkers, which the coordinators on other brokers send.",
+        "INVALID_REQUEST.",
     ),
     Known(
         LIMIT,
@@ -100,6 +106,13 @@ KNOWN: Final = (
         r"_in_ongoing \| (DescribeTransactions v0 after )?InitProducerId v\d (next|later) epoch ",
         "Aborts the open transaction when InitProducerId names an epoch that no producer was given.",
         "Refuses the request, and the transaction continues.",
+    ),
+    Known(
+        KAFKA_BUG,
+        r"^aborted_by_administrator \| DescribeTransactions v0 after valid ",
+        "Aborts a transaction in one partition for `kafka-transactions.sh abort`, but keeps it open, so that its "
+        "producer can commit the rest.",
+        "Aborts the whole transaction, and fences its producer.",
     ),
     Known(
         KAFKA_BUG,

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import product
 from typing import Any, NamedTuple
 
 from tests.kit.differential import groups
@@ -184,6 +185,28 @@ def isolation(probe: Probe) -> None:
             described(probe, producer[0])
 
 
+def aborted_by_administrator(probe: Probe) -> None:
+    """WriteTxnMarkers, as `kafka-transactions.sh abort` sends it."""
+    cases: dict[str, Fields] = {
+        "valid": {},
+        "older epoch": {"producer_epoch": 0},
+        "other producer": {"producer_id": 2**41},
+        "unknown topic": {"topics": [missing(probe).with_(partition_indexes=[0])]},
+        "commit": {"transaction_result": True},
+    }
+    topic = probe.topic(len(cases) * len(versions("WriteTxnMarkers")))
+    for number, (version, label) in enumerate(product(versions("WriteTxnMarkers"), cases)):
+        probe.next_case()
+        producer = producer_in("committed", True, probe, topic, number)._replace(producer_epoch=1)
+        probe.call("Produce", 12, **producer.producing(topic, number))
+        topics = [topic.with_(partition_indexes=[number])]
+        marker = {"producer_id": producer.producer_id, "producer_epoch": 1, "topics": topics} | cases[label]
+        probe.ask(label, "WriteTxnMarkers", version, markers=[marker])
+        after = f"after {label} marker v{version}"
+        probe.ask(after, "ListOffsets", **listing(topic, -1, 1, partition_index=number))
+        probe.keep(after, "DescribeTransactions", 0, described(probe, producer[0]))
+
+
 def expired_transactions(probe: Probe) -> None:
     cases = [
         (is_new, number, request[:3])
@@ -203,7 +226,7 @@ def expired_transactions(probe: Probe) -> None:
 
 
 SCENARIOS: dict[str, Callable[[Probe], None]] = {
-    **{one.__name__: one for one in (transaction_values, isolation, expired_transactions)},
+    **{one.__name__: one for one in (transaction_values, isolation, aborted_by_administrator, expired_transactions)},
     **{
         f"transaction_v{1 + is_new}_in_{state}": partial(each_request, state, is_new)
         for state in ("unknown", "empty", "ongoing", "committed", "aborted", "fenced")

@@ -1,0 +1,64 @@
+"""WriteTxnMarkers, versions 1 and 2: an administrator aborts a transaction, with `kafka-transactions.sh abort`.
+
+Kafka marks only the named partitions. Here the whole transaction is aborted and its producer is fenced, as after a
+timeout, so that the rest cannot be committed. Commit markers are refused: only Kafka's coordinators send them.
+"""
+
+from kafkalite.aio.threads import CHORES
+from kafkalite.errors import InvalidRequestError, KafkaliteError
+from kafkalite.formats.schemas.apis.write_txn_markers import (
+    WRITE_TXN_MARKERS,
+    WritableTxnMarker,
+    WritableTxnMarkerPartitionResult,
+    WritableTxnMarkerResult,
+    WritableTxnMarkerTopicResult,
+    WriteTxnMarkersRequest,
+    WriteTxnMarkersResponse,
+)
+from kafkalite.model import TopicPartition
+from kafkalite.server.call import Call
+from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.error_code import code_of
+from kafkalite.server.limits import MAX_ENTRIES, Limits
+
+
+async def write_txn_markers(request: WriteTxnMarkersRequest, call: Call) -> WriteTxnMarkersResponse:
+    """Abort the transactions, with a result for each partition."""
+    return WriteTxnMarkersResponse(markers=await call.run(lambda: [_result(one, call) for one in request.markers]))
+
+
+def _result(marker: WritableTxnMarker, call: Call) -> WritableTxnMarkerResult:
+    topics = [
+        WritableTxnMarkerTopicResult(
+            name=topic.name,
+            partitions=[
+                WritableTxnMarkerPartitionResult(
+                    partition_index=number, error_code=_abort(marker, TopicPartition(topic.name, number), call)
+                )
+                for number in topic.partition_indexes
+            ],
+        )
+        for topic in marker.topics
+    ]
+    return WritableTxnMarkerResult(producer_id=marker.producer_id, topics=topics)
+
+
+def _abort(marker: WritableTxnMarker, topic_partition: TopicPartition, call: Call) -> int:
+    try:
+        call.check("CLUSTER")
+        call.broker.topics.find(topic_partition.topic).log_id(topic_partition.partition)
+        if marker.transaction_result:
+            raise InvalidRequestError("only a transaction's producer can commit it: use EndTxn")
+        call.broker.transactions.abort(marker.producer_id, marker.producer_epoch, topic_partition)
+    except KafkaliteError as error:
+        return code_of(error)
+    return 0
+
+
+ENDPOINT = Endpoint(
+    WRITE_TXN_MARKERS,
+    write_txn_markers,
+    versions=(1, 2),
+    rights={"CLUSTER": "ALTER"},
+    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+)
