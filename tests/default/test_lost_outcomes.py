@@ -93,6 +93,16 @@ def test_a_transaction_that_the_cleaner_has_moved_ends_as_its_other_marker_says(
     assert readable(path) == [[b"0", b"last"] if is_commit else [b"last"]] * 2
 
 
+@pytest.mark.parametrize("is_commit", [True, False])
+def test_a_moved_marker_with_the_next_epoch_does_not_decide_that_epoch(path: Path, is_commit: bool) -> None:
+    frames = transact(path, 2, is_commit, not is_commit, is_cleaned=True)
+    moved = [one for one in markers(frames[FIRST]) if one.flags & RELOCATED]
+    assert [parse(one.batch).producer_epoch for one in moved] == [1, 2]
+    damage(path, *markers(frames[FIRST]))
+    kafkalite.repair(path)
+    assert readable(path) == [[b"0" if is_commit else b"1", b"last"]] * 2
+
+
 def test_a_transaction_without_any_trace_of_its_end_is_aborted_before_the_next_one(path: Path, version: int) -> None:
     """The clock stands still, so both transactions have the same start time."""
     frames = transact(path, version, True, True)

@@ -289,7 +289,8 @@ def _fencing(before: TransactionalId) -> Ended | None:
     """Abort a transaction without its producer. Its markers have the epoch that fences it, as in Kafka."""
     if before.state is not State.ONGOING:
         return None
-    return Ended(before.producer_id, before.epoch, before.partitions, before.offsets, is_commit=False, fences=True)
+    fences = _fencing_epoch(before) > before.epoch  # earlier versions could begin a transaction in the last epoch
+    return Ended(before.producer_id, before.epoch, before.partitions, before.offsets, is_commit=False, fences=fences)
 
 
 def _fencing_epoch(before: TransactionalId) -> int:

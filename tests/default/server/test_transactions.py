@@ -373,7 +373,7 @@ def test_tools_see_open_transactions(client: WireClient, topic: Any) -> None:
     assert names() == ["other", "t"]
     assert names(state_filters=["Ongoing"]) == names(producer_id_filters=[producer.id]) == ["t"]
     assert names(transactional_id_pattern="o.*") == names(transactional_id_pattern=r"[(+]|.*th.*|\(+") == ["other"]
-    assert names(duration_filter=TIMEOUT_MS) == []
+    assert names(duration_filter=TIMEOUT_MS) == ["other"], "as in Kafka, an id without a transaction started at -1"
     found, missing = client.call(
         DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest(transactional_ids=["t", "missing"])
     ).transaction_states
@@ -382,6 +382,31 @@ def test_tools_see_open_transactions(client: WireClient, topic: Any) -> None:
     request = DescribeProducersRequest(topics=[TopicRequest(name="out", partition_indexes=[0])])
     (active,) = client.call(DESCRIBE_PRODUCERS, request).topics[0].partitions[0].active_producers
     assert (active.producer_id, active.current_txn_start_offset) == (producer.id, 1)
+
+
+@pytest.mark.parametrize("is_cleaned", [False, True])
+def test_a_rebuilt_index_has_the_producers_state_from_its_markers(path: Path, version: int, is_cleaned: bool) -> None:
+    def producers(store: kafkalite.Store) -> dict[int, Any]:
+        log_id = store.topic("out")._state.log_ids[0]
+        return engine_of(store).read(lambda snapshot: snapshot.producers(log_id))
+
+    with kafkalite.connect(path, segment_bytes=512 * 1024) as store:
+        store.topic("out")
+        with serve(store, port=0) as server, WireClient(server.host, server.port) as client:
+            ended, fenced, ongoing = (Producer(client, version, name) for name in "abc")
+            assert [one.send(b"x") for one in (ended, fenced, ongoing)] == [0, 0, 0]
+            assert (ended.end(commit=True), fenced.claim()) == (0, 0)
+        if is_cleaned:
+            for _ in range(15):
+                store.topic("gone").append(bytes(100_000))
+            store.delete_topic("gone")
+            store.compact()
+        before, index_path = producers(store), engine_of(store).place.index
+    states = [before[one.id] for one in (ended, fenced, ongoing)]
+    assert [(one.epoch, one.is_in_transaction) for one in states] == [(version - 1, False), (1, False), (0, True)]
+    index_path.unlink()
+    with kafkalite.connect(path) as store:
+        assert producers(store) == before
 
 
 def test_a_transaction_that_begins_behind_unpublished_records_does_not_show_them(

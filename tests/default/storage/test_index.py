@@ -155,7 +155,7 @@ def test_positions_are_read_as_written(environment: Index, numbers: list[int]) -
 
 @given(st.integers(0, 2**15 - 1), st.lists(st.tuples(*[st.integers(0, 2**31 - 1)] * 3), max_size=5))
 def test_a_producer_is_read_as_written(environment: Index, epoch: int, batches: list[tuple[int, int, int]]) -> None:
-    state = ProducerState(epoch, tuple(batches))
+    state = ProducerState(epoch, 2**40, -1, is_in_transaction=True, has_marker=False, batches=tuple(batches))
     with environment.begin(write=True) as transaction:
         transaction.put(index.PRODUCER_KEY.pack(index.PRODUCER, LOG, 7), state.encode())
         assert index.producer_state(transaction, LOG, 7) == state

@@ -155,7 +155,7 @@ KNOWN: Final = (
         NOT_FIXED,
         r"Metadata v13 created ",
         "Reports an automatically created topic as unknown in the first response.",
-        "Describes it in the first response.",
+        "Describes it in the first response, which saves a client's first send about 100 ms.",
     ),
     Known(
         NOT_FIXED,

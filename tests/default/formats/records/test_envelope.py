@@ -10,10 +10,13 @@ from kafkalite.errors import CorruptRecordError, InvalidRecordError
 from kafkalite.formats.records import compression, kafka_v2, native
 from kafkalite.formats.records.envelope import (
     CONTROL,
+    DELETE_HORIZON,
     HEADER_SIZE,
     LOG_APPEND_TIME,
     MAGIC_NATIVE,
     MAGIC_V2,
+    NEXT_EPOCH,
+    NO_TIMESTAMPS,
     TRANSACTIONAL,
     SealedBatch,
     from_client,
@@ -126,7 +129,6 @@ def test_a_batch_of_a_client_is_taken_as_it_is() -> None:
         ({"attributes": 5}, "compressed with codec 5"),
         ({"count": 9}, "of 9 records in 20 bytes"),
         ({"attributes": CONTROL}, "of control records"),
-        ({"attributes": LOG_APPEND_TIME}, "with LogAppendTime"),
         ({"producer_id": 7}, "of producer 7 with epoch -1 and sequence -1"),
     ],
 )
@@ -134,6 +136,13 @@ def test_what_a_client_may_not_send_is_named(changed: dict[str, int], complaint:
     fields = {"magic": MAGIC_V2, "count": 2, "base_timestamp": 0, "max_timestamp": 0} | changed
     with pytest.raises(InvalidRecordError, match=complaint):
         from_client(whole(seal(bytes(20), **fields)))
+
+
+@needs_crc32c
+@pytest.mark.parametrize("attributes", [LOG_APPEND_TIME, DELETE_HORIZON, NO_TIMESTAMPS, NEXT_EPOCH])
+def test_a_client_cannot_set_the_attributes_of_the_store(attributes: int) -> None:
+    claimed, plain = (seal(bytes(20), 2, 0, 0, one, magic=MAGIC_V2) for one in (attributes, 0))
+    assert from_client(whole(claimed)) == plain
 
 
 @needs_crc32c

@@ -90,7 +90,7 @@ def test_what_an_older_epoch_says_is_refused_in_every_state(kind: int) -> None:
 
 def test_a_claim_aborts_what_is_ongoing_and_marks_it_with_the_new_epoch() -> None:
     done = step(in_state(State.ONGOING), Claim(9, TIMEOUT, 20))
-    assert done.ended == Ended(PID, 1, ADDED, OFFSETS, is_commit=False)
+    assert done.ended == Ended(PID, 0, ADDED, OFFSETS, is_commit=False, fences=True)
     assert done.after.state is State.EMPTY
     assert not done.after.partitions
 
@@ -98,7 +98,7 @@ def test_a_claim_aborts_what_is_ongoing_and_marks_it_with_the_new_epoch() -> Non
 def test_an_end_marks_every_partition_once_and_an_end_again_marks_nothing() -> None:
     ongoing = in_state(State.ONGOING)
     first = step(ongoing, End(PID, 0, 20, is_commit=True))
-    assert first.ended == Ended(PID, 0, ADDED, OFFSETS, is_commit=True)
+    assert first.ended == Ended(PID, 0, ADDED, OFFSETS, is_commit=True, fences=False)
     again = step(first.after, End(PID, 0, 21, is_commit=True))
     assert again.ended is None
     assert again.after == first.after
@@ -140,7 +140,7 @@ def test_an_end_goes_on_under_another_producer_id_when_the_epochs_are_used_up() 
     event = End(PID, LAST_EPOCH, 2, True, NEXT)
     done = step(ongoing, event)
     assert (done.after.producer_id, done.after.epoch) == (NEXT, 0)
-    assert done.ended == Ended(PID, LAST_EPOCH, ADDED, {}, is_commit=True)
+    assert done.ended == Ended(PID, LAST_EPOCH, ADDED, {}, is_commit=True, fences=True)
     assert step(done.after, event) == Step(done.after)
 
 
@@ -213,4 +213,4 @@ def test_the_epoch_that_fences_the_last_one_belongs_to_no_producer() -> None:
 @pytest.mark.parametrize("event", [Expire(1 + TIMEOUT), Claim(NEXT, TIMEOUT, 2)])
 def test_a_transaction_that_an_earlier_version_opened_in_that_epoch_is_aborted(event: Event) -> None:
     stuck = TransactionalId("a", PID, 2**15 - 1, State.ONGOING, TIMEOUT, 1, 1, ADDED)
-    assert step(stuck, event).ended == Ended(PID, 2**15 - 1, ADDED, {}, is_commit=False)
+    assert step(stuck, event).ended == Ended(PID, 2**15 - 1, ADDED, {}, is_commit=False, fences=False)

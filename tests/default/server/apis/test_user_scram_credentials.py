@@ -19,9 +19,9 @@ admin = pytest.importorskip("confluent_kafka.admin")
 SHA_256, SHA_512 = admin.ScramMechanism.SCRAM_SHA_256, admin.ScramMechanism.SCRAM_SHA_512
 
 
-def connected(server: kafkalite.Server, name: str, password: str) -> Any:
-    """A client that logs in with PLAIN, which any credential is good for."""
-    login = {"sasl.mechanism": "PLAIN", "sasl.username": name, "sasl.password": password, "log_level": 0}
+def connected(server: kafkalite.Server, name: str, password: str, mechanism: str = "PLAIN") -> Any:
+    """A client that logs in, by default with PLAIN, which any credential is good for."""
+    login = {"sasl.mechanism": mechanism, "sasl.username": name, "sasl.password": password, "log_level": 0}
     return admin.AdminClient({"bootstrap.servers": server.bootstrap, "security.protocol": "SASL_PLAINTEXT", **login})
 
 
@@ -46,6 +46,13 @@ def test_users_are_added_described_and_deleted(store: kafkalite.Store) -> None:
         assert list(users.credentials(engine_of(store), "root")) == ["SCRAM-SHA-256"]
 
 
+def test_a_user_with_a_short_salt_logs_in(server: kafkalite.Server) -> None:
+    added = admin.UserScramCredentialUpsertion("bob", admin.ScramCredentialInfo(SHA_256, 4096), b"secret", b"salt")
+    client = admin.AdminClient({"bootstrap.servers": server.bootstrap, "log_level": 0})
+    client.alter_user_scram_credentials([added])["bob"].result(60)
+    assert connected(server, "bob", "secret", "SCRAM-SHA-256").list_topics(timeout=30).brokers
+
+
 def upsertion(**fields: Any) -> ScramCredentialUpsertion:
     given = {"name": "bob", "mechanism": 1, "iterations": 4096, "salt": bytes(12), "salted_password": bytes(32)}
     return ScramCredentialUpsertion(**given | fields)
@@ -57,11 +64,11 @@ def upsertion(**fields: Any) -> ScramCredentialUpsertion:
         (0, [upsertion()]),
         (33, [upsertion(mechanism=3)]),
         (91, [ScramCredentialDeletion(name="bob", mechanism=1)]),
-        (92, [ScramCredentialDeletion(name="bob", mechanism=1), upsertion()]),
+        (91, [ScramCredentialDeletion(name="bob", mechanism=1), upsertion()]),
+        (92, [upsertion(), upsertion()]),
         (93, [upsertion(name="two words")]),
         (93, [upsertion(iterations=4095)]),
         (93, [upsertion(iterations=1 << 30)]),
-        (93, [upsertion(salt=bytes(11))]),
         (93, [upsertion(salted_password=bytes(64))]),
     ],
 )
