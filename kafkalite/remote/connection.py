@@ -341,6 +341,10 @@ class Connection:
         if name is None or password is None:
             raise ConfigError("SASL requires sasl_username and sasl_password: set both")
         offered = link.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism), deadline, 1)
+        if offered.error_code and not offered.mechanisms:
+            raise AuthenticationError(
+                f"{self.bootstrap} does not use SASL: connect without sasl_username, or add a user"
+            )
         if offered.error_code:
             raise AuthenticationError(
                 f"{self.bootstrap} does not offer {mechanism}: set sasl_mechanism to one of {list(offered.mechanisms)}"

@@ -108,6 +108,7 @@ COSTLIEST: Final = {
     "AddPartitionsToTxn": Row("v3_and_below_topics.partitions", lambda n: n % MAX_PARTITIONS_PER_REQUEST),
     "AddOffsetsToTxn": Row(),
     "EndTxn": Row(),
+    "WriteTxnMarkers": Row("markers.topics.partition_indexes", lambda n: n % MAX_PARTITIONS_PER_REQUEST),
     "TxnOffsetCommit": partitions("topics.partitions", committed_metadata="m" * 100),
     "DescribeAcls": Row(fields={"pattern_type_filter": 1}),
     "CreateAcls": Row(
