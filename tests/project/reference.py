@@ -111,7 +111,7 @@ LIMITS = (
     Limit("first segment", "kafkalite.storage.segment:FIRST_SIZE", "bytes",
           "each later segment doubles in size, up to `segment_bytes`"),
     Limit("batches tracked per idempotent producer and partition",
-          "kafkalite.storage.commit:REMEMBERED_BATCHES", "", "retrying an older one raises `SequenceError`"),
+          "kafkalite.storage.producers:REMEMBERED_BATCHES", "", "retrying an older one raises `SequenceError`"),
     Limit("size of one producer commit", "kafkalite.api.commit_queue:COMMIT_BYTES", "bytes",
           "the rest goes into the next commit"),
     Limit("size of an `append_many` batch", "kafkalite.storage.encoder:BATCH_BYTES", "bytes",
