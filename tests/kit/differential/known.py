@@ -32,8 +32,8 @@ BROKERS, LIMIT, DEFAULT, KAFKA_BUG, NOT_FIXED = Reason
 KNOWN: Final = (
     Known(
         BROKERS,
-        r"ApiVersions v4 (key (27|64|80|81|8[3-7]) |\w+ (kraft|metadata|eligible\.leader\.replicas)\.version )",
-        "Has APIs and features for other brokers and controllers: WriteTxnMarkers, UnregisterBroker, AddRaftVoter, "
+        r"ApiVersions v4 (key (64|80|81|8[3-7]) |\w+ (kraft|metadata|eligible\.leader\.replicas)\.version )",
+        "Has APIs and features for other brokers and controllers: UnregisterBroker, AddRaftVoter, "
         "RemoveRaftVoter, the share coordinator's state, `kraft.version`, `metadata.version` and eligible leader "
         "replicas.",
         "Does not advertise them.",
@@ -49,6 +49,12 @@ KNOWN: Final = (
         r"Fetch v18 .*last.fetched.epoch",
         "Tells a follower where its log diverges, from `LastFetchedEpoch` in Fetch.",
         "Ignores the field. Consumers use OffsetForLeaderEpoch.",
+    ),
+    Known(
+        BROKERS,
+        r"^aborted_by_administrator \| \w+ v\d+ (after )?commit ",
+        "Accepts commit markers in WriteTxnMarkers, which the coordinators on other brokers send.",
+        "INVALID_REQUEST.",
     ),
     Known(
         LIMIT,
@@ -103,6 +109,13 @@ KNOWN: Final = (
     ),
     Known(
         KAFKA_BUG,
+        r"^aborted_by_administrator \| DescribeTransactions v0 after valid ",
+        "Aborts a transaction in one partition for `kafka-transactions.sh abort`, but keeps it open, so that its "
+        "producer can commit the rest.",
+        "Aborts the whole transaction, and fences its producer.",
+    ),
+    Known(
+        KAFKA_BUG,
         r"^lost_heartbeats \| ConsumerGroupHeartbeat v1 only partitions: .*retry \| assignment ",
         "Does not repeat a lost assignment to a member that lists its partitions at its previous epoch, unless the "
         "heartbeat is a full one. The new partitions stay unread.",
@@ -142,34 +155,7 @@ KNOWN: Final = (
         NOT_FIXED,
         r"Metadata v13 created ",
         "Reports an automatically created topic as unknown in the first response.",
-        "Describes it in the first response.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"\| DescribeProducers .*active_producers\.|Produce v11 outside of the transaction ",
-        "Keeps each producer's last timestamp, and the epochs of its markers, in the partition. It refuses a "
-        "nontransactional batch from a producer that has an open transaction there, or that a marker has fenced.",
-        "Reports -1 as the timestamp and the coordinator epoch, and the epoch of the last batch. It accepts such "
-        "a batch.",
-    ),
-    Known(
-        NOT_FIXED,
-        r'transaction_start_time_ms \| "<now>" \| -1$|ListTransactions v2 \{.duration_filter',
-        "Keeps the start time of a transaction that has ended. Its duration filter also lists ids that never had one.",
-        "Reports -1, and its duration filter lists only open transactions. In the file format, -1 means that "
-        "none is open.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^isolation \| Fetch v18 \w+, protocol 2, level \d \| \S+records\.epoch ",
-        "Writes a marker with the producer's next epoch, in the second transaction protocol (KIP-890).",
-        "Writes it with the transaction's own epoch, by which `kafkalite repair` finds the outcome.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^unusual_batches \| \w+ v\d+ (log append time|no timestamp) ",
-        "Accepts a producer's batch that claims LogAppendTime. A batch without timestamps keeps -1 as its greatest.",
-        "Refuses the first with INVALID_RECORD, and gives the second the time of the append as its greatest timestamp.",
+        "Describes it in the first response, which saves a client's first send about 100 ms.",
     ),
     Known(
         NOT_FIXED,
@@ -189,19 +175,6 @@ KNOWN: Final = (
         r"^consumer_in_empty \| DescribeGroups ",
         "Does not find an empty consumer group in DescribeGroups.",
         "Describes it, so that older tools show the groups of local processes.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"\| Sasl\w+ v\d without SASL ",
-        "Refuses SASL requests on a listener without SASL, with ILLEGAL_SASL_STATE.",
-        "Has one listener, which offers SASL even if the store has no users.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^users \| .* (short salt|deleted and added) |^quotas \| AlterClientQuotas v1 type twice ",
-        "Accepts a SCRAM salt of any length, and a quota entity that names a type twice. Deleting and adding an "
-        "unknown credential in one request is RESOURCE_NOT_FOUND.",
-        "Requires a salt of 12 bytes, refuses the entity, and responds with DUPLICATE_RESOURCE.",
     ),
 )
 
