@@ -20,15 +20,15 @@ T = TypeVar("T")
 
 API_KEYS: Final = {one.api.request.__name__.removesuffix("Request"): key for key, one in ENDPOINTS.items()}
 TOPIC_APIS: Final = (
-    *("Produce", "Fetch", "ListOffsets", "Metadata", "OffsetCommit", "AddPartitionsToTxn"),
-    *("CreateTopics", "DeleteTopics", "CreatePartitions", "DeleteRecords", "DescribeConfigs"),
+    *("Produce", "Fetch", "ListOffsets", "Metadata", "OffsetCommit", "AddPartitionsToTxn", "TxnOffsetCommit"),
+    *("ShareFetch", "ShareAcknowledge", "CreateTopics", "DeleteTopics", "CreatePartitions", "DeleteRecords"),
+    *("DescribeConfigs", "IncrementalAlterConfigs", "DescribeTopicPartitions"),
 )
 """The APIs for which a fault can name a topic."""
 ERROR_APIS: Final = (
     *TOPIC_APIS,
     *("FindCoordinator", "JoinGroup", "SyncGroup", "Heartbeat", "LeaveGroup", "OffsetFetch", "ConsumerGroupHeartbeat"),
-    *("InitProducerId", "AddOffsetsToTxn", "EndTxn", "ShareGroupHeartbeat", "ShareFetch", "ShareAcknowledge"),
-    *("TxnOffsetCommit", "DescribeGroups", "DeleteGroups"),
+    *("InitProducerId", "AddOffsetsToTxn", "EndTxn", "ShareGroupHeartbeat", "DescribeGroups", "DeleteGroups"),
 )
 """The APIs that can return an injected error."""
 
@@ -187,8 +187,9 @@ class ControlledServer:
     def rebalance(self, group_id: str) -> None:
         """Start a rebalance. Each Kafka client of the group notices at its next heartbeat.
 
-        A classic group starts a new generation. With `group.protocol=consumer`, a rebalance moves nothing unless the
-        members change, so they are removed: they lose their partitions, and rejoin.
+        A classic group starts a new generation, in which cooperative members keep their partitions. With
+        `group.protocol=consumer`, a rebalance moves nothing unless the members change, so they are removed: they lose
+        their partitions, and rejoin.
 
         Args:
             group_id: The consumer group.

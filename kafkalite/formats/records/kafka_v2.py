@@ -244,8 +244,6 @@ def _check_in_c(data: bytes | memoryview, count: int, base_timestamp: int, budge
 
 def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Checked:  # noqa: PLR0915  (as `_records`)
     """Follow the lengths in the records as `_records` does, without extracting anything."""
-    if count < 1:
-        raise ValueError("has no records")
     _spend(budget, min(count, len(data)))
     have_keys = True
     timestamp_deltas = set[int]()  # in zigzag form
@@ -315,6 +313,8 @@ def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Chec
 
 def _max_timestamp(base_timestamp: int, deltas: Iterable[int]) -> int:
     timestamps = [base_timestamp + delta for delta in deltas]
+    if not timestamps:
+        raise ValueError("has no records")
     extreme = max(base_timestamp, *timestamps, key=abs)
     if abs(extreme) > LATEST_TIMESTAMP:
         raise ValueError(f"has the timestamp {extreme}, which is beyond {LATEST_TIMESTAMP}")

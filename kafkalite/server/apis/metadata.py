@@ -110,12 +110,15 @@ def _topics(
         is_requested = request.include_topic_authorized_operations
         return call.authorized_operations("TOPIC", topic.name, topic.epoch) if is_requested else NOT_ASKED
 
-    if request.topics is None or (not request.topics and not call.version):
+    named = request.topics
+    if named is None or (not named and not call.version):
         allowed = [one for one in call.broker.topics.all() if call.allows("TOPIC", one.name, epoch=one.epoch)]
-        return [_described(topic, brokers, rights(topic)) for topic in allowed]
+        if call.injection is None:
+            return [_described(topic, brokers, rights(topic)) for topic in allowed]
+        named = [MetadataRequestTopic(name=topic.name) for topic in allowed]
     may_create = request.allow_auto_topic_creation and call.broker.settings["auto_create_topics_enable"]
     found, seen = [], set()
-    for wanted in request.topics:
+    for wanted in named:
         try:
             topic = _find(wanted, call, errors, may_create=may_create)
             if topic.topic_id not in seen:  # its id may come with any name

@@ -4,7 +4,7 @@ The client has added the group to the transaction. In version 5 the request adds
 the member that read the records, which must still be in the group (KIP-447).
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from kafkalite.aio.threads import READS
@@ -21,9 +21,8 @@ from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.coordinator import Groups
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import abortable, fencing_code_of
+from kafkalite.server.error_code import RefusalError, abortable, code_of, fencing_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import REFUSALS
 from kafkalite.server.transactions import ProducerOf
 
 FIRST_ABORTABLE: Final = 4
@@ -79,16 +78,15 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
     return TxnOffsetCommitResponse(topics=topics)
 
 
-def _refused(topic_partitions: Iterable[TopicPartition], call: Call) -> dict[TopicPartition, int]:
+def _refused(topic_partitions: Collection[TopicPartition], call: Call) -> dict[TopicPartition, int]:
     """Return an error code for each partition of a topic that the client may not read."""
-    forbidden = {
-        name
-        for name in {topic_partition.topic for topic_partition in topic_partitions}
-        if not call.allows("TOPIC", name)
-    }
-    return {
-        topic_partition: REFUSALS["TOPIC"] for topic_partition in topic_partitions if topic_partition.topic in forbidden
-    }
+    codes = {}
+    for name in {one.topic for one in topic_partitions}:
+        try:
+            call.check("TOPIC", name)
+        except RefusalError as error:
+            codes[name] = code_of(error)
+    return {one: codes[one.topic] for one in topic_partitions if one.topic in codes}
 
 
 ENDPOINT = Endpoint(

@@ -5,10 +5,12 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from confluent_kafka import ShareConsumer
 
 import kafkalite
 from kafkalite import ConfigError, ControlledServer
 from kafkalite.api.store import engine_of
+from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from kafkalite.formats.schemas.apis.produce import PRODUCE
 from kafkalite.formats.schemas.error_names import ERROR_CODES
 from kafkalite.server.apis import ENDPOINTS
@@ -50,11 +52,32 @@ def test_every_listed_api_returns_the_error_and_changes_nothing(
     server: ControlledServer, client: WireClient, kafkalite_store: kafkalite.Store
 ) -> None:
     before, found = engine_of(kafkalite_store).positions(), {}
-    for api, topic in [*((api, None) for api in ERROR_APIS), *((api, "t") for api in TOPIC_APIS)]:
+    without_session = [api for api in TOPIC_APIS if not api.startswith("Share")]
+    for api, topic in [*((api, None) for api in ERROR_APIS), *((api, "t") for api in without_session)]:
         fault = server.fail(api, INJECTED, topic=topic)
         found[api, topic] = call(client, kafkalite_store, api), fault.count
     assert {case: outcome for case, outcome in found.items() if outcome != ({INJECTED}, 1)} == {}
     assert engine_of(kafkalite_store).positions() == before
+
+
+def test_a_request_for_all_topics_gets_the_error(server: ControlledServer, client: WireClient) -> None:
+    server.fail("Metadata", INJECTED, topic="t")
+    topics = client.call(METADATA, MetadataRequest(topics=None), 12).topics
+    assert {topic.name: topic.error_code for topic in topics} == {"t": INJECTED, "other": 0}
+
+
+def test_a_share_consumer_gets_the_errors_of_one_topic(
+    server: ControlledServer, kafkalite_store: kafkalite.Store
+) -> None:
+    for name in ("t", "other"):
+        kafkalite_store.topic(name).append(name.encode())
+    fetching = server.fail("ShareFetch", INJECTED, times=None, topic="t")
+    acknowledging = server.fail("ShareAcknowledge", INJECTED, topic="other")
+    with ShareConsumer({"bootstrap.servers": server.bootstrap, "group.id": "g"}) as consumer:
+        consumer.subscribe(["t", "other"])
+        assert [message.value() for message in consumer.poll(30)] == [b"other"]
+        assert [error.args[0].code() for error in consumer.commit_sync().values()] == [INJECTED]
+    assert fetching.count >= acknowledging.count == 1
 
 
 def test_errors_come_in_order_and_only_for_their_topic(server: ControlledServer, client: WireClient) -> None:
