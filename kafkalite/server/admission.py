@@ -71,6 +71,11 @@ class Admission:
             )
         self._held[key] = _Held(peer, size)
 
+    def peer(self, key: MemberKey) -> Peer | None:
+        """Return the connection that a member is accounted to."""
+        held = self._held.get(key)
+        return None if held is None else held.peer
+
     def move(self, key: MemberKey, peer: Peer | None) -> None:
         """Record the connection of a member whose earlier one was closed."""
         held = self._held.get(key)

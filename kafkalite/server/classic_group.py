@@ -110,7 +110,7 @@ class ClassicGroup:
 
     @classmethod
     def load(cls, record: GroupMetadata, now_ms: int, initial_delay_ms: int = 0) -> "ClassicGroup":
-        """Load a recorded group; its members get a full session timeout."""
+        """Load a recorded group; its members get a full session timeout. Without a leader they have to rebalance."""
         group = cls(record.group_id, initial_delay_ms)
         group.generation, group.protocol_type = record.generation, record.protocol_type
         group.protocol, group.leader = record.protocol, record.leader
@@ -123,6 +123,9 @@ class ClassicGroup:
             for one in record.members
         }  # fmt: skip
         group.state = State.STABLE if group.members else State.EMPTY
+        if group.members and group.leader is None:
+            group.leader = next(iter(group.members))
+            group._wait_for_members(now_ms)
         return group
 
     def record(self, now_ms: int) -> GroupMetadata:

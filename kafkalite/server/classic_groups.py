@@ -1,12 +1,12 @@
 """The classic groups that a server serves: each is a state machine (`classic_group`), recorded in the store.
 
 The process that serves a store holds SERVER, so there is only one `ClassicGroups`. It keeps the groups that have
-members, or will have some soon. A group is recorded before the responses that depend on it are sent. If that fails, all
-its members must rejoin, and the group is loaded from its last record. After a restart its members have a
-full session timeout to return.
+members, or will have some soon. A group is recorded at its first JoinGroup, and before the responses that depend on it
+are sent. If that fails, all its members must rejoin, and the group is loaded from its last record. After a restart its
+members have a full session timeout to return.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
@@ -62,9 +62,10 @@ class ClassicGroups:
         self._engine = engine
         self._guard = Guard("checking the deadlines of a classic group")
         self._initial_delay_ms = initial_delay_ms
-        recorded = engine.read(classic_log.classic_groups)
-        now = clock.boot_ms()
-        self._groups = {one.group_id: ClassicGroup.load(one, now, initial_delay_ms) for one in recorded if one.members}
+        self._groups: dict[str, ClassicGroup] = {}
+        for record in engine.read(classic_log.classic_groups):
+            if record.members and not engine.read(classic_log.is_superseded, record.group_id):
+                self.reload(record.group_id)
         self._admission = Admission(self._is_member, self._evict)
         self._evicted: set[MemberKey] = set()
 
@@ -78,15 +79,34 @@ class ClassicGroups:
             return ClassicGroup(group_id, self._initial_delay_ms)
         return ClassicGroup.load(record, clock.boot_ms(), self._initial_delay_ms)
 
+    def is_active(self, group_id: str) -> bool:
+        """Return whether a group has or awaits members."""
+        return group_id in self._groups
+
+    def reload(self, group_id: str) -> None:
+        """Replace a group with its last record. No request may be waiting in it."""
+        self._groups.pop(group_id, None)
+        record = self._engine.read(classic_log.last_record, group_id)
+        if record is not None and record.members:
+            self._groups[group_id] = ClassicGroup.load(record, clock.boot_ms(), self._initial_delay_ms)
+
+    def forget_pending(self, group_ids: Iterable[str]) -> None:
+        """Forget the member ids that deleted groups have issued."""
+        for group_id in group_ids:
+            if self.is_active(group_id) and not self._groups[group_id].members:
+                del self._groups[group_id]
+
+    def peer(self, group_id: str, member_id: str) -> Peer | None:
+        """Return a member's connection."""
+        return self._admission.peer((group_id, member_id))
+
     def active_ids(self) -> list[str]:
         """Return the groups that have or await members. Some are not recorded yet. Any thread may call this."""
         return list(self._groups)
 
     def type_of(self, group_id: str) -> admin.GroupType | None:
         """Return the type of any group, or None if it does not exist. Any thread may call this."""
-        if group_id in self._groups:
-            return "Classic"
-        return self._engine.read(lambda snapshot: admin.group_type(snapshot, group_id))
+        return self._engine.read(admin.group_type, group_id) or ("Classic" if group_id in self._groups else None)
 
     def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[Answer]:
         """Apply a member's request, and return the responses that are due, to this request or to others.
@@ -95,18 +115,19 @@ class ClassicGroups:
         """
         check_group_id(group_id)
         group = self.get(group_id)
-        if isinstance(event, Join) and group.state is State.EMPTY and self._is_taken(group_id):
-            return [Joined(event.request, Code.INCONSISTENT_GROUP_PROTOCOL)]
         self._admit(group, event, peer)
+        if isinstance(event, Join) and group.state is State.EMPTY:
+            kind = self.type_of(group_id)
+            if kind == "Share":
+                return [Joined(event.request, Code.INCONSISTENT_GROUP_PROTOCOL)]
+            is_new = kind == "Consumer" or (kind is None and not event.member_id)
+            if is_new and (code := self._record(group)):
+                return [Joined(event.request, code)]
         responses = group.step(event, clock.boot_ms())
-        if group.is_changed:
-            try:
-                self._record(group)
-            except KafkaliteError as error:
-                is_taken = isinstance(error, GroupNotEmptyError)
-                code = Code.INCONSISTENT_GROUP_PROTOCOL if is_taken else Code.COORDINATOR_NOT_AVAILABLE
-                self._groups.pop(group_id, None)
-                return [refused(response, code) for response in responses] + group.abandon(code)
+        if group.is_changed and (code := self._record(group)):
+            with self._guard:
+                self.reload(group_id)
+            return [refused(response, code) for response in responses] + group.abandon(code)
         if group.next_deadline() is None:
             self._groups.pop(group_id, None)
         else:
@@ -137,8 +158,11 @@ class ClassicGroups:
         """Have the next tick remove a member."""
         self._evicted.add(key)
 
-    def tick(self) -> list[Answer]:
-        """Check the deadlines of all groups, and return the responses that are due. Called a few times per second."""
+    def tick(self, step: Callable[[str, Event], list[Answer]] | None = None) -> list[Answer]:
+        """Check the deadlines of all groups, and return the responses that are due. Called a few times per second.
+
+        The events go to `step`, or else straight to their groups.
+        """
         now = clock.boot_ms()
         deadlines = {group_id: group.next_deadline() for group_id, group in self._groups.items()}
         due = [
@@ -150,7 +174,7 @@ class ClassicGroups:
         responses: list[Answer] = []
         for one in events:
             with self._guard:
-                responses += self.step(*one)
+                responses += (step or self.step)(*one)
         return [response for response in responses if response.request is not None]
 
     def commit(
@@ -165,9 +189,9 @@ class ClassicGroups:
 
         Raises `InvalidGroupIdError`.
         """
-        check_group_id(group_id)
+        check_group_id(group_id, may_be_empty=True)
         code = self.get(group_id).commit_code(member_id, generation, instance_id)
-        return commit(self._engine, group_id, offsets, code, partial(self._refuse_taken, group_id))
+        return commit(self._engine, group_id, offsets, code, partial(self._refuse_commit, group_id))
 
     def commit_in_transaction(
         self,
@@ -189,26 +213,29 @@ class ClassicGroups:
         code = self.get(group_id).commit_code(member_id, generation, instance_id)
         if code is Code.REBALANCE_IN_PROGRESS:
             code = Code.NONE  # its generation is the current one
-        return commit(self._engine, group_id, offsets, code, partial(self._refuse_taken, group_id), write)
+        return commit(self._engine, group_id, offsets, code, partial(self._refuse_commit, group_id), write)
 
-    def _record(self, group: ClassicGroup) -> None:
-        """Record a group, unless another type of group has taken its id; raises `GroupNotEmptyError`."""
+    def _record(self, group: ClassicGroup) -> Code:
+        """Record a group, unless another type of group has taken its id. Return the code for its members."""
         record = group.record(clock.now_ms())
 
         def decide(snapshot: Snapshot) -> list[Append]:
             self._refuse_taken(group.group_id, snapshot)
             return [Append(OFFSETS_LOG, internal.batch_of(classic_log.records_of(snapshot, record)))]
 
-        self._engine.decide(decide, waits=False)
-        group.is_changed = False
-
-    def _is_taken(self, group_id: str) -> bool:
-        """Return whether a group of another type has this id."""
         try:
-            self._engine.read(lambda snapshot: self._refuse_taken(group_id, snapshot))
+            self._engine.decide(decide, waits=False)
         except GroupNotEmptyError:
-            return True
-        return False
+            return Code.REBALANCE_IN_PROGRESS  # they join again, and then find the other group
+        except KafkaliteError:
+            return Code.COORDINATOR_NOT_AVAILABLE
+        group.is_changed = False
+        return Code.NONE
+
+    def _refuse_commit(self, group_id: str, snapshot: Snapshot) -> None:
+        """Refuse a commit to another type of group, unless its members are still waiting for this group's."""
+        if not (self.is_active(group_id) and classic_log.served_members(self._engine, snapshot, group_id)):
+            self._refuse_taken(group_id, snapshot)
 
     def _refuse_taken(self, group_id: str, snapshot: Snapshot) -> None:
         members = admin.consumer_members(self._engine, snapshot, group_id)

@@ -25,7 +25,8 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.envelope import with_producer
 from kafkalite.formats.schemas.apis.commit import CommitData, CommitGroup, Status, TransactionalClaim
-from kafkalite.local.groups.classic_log import assigned, classic_group, refuse_other_type
+from kafkalite.formats.schemas.group_records import GroupMetadata
+from kafkalite.local.groups.classic_log import assigned, last_record, refuse_other_type, served_members
 from kafkalite.local.groups.group_log import Committed, load, offset_records
 from kafkalite.local.groups.state_machine import GroupError
 from kafkalite.local.transactions.state_machine import Claim, Whole
@@ -174,6 +175,11 @@ class PendingCommit:
         return False
 
 
+def _classic_owners(engine: Engine, snapshot: Snapshot, group_id: str) -> GroupMetadata | None:
+    """Return the record of a classic group whose members own the partitions, as they do until an upgrade."""
+    return last_record(snapshot, group_id) if served_members(engine, snapshot, group_id) else None
+
+
 def _offset_records(engine: Engine, snapshot: Snapshot, offsets: Offsets) -> list[KeyedRecord]:
     """Return the records that commit a group's offsets. Raises `FencedMemberError` if the member may not."""
     requested, topics = offsets
@@ -182,7 +188,7 @@ def _offset_records(engine: Engine, snapshot: Snapshot, offsets: Offsets) -> lis
     committed = {
         TopicPartition(one.name, one.partition): Committed(one.offset, one.metadata) for one in requested.offsets
     }
-    if requested.is_owner and (classic := classic_group(snapshot, requested.group_id)) is not None:
+    if requested.is_owner and (classic := _classic_owners(engine, snapshot, requested.group_id)) is not None:
         members = {one.member_id: assigned(classic, one.assignment) for one in classic.members}
         if not committed.keys() <= set(members.get(requested.member_id, ())):
             raise FencedMemberError(

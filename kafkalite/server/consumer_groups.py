@@ -12,6 +12,8 @@ heard of. A client that missed a new epoch must list its partitions, or it is fe
 
 Only the server resolves its clients' patterns, after each change of the catalog: embedded members have neither RE2 nor
 ACLs, and a client must not be assigned a topic that it may not describe.
+
+A client with the classic protocol is a member like the others: `classic_members` translates its requests.
 """
 
 import contextlib
@@ -23,6 +25,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite import config
 from kafkalite.errors import ConfigError, FencedMemberError, KafkaliteError, StaleMemberEpochError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
+from kafkalite.formats.schemas.group_records import ClassicMemberMetadata
 from kafkalite.formats.schemas.internal_records import MAX_MEMBER_ID_SIZE, check_group_id
 from kafkalite.local.groups.admin import group_type
 from kafkalite.local.groups.group_log import groups_with_clients, load
@@ -91,6 +94,13 @@ class ClientMember:
     assigned_epoch: int = 0
     assigned: Partitions = NONE
     """The last assignment that was sent to it."""
+    rejoin_by_ms: int | None = None
+    """With the classic protocol: when it is removed, unless it has joined and fetched its assignment by then."""
+
+    @property
+    def classic(self) -> ClassicMemberMetadata | None:
+        """What it joined with, if it uses the classic protocol. Its generation is then its epoch."""
+        return self.membership.settings.get("classic")
 
     def knows(self, epoch: int) -> bool:
         """Return whether it may be at this epoch: the last one sent, or an earlier one if that response was lost."""
@@ -151,7 +161,36 @@ class ConsumerGroups:
     def _adopt(self, group_id: str, member: Member) -> ClientMember:
         """Act for a client that is recorded in its group."""
         settings = self._settings(group_id, member.client_id, member.instance_id, member.rebalance_timeout_ms)
-        return self._create(group_id, member.member_id, settings, member.client_host)
+        if member.classic is not None:
+            settings |= {"classic": member.classic, "session_timeout_ms": member.classic.session_timeout_ms}
+        client = self._create(group_id, member.member_id, settings, member.client_host)
+        client.must_sync = member.classic is not None  # it has to join again
+        return client
+
+    def admit(self, group_id: str, member: Member, peer: Peer | None) -> ClientMember:
+        """Act for a member of a classic group, which the caller is going to record. Raises `RefusalError`."""
+        if self._engine.member_files.is_alive(member.member_id):
+            raise RefusalError(INVALID_REQUEST, f"{member.member_id} is a member of another group")
+        self._admission.admit((group_id, member.member_id), peer, _retained_bytes(member.topics, member.classic))
+        return self._adopt(group_id, member)
+
+    def clients(self, group_id: str) -> list[ClientMember]:
+        """Return a group's clients."""
+        return [client for key, client in self._clients.items() if key[0] == group_id]
+
+    def client(self, group_id: str, member_id: str, instance_id: str | None, peer: Peer | None) -> ClientMember:
+        """Return the client that sent a request of the classic protocol. Raises `RefusalError`."""
+        client = self._find(group_id, member_id)
+        if client is None or instance_id not in (None, client.membership.settings["group_instance_id"]):
+            self._named(group_id, member_id, instance_id)
+            raise RefusalError(Code.UNKNOWN_MEMBER_ID, f"{member_id} has left group {group_id!r}: join again")
+        self._admission.move((group_id, member_id), peer)
+        return client
+
+    def discard(self, clients: Iterable[ClientMember]) -> None:
+        """Stop acting for clients that are not recorded in their consumer group."""
+        for client in clients:
+            self._forget(client)
 
     def _recorded(self, group_id: str) -> Mapping[str, Member] | None:
         """Return the members of a consumer group, or None if there is no such group."""
@@ -168,6 +207,13 @@ class ConsumerGroups:
         member = (self._recorded(group_id) or {}).get(member_id) if member_id else None
         return member is not None and member.is_away
 
+    def is_classic(self, group_id: str, member_id: str) -> bool:
+        """Return whether this member uses the classic protocol."""
+        if (client := self._clients.get((group_id, member_id))) is not None:
+            return client.classic is not None
+        member = (self._recorded(group_id) or {}).get(member_id)
+        return member is not None and member.classic is not None
+
     def knows(self, group_id: str, member_id: str) -> bool:
         """Return whether this member is one of the clients."""
         return (group_id, member_id) in self._clients
@@ -179,8 +225,11 @@ class ConsumerGroups:
         client_host: str,
         access: TopicAccess | None = None,
         peer: Peer | None = None,
+        classic: ClassicMemberMetadata | None = None,
     ) -> HeartbeatOutcome:
         """Handle a client's heartbeat: it joins, stays or leaves. Without `access` it may describe every topic.
+
+        With `classic`, the heartbeat stands for a JoinGroup.
 
         Raises `RefusalError`, `InvalidGroupIdError`.
         """
@@ -197,11 +246,12 @@ class ConsumerGroups:
             if request.member_epoch:
                 client = self._existing(request)
                 self._admission.move((request.group_id, request.member_id), peer)
-                self._subscribe(client, request, access, peer)
+                self._subscribe(client, request, access, peer, classic)
             else:
-                client = self._join(request, client_id, client_host, access, peer)
+                client = self._join(request, client_id, client_host, access, peer, classic)
             member = client.membership
-            member.settings = {**member.settings, "session_timeout_ms": self._timeout_of(request.group_id)}
+            timeout_ms = self._timeout_of(request.group_id) if classic is None else classic.session_timeout_ms
+            member.settings = {**member.settings, "session_timeout_ms": timeout_ms}
             return self._respond(client, request)
         except FencedMemberError as error:
             reason = error.__cause__
@@ -256,6 +306,7 @@ class ConsumerGroups:
         client_host: str,
         access: TopicAccess | None,
         peer: Peer | None,
+        classic: ClassicMemberMetadata | None,
     ) -> ClientMember:
         """Add a new member, or one that has lost its partitions and is rejoining."""
         member_id = request.member_id or new_member_id(client_id)
@@ -277,7 +328,7 @@ class ConsumerGroups:
         client.sent_epoch, client.assigned, client.must_sync = 0, NONE, True
         client.retain({})
         try:
-            self._subscribe(client, request, access, peer)
+            self._subscribe(client, request, access, peer, classic)
         except KafkaliteError:
             if is_new:  # otherwise it stays a member until it leaves or times out
                 self._forget(client)
@@ -312,12 +363,14 @@ class ConsumerGroups:
         request: ConsumerGroupHeartbeatRequest,
         access: TopicAccess | None,
         peer: Peer | None,
+        classic: ClassicMemberMetadata | None,
     ) -> None:
         """Apply a changed subscription to the group. Null and -1 mean that a field is unchanged."""
         fields: dict[str, Any] = {
             "subscribed_topic_names": request.subscribed_topic_names,
             "subscribed_topic_regex": request.subscribed_topic_regex,
             "server_assignor": request.server_assignor,
+            "classic": classic,
             "rebalance_timeout_ms": None if request.rebalance_timeout_ms < 0 else request.rebalance_timeout_ms,
         }
         subscription = client.subscription | {name: value for name, value in fields.items() if value is not None}
@@ -338,9 +391,10 @@ class ConsumerGroups:
             raise RefusalError(Code.UNSUPPORTED_ASSIGNOR, f"there is no assignor {assignor!r}: use uniform or range")
         names = tuple({*subscription.get("subscribed_topic_names", ()), *subscription.get("matching", ())})
         member = client.membership
-        self._admission.admit((member.group_id, member.member_id), peer, subscription_bytes(names))
+        self._admission.admit((member.group_id, member.member_id), peer, _retained_bytes(names, classic))
         member.settings = {
             **member.settings,
+            "classic": classic,
             "partition_assignment_strategy": ASSIGNORS[assignor],
             "max_poll_interval_ms": subscription.get("rebalance_timeout_ms", member.settings["max_poll_interval_ms"]),
         }
@@ -361,7 +415,7 @@ class ConsumerGroups:
             client.must_sync = False
             member.take(assigned - member.owned.keys())
             member.applied()
-        if not member.epoch:
+        if not member.epoch and client.classic is None:
             raise RefusalError(COORDINATOR_LOAD_IN_PROGRESS, "another member is computing the assignment: retry")
         is_behind = request.member_epoch == 0 or request.member_epoch < client.assigned_epoch
         is_new = assigned != client.assigned or is_behind or is_full
@@ -433,6 +487,8 @@ class ConsumerGroups:
         """Raise `StaleMemberEpochError` if a client is not at that epoch, `RefusalError` if it is not a member."""
         client = self._clients.get((group_id, member_id))
         if client is not None:
+            if epoch != client.assigned_epoch and client.classic is not None:
+                raise RefusalError(Code.ILLEGAL_GENERATION, f"the generation is {client.assigned_epoch}, not {epoch}")
             if epoch != client.assigned_epoch:
                 raise StaleMemberEpochError(f"member {member_id} is at epoch {client.assigned_epoch}, not {epoch}")
         elif (member_id or epoch >= 0) and self._recorded(group_id) is not None:
@@ -443,18 +499,14 @@ class ConsumerGroups:
         self, group_id: str, offsets: Offsets, member_id: str, epoch: int, _instance_id: str | None = None
     ) -> dict[TopicPartition, Code]:
         """Commit a client's offsets, and return a code for each."""
-        return self._commit(group_id, offsets, member_id, epoch)
+        codes = self._commit(group_id, offsets, member_id, epoch)
+        return codes if self._clients[group_id, member_id].classic is None else _with_generations(codes)
 
     def commit_in_transaction(
         self, group_id: str, offsets: Offsets, write: Write, member_id: str, epoch: int, _instance_id: str | None = None
     ) -> dict[TopicPartition, Code]:
         """Like `commit`, for offsets in a transaction. Producers expect a different code for a stale epoch."""
-        codes = self._commit(group_id, offsets, member_id, epoch, write)
-        stale = Code.STALE_MEMBER_EPOCH
-        return {
-            topic_partition: Code.ILLEGAL_GENERATION if code is stale else code
-            for topic_partition, code in codes.items()
-        }
+        return _with_generations(self._commit(group_id, offsets, member_id, epoch, write))
 
     def _commit(
         self, group_id: str, offsets: Offsets, member_id: str, epoch: int, write: Write | None = None
@@ -478,6 +530,17 @@ class ConsumerGroups:
         group = load(snapshot, member.group_id, self._engine.member_files).group
         if others := sorted(filter(None, map(group.owner, logs - owned))):
             raise StaleMemberEpochError(f"{member.member_id} commits offsets of partitions that {others[0]} owns now")
+
+
+def _with_generations(codes: Mapping[TopicPartition, Code]) -> dict[TopicPartition, Code]:
+    """Return the codes of a commit for a client that knows generations, but no member epochs."""
+    stale = Code.STALE_MEMBER_EPOCH
+    return {partition: Code.ILLEGAL_GENERATION if code is stale else code for partition, code in codes.items()}
+
+
+def _retained_bytes(names: Sequence[str], classic: ClassicMemberMetadata | None) -> int:
+    protocols = () if classic is None else classic.supported_protocols
+    return subscription_bytes(names) + sum(len(one.name) + len(one.metadata) for one in protocols)
 
 
 def _recorded_subscription(member: Member) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from kafkalite.server.classic_events import Answer, Code, Event, Rebalance
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.consumer_groups import ConsumerGroups
 from kafkalite.server.error_code import RefusalError
+from kafkalite.server.migration import Migration
 from kafkalite.server.transactions import Transactions
 from kafkalite.storage.engine import Engine
 
@@ -39,7 +40,7 @@ class Groups(NamedTuple):
         self, group_id: str, member_id: str, epoch: int, *, is_old: bool = False, is_transactional: bool = False
     ) -> None:
         """Raise `RefusalError` if a commit does not fit its group's type. `is_old` is a version before KIP-848."""
-        check_group_id(group_id)
+        check_group_id(group_id, may_be_empty=not is_transactional)
         is_known = self.consumer.knows(group_id, member_id)
         kind = "Consumer" if is_known else self.classic.type_of(group_id)
         if kind == "Share" or (kind is None and epoch >= 0):
@@ -47,12 +48,12 @@ class Groups(NamedTuple):
             code = Code.ILLEGAL_GENERATION if is_generation else Code.GROUP_ID_NOT_FOUND
             raise RefusalError(code, f"there is no consumer group {group_id!r}: join it first")
         is_away = kind == "Consumer" and not is_known and self.consumer.is_away(group_id, member_id)
-        if is_old and (is_known or is_away):
+        if is_old and (is_known or is_away) and not self.consumer.is_classic(group_id, member_id):
             raise RefusalError(
                 Code.UNSUPPORTED_VERSION, "a member with group.protocol=consumer needs version 9 or later"
             )
         if is_away:
-            code = Code.ILLEGAL_GENERATION if is_transactional else Code.STALE_MEMBER_EPOCH
+            code = Code.ILLEGAL_GENERATION if is_transactional or is_old else Code.STALE_MEMBER_EPOCH
             raise RefusalError(code, f"member {member_id} has left group {group_id!r}: join again")
 
 
@@ -72,8 +73,10 @@ class GroupCoordinator:
             ClassicGroups(engine, settings["group_initial_rebalance_delay_ms"]),
             ConsumerGroups(engine, settings["group_consumer_session_timeout_ms"]),
         )
+        self.migration = Migration(engine, *self.groups)
+        """Takes all requests of members, in the groups' thread."""
         if is_leading:
-            self.groups.consumer.resume()
+            self.migration.resume()
         self._transactions = transactions
         self._threads = threads
         self._guard = Guard("checking the deadlines of groups and transactions")
@@ -89,7 +92,7 @@ class GroupCoordinator:
         """
         future: asyncio.Future[Any] = self._loop.create_future()
         event = event_for(future)
-        self._submit(lambda: self.groups.classic.step(group_id, event, peer), future)
+        self._submit(lambda: self.migration.step(group_id, event, peer), future)
         return future
 
     async def run(self, work: Callable[[Groups], T]) -> T:
@@ -100,7 +103,7 @@ class GroupCoordinator:
         """Make the clients of a group rejoin. Return whether it has any."""
         if await self.run(lambda groups: groups.consumer.remove_clients(group_id)):
             return True
-        self._submit(lambda: self.groups.classic.step(group_id, Rebalance()))
+        self._submit(lambda: self.migration.step(group_id, Rebalance()))
         return await self.run(lambda groups: bool(groups.classic.get(group_id).members))
 
     async def jump(self, move_clock: Callable[[], object]) -> None:
@@ -129,7 +132,7 @@ class GroupCoordinator:
             with self._guard:
                 tick()
         with self._guard:
-            return self.groups.classic.tick()
+            return self.migration.tick()
         return []
 
     def _submit(self, work: Callable[[], list[Answer]], future: "asyncio.Future[Any] | None" = None) -> None:

@@ -1,4 +1,4 @@
-"""The consumer protocol's subscription and assignment in classic groups, which the coordinator passes on as bytes.
+"""The consumer protocol's subscription and assignment in classic groups, which requests carry as bytes.
 
 An int16 version, then the fields in the fixed form. Later versions add fields at the end, which are skipped.
 """
@@ -11,6 +11,7 @@ from kafkalite.formats.schemas.message import decode, encode
 from kafkalite.formats.schemas.record import NUMBER
 
 NO_USER_DATA: Final = b"\xff" * 4
+LAST_VERSION: Final = 3
 
 
 class ConsumerProtocolAssignment(Struct):
@@ -23,9 +24,22 @@ class ConsumerProtocolAssignment(Struct):
         """Return an assignment of any version; `ValueError` for other bytes."""
         return decode(cls, raw, NUMBER.size, 0, is_flexible=False)[0]
 
-    def write(self) -> bytes:
-        """Return the assignment in version 0, without the user data (null) that an assignor may add."""
-        return b"".join([NUMBER.pack(0), *encode(self, 0, is_flexible=False), NO_USER_DATA])
+    def write(self, subscription: bytes = b"") -> bytes:
+        """Return the assignment in the version of a subscription, or in version 0. Its user data is null."""
+        version = min(int.from_bytes(subscription[: NUMBER.size]), LAST_VERSION)
+        return b"".join([NUMBER.pack(version), *encode(self, 0, is_flexible=False), NO_USER_DATA])
+
+
+class AssignmentWithUserData(Struct):
+    """An assignment, and what the leader's assignor sends with it."""
+
+    partitions: Mapping[String, Sequence[Int32]]
+    user_data: Bytes | None
+
+
+def has_user_data(assignment: bytes) -> bool:
+    """Return whether an assignor has added data to an assignment; `ValueError` for other bytes."""
+    return bool(decode(AssignmentWithUserData, assignment, NUMBER.size, 0, is_flexible=False)[0].user_data)
 
 
 class ConsumerProtocolSubscription(Struct):
@@ -47,13 +61,19 @@ class SubscribedTopics(Struct):
         return decode(cls, raw, NUMBER.size, 0, is_flexible=False)[0]
 
 
+def owned_partitions(subscription: bytes) -> Mapping[str, Sequence[int]]:
+    """Return the partitions that a consumer keeps while it joins. In version 0, and for other bytes, there are none."""
+    try:
+        return decode(ConsumerProtocolSubscription, subscription, NUMBER.size, 0, is_flexible=False)[0].owned_partitions
+    except ValueError:
+        return {}
+
+
 def has_to_revoke(subscription: bytes, assignment: bytes) -> bool:
     """Return whether a consumer joined with a partition that its assignment lacks. Other bytes give False."""
     try:
-        owned = decode(ConsumerProtocolSubscription, subscription, NUMBER.size, 0, is_flexible=False)[
-            0
-        ].owned_partitions
         kept = ConsumerProtocolAssignment.read(assignment).partitions if assignment else {}
-    except ValueError:  # version 0, or another protocol
+    except ValueError:  # another protocol
         return False
+    owned = owned_partitions(subscription)
     return any(not set(partitions) <= set(kept.get(topic, ())) for topic, partitions in owned.items())

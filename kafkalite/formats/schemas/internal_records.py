@@ -110,15 +110,18 @@ def check_transactional_id(name: object) -> None:
         )
 
 
-def check_group_id(name: str) -> None:
-    """Raise `InvalidGroupIdError` unless `name` can name a group: 1 to 249 bytes of UTF-8, none of them NUL."""
+def check_group_id(name: str, *, may_be_empty: bool = False) -> None:
+    """Raise `InvalidGroupIdError` unless `name` can name a group: 1 to 249 bytes of UTF-8, none of them NUL.
+
+    The empty id, which old Kafka clients use by default, can have offsets but no members.
+    """
     if not isinstance(name, str):
         raise InvalidGroupIdError(f"the group id {name!r} is not valid: pass a str")
     try:
         size = len(name.encode())
     except UnicodeEncodeError as error:
         raise InvalidGroupIdError(f"the group id {name[:80]!r} is not Unicode: choose another name") from error
-    if not 1 <= size <= MAX_GROUP_ID_SIZE or "\0" in name:
+    if not (size or may_be_empty) or size > MAX_GROUP_ID_SIZE or "\0" in name:
         what = "a NUL in it" if "\0" in name else f"{size} bytes in UTF-8"
         raise InvalidGroupIdError(
             f"the group id {name[:80]!r} has {what}: choose a name of 1 to {MAX_GROUP_ID_SIZE} bytes without NUL"

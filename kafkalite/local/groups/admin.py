@@ -158,7 +158,7 @@ def delete_group(engine: Engine, group_id: str) -> None:
 
     Raises `GroupNotFoundError`, `GroupNotEmptyError`.
     """
-    check_group_id(group_id)
+    check_group_id(group_id, may_be_empty=True)
     remove_dead(engine)
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:

@@ -2,11 +2,13 @@
 
 A classic group is one record, Kafka's `GroupMetadata`. Its members talk to a server: they do not count while no process
 holds SERVER. A consumer group is several records (`group_log`), and each of its members has a file. A group may
-change its type when it has no members:
+change its type:
 
 - Recording a classic group removes the records of the consumer group with that id. It is refused while that group has
-  members (`groups.admin`).
-- A consumer group just adds its own records. So if both exist, the classic record is the old one.
+  members (`groups.admin`), unless the server moves them all to the classic group.
+- A consumer group just adds its own records. So if both exist, the classic record is *superseded*. If it has members
+  and a server is running, they still own their partitions. The consumer group then gets no target assignment until the
+  server has moved them into it, and has deleted the record (`server.migration`).
 
 Offsets are the same records for both types, and are kept.
 """
@@ -15,7 +17,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kafkalite.errors import ConfigError
-from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
+from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment, SubscribedTopics, has_user_data
 from kafkalite.formats.schemas.group_records import (
     ClassicMember,
     ConsumerGroupMetadata,
@@ -35,8 +37,16 @@ CONSUMER_TYPE: Final = "consumer"
 
 def classic_group(snapshot: Snapshot, group_id: str) -> GroupMetadata | None:
     """Return the last record of a classic group, or None if there is no such group."""
-    if snapshot.state(OFFSETS_LOG, ConsumerGroupMetadata.key_of(group_id=group_id)) is not None:
-        return None
+    return None if is_superseded(snapshot, group_id) else last_record(snapshot, group_id)
+
+
+def is_superseded(snapshot: Snapshot, group_id: str) -> bool:
+    """Return whether a consumer group has this id."""
+    return snapshot.state(OFFSETS_LOG, ConsumerGroupMetadata.key_of(group_id=group_id)) is not None
+
+
+def last_record(snapshot: Snapshot, group_id: str) -> GroupMetadata | None:
+    """Return the record of a classic group, even if it is superseded."""
     key = GroupMetadata.key_of(group_id=group_id)
     value = snapshot.state(OFFSETS_LOG, key)
     record = decode(OFFSETS_LOG, key, value) if value is not None else None
@@ -44,15 +54,14 @@ def classic_group(snapshot: Snapshot, group_id: str) -> GroupMetadata | None:
 
 
 def classic_groups(snapshot: Snapshot) -> list[GroupMetadata]:
-    """Return all classic groups."""
+    """Return the records of all classic groups, including superseded ones."""
     found = snapshot.states(OFFSETS_LOG, GroupMetadata.KIND.to_bytes(2))
     records = (decode(OFFSETS_LOG, key, value) for key, value in found)
-    names = [record.group_id for record in records if isinstance(record, GroupMetadata)]
-    return [record for name in names if (record := classic_group(snapshot, name)) is not None]
+    return [record for record in records if isinstance(record, GroupMetadata)]
 
 
 def records_of(snapshot: Snapshot, group: GroupMetadata) -> list[KeyedRecord]:
-    """Return the records that write a classic group, and delete an empty consumer group with the same id."""
+    """Return the records that write a classic group, and delete the consumer group with the same id."""
     former = [
         (key, None) for kind in KINDS for key, _ in snapshot.states(OFFSETS_LOG, group_prefix(kind, group.group_id))
     ]
@@ -61,22 +70,45 @@ def records_of(snapshot: Snapshot, group: GroupMetadata) -> list[KeyedRecord]:
 
 def served_members(engine: Engine, snapshot: Snapshot, group_id: str) -> Sequence[ClassicMember]:
     """Return the recorded members of a classic group, or none if no server is running."""
-    group = classic_group(snapshot, group_id)
-    return group.members if group is not None and engine.is_served() else ()
+    group = last_record(snapshot, group_id)
+    return group.members if group is not None and group.members and engine.is_served() else ()
 
 
-def refuse_other_type(engine: Engine, snapshot: Snapshot, group_id: str) -> None:
-    """Raise `ConfigError` if the id belongs to a share group, or to a classic group with members."""
+def refuse_other_type(engine: Engine, snapshot: Snapshot, group_id: str, *, may_upgrade: bool = False) -> None:
+    """Raise `ConfigError` if the id belongs to a share group, or to a classic group with members.
+
+    With `may_upgrade`, accept a classic group that can become a consumer group.
+    """
     if snapshot.state(OFFSETS_LOG, ShareGroupMetadata.key_of(group_id=group_id)) is not None:
         raise ConfigError(
             f"the group {group_id!r} is a share group: a group has one type, so use another id for this one"
         )
-    members = served_members(engine, snapshot, group_id)
-    if members:
+    group = classic_group(snapshot, group_id)
+    if group is None or not group.members or not engine.is_served():
+        return
+    if not may_upgrade:
         raise ConfigError(
             f"the group {group_id!r} has members that are Kafka clients with the classic protocol, such as "
-            f"{members[0].member_id}: set group.protocol=consumer on those clients, or use another group id"
+            f"{group.members[0].member_id}: stop them, or use another group id"
         )
+    check_upgrade(group)
+
+
+def check_upgrade(group: GroupMetadata) -> None:
+    """Raise `ConfigError` unless the members of a classic group are consumers that any assignor can serve."""
+    try:
+        if group.protocol_type != CONSUMER_TYPE:
+            raise ValueError(f"their protocol type is {group.protocol_type!r}")
+        for member in group.members:
+            if member.subscription:
+                SubscribedTopics.read(member.subscription)
+            if member.assignment and has_user_data(member.assignment):
+                raise ValueError(f"their assignor {group.protocol!r} sends them data of its own")
+    except ValueError as error:
+        raise ConfigError(
+            f"the group {group.group_id!r} has members with the classic protocol that cannot share it with other "
+            f"consumers ({error}): stop them, or use another group id"
+        ) from error
 
 
 def assigned(group: GroupMetadata, assignment: bytes) -> tuple[TopicPartition, ...]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from kafkalite.formats.schemas.group_records import LOCAL_HOST
+from kafkalite.formats.schemas.group_records import LOCAL_HOST, ClassicMemberMetadata
 
 Partitions = frozenset[int]
 NONE: Final[Partitions] = frozenset()
@@ -68,7 +68,7 @@ class Join:
 
     `topics` are the names that it listed and those that its `patterns` match now. The caller resolves the patterns, and
     sends `TopicsChanged` when they match other topics. `assignors` are the strategies that the member supports, the
-    preferred one first; if empty, it accepts any.
+    preferred one first; if empty, it accepts any. `classic` is set for a Kafka client with the classic protocol.
     """
 
     member_id: str
@@ -80,6 +80,7 @@ class Join:
     rebalance_timeout_ms: int = 300_000
     client_id: str = ""
     client_host: str = ""
+    classic: ClassicMemberMetadata | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,6 +266,8 @@ class Member:
     revoking: Partitions = NONE
     deadline_ms: int | None = None
     """When the member is fenced, unless it has released `revoking` by then, or has returned if it is away."""
+    classic: ClassicMemberMetadata | None = None
+    """Set for a Kafka client with the classic protocol. Only its server reads this."""
 
     @property
     def owned(self) -> Partitions:

@@ -196,6 +196,7 @@ class Loaded:
                 subscribed_topic_regex="|".join(member.patterns) or None,
                 rebalance_timeout_ms=member.rebalance_timeout_ms,
                 server_assignor=member.assignors[0] if member.assignors else None,
+                classic_member_metadata=member.classic,
             ),
             ConsumerGroupTargetAssignmentMember(
                 group_id=group_id,
@@ -266,6 +267,7 @@ def _member(record: ConsumerGroupMemberMetadata) -> Member:
         record.rebalance_timeout_ms,
         record.client_id,
         record.client_host,
+        classic=record.classic_member_metadata,
     )
 
 

@@ -20,7 +20,7 @@ from kafkalite.errors import ClosedError, FencedMemberError, KafkaliteError
 from kafkalite.formats.schemas.group_records import LOCAL_HOST, ConsumerGroupCurrentMemberAssignment, TopicMetadata
 from kafkalite.formats.schemas.internal_records import OffsetCommits, decode
 from kafkalite.local.groups.assignors import ASSIGNORS, assign, named
-from kafkalite.local.groups.classic_log import refuse_other_type
+from kafkalite.local.groups.classic_log import refuse_other_type, served_members
 from kafkalite.local.groups.group_log import Loaded, Owner, TopicLookup, committed_offset, load
 from kafkalite.local.groups.state_machine import (
     NONE,
@@ -189,7 +189,7 @@ class Membership:
         return Join(
             self.member_id, topics, patterns, settings["group_instance_id"],
             () if strategy is None else (named(strategy)[0],), settings["session_timeout_ms"],
-            settings["max_poll_interval_ms"], settings["client_id"], self._host,
+            settings["max_poll_interval_ms"], settings["client_id"], self._host, classic=settings.get("classic"),
         )  # fmt: skip
 
     def sync(self) -> tuple[Partitions, Partitions]:
@@ -210,7 +210,7 @@ class Membership:
                 break
         member = group.members[self.member_id]
         self.epoch = member.epoch
-        self.is_settled = member.state is State.STABLE and member.epoch == group.target_epoch
+        self.is_settled = member.state is State.STABLE and 0 < member.epoch == group.target_epoch
         return member.assigned, member.revoking | (frozenset(self.owned) - member.owned)
 
     def _is_unchanged(self, epoch: int) -> bool:
@@ -331,7 +331,7 @@ class Membership:
         def decide(snapshot: Snapshot) -> list[Append]:
             nonlocal stepped, seen
             loaded = self._load(snapshot)
-            refuse_other_type(self._engine, snapshot, self.group_id)
+            refuse_other_type(self._engine, snapshot, self.group_id, may_upgrade=True)
             try:
                 stepped = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self._slot)
             except GroupError as error:
@@ -351,8 +351,11 @@ class Membership:
     def _compute(self) -> bool:
         """Compute the target assignment for the group's epoch. Another member may install one first.
 
-        Return False if only the other members can: the group chose a function that this member does not have.
+        Return False if only others can: the group chose a function that this member does not have, or the server has
+        not yet added the members of the classic group, which still own their partitions.
         """
+        if self._engine.read(lambda snapshot: served_members(self._engine, snapshot, self.group_id)):
+            return False
 
         def subscribed(snapshot: Snapshot) -> tuple[Group, dict[str, TopicState | None]]:
             loaded = self._load(snapshot)

@@ -103,7 +103,7 @@ TARGET_TIMEOUT_MS: Final = 1_000
 """How long a member may take to answer `NeedsTarget` before another member is asked."""
 
 JOIN_FIELDS: Final = (
-    "topics", "patterns", "assignors",
+    "topics", "patterns", "assignors", "classic",
     "session_timeout_ms", "rebalance_timeout_ms", "client_id", "client_host",
 )  # fmt: skip
 """The fields that a `Join` may change."""

@@ -25,7 +25,7 @@ from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage.snapshot import Snapshot
 
-CONSUMER_TYPE = 1
+CLASSIC_TYPE, CONSUMER_TYPE = 0, 1
 KAFKA_NAMES = {ours: name for name, ours in ASSIGNORS.items() if name}
 
 
@@ -86,7 +86,7 @@ def _member(member: Member, group: Group, topics: TopicLookup) -> DescribedMembe
         subscribed_topic_regex="|".join(member.patterns),
         assignment=_assignment(member.owned, topics),
         target_assignment=_assignment(group.target.get(member.member_id, NONE), topics),
-        member_type=CONSUMER_TYPE,
+        member_type=CONSUMER_TYPE if member.classic is None else CLASSIC_TYPE,
     )
 
 

@@ -34,8 +34,9 @@ async def consumer_group_heartbeat(
         call.broker.check_coordinates()
         rules = call.broker.authorizer.rules()
         access = None if rules.is_open else TopicAccess(rules.epoch, partial(call.allows, "TOPIC", epoch=rules.epoch))
-        outcome = await call.broker.coordinator.run(
-            lambda groups: groups.consumer.heartbeat(request, call.client_id, call.client_host, access, call.stream)
+        coordinator = call.broker.coordinator
+        outcome = await coordinator.run(
+            lambda _: coordinator.migration.heartbeat(request, call.client_id, call.client_host, access, call.stream)
         )
         settings = await call.broker.group_config(request.group_id)
     except KafkaliteError as error:

@@ -19,6 +19,8 @@ from kafkalite.server.limits import MAX_ENTRIES, Limits
 async def delete_groups(request: DeleteGroupsRequest, call: Call) -> DeleteGroupsResponse:
     """Delete the groups, with a result for each group."""
     results = await call.run(lambda: [_delete(group_id, call) for group_id in request.groups_names])
+    deleted = [one.group_id for one in results if not one.error_code]
+    await call.broker.coordinator.run(lambda groups: groups.classic.forget_pending(deleted))
     return DeleteGroupsResponse(results=results)
 
 
@@ -26,7 +28,7 @@ def _delete(group_id: str, call: Call) -> DeletableGroupResult:
     try:
         call.check("GROUP", group_id)
         groups = call.broker.coordinator.groups.classic
-        check_group_id(group_id)
+        check_group_id(group_id, may_be_empty=True)
         if call.broker.is_coordinator and groups.get(group_id).members:  # its first generation may not be recorded
             raise GroupNotEmptyError(f"group {group_id!r} has members: stop them, then try again")
         delete_group(call.broker.engine, group_id)

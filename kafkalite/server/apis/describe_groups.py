@@ -1,7 +1,7 @@
 """DescribeGroups, versions 0 to 6: groups with their members.
 
-A consumer group is not found, as in Kafka, unless it is empty or has embedded members. Then it is described in the form
-of a classic group, so that every tool shows the groups of local processes.
+A consumer group is not found, as in Kafka, unless it has embedded members. Then it is described in the form of a
+classic group, so that every tool shows the members in local processes.
 """
 
 from collections import defaultdict
@@ -47,13 +47,13 @@ def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGro
     try:
         call.check("GROUP", group_id)
         call.broker.check_coordinates()
-        check_group_id(group_id)
+        check_group_id(group_id, may_be_empty=True)
         if groups.type_of(group_id) == "Classic":
             return _classic(groups.get(group_id))
         info = outline(call.broker.engine, group_id)
         if info is None:
             raise group_not_found(group_id)
-        if info.type == "Share" or (info.members and all(one.host != LOCAL_HOST for one in info.members)):
+        if info.type == "Share" or all(one.host != LOCAL_HOST for one in info.members):
             raise GroupNotFoundError(f"the group {group_id!r} is not a classic group: use {info.type}GroupDescribe")
     except KafkaliteError as error:
         code = 0 if call.version < 6 and isinstance(error, GroupNotFoundError) else code_of(error)

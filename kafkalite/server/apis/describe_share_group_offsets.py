@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kafkalite.aio.threads import SCANS
-from kafkalite.errors import GroupNotFoundError, KafkaliteError, UnknownTopicError
+from kafkalite.errors import GroupNotFoundError, InvalidGroupIdError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
     DESCRIBE_SHARE_GROUP_OFFSETS,
     DescribeShareGroupOffsetsRequest,
@@ -36,7 +36,7 @@ async def describe_share_group_offsets(
 def _described(wanted: RequestGroup, call: Call) -> ResponseGroup:
     try:
         progress = share_group(call, wanted.group_id).partitions
-    except GroupNotFoundError:  # as in Kafka, it has no offsets
+    except (GroupNotFoundError, InvalidGroupIdError):  # as in Kafka, it has no offsets
         progress = ()
     except KafkaliteError as error:
         return ResponseGroup(group_id=wanted.group_id, error_code=code_of(error), error_message=str(error))

@@ -1,8 +1,5 @@
 """LeaveGroup, versions 0 to 5: members leave a group, or are removed; several per request from version 3 on."""
 
-from collections.abc import Sequence
-from functools import partial
-
 from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.leave_group import (
@@ -13,10 +10,9 @@ from kafkalite.formats.schemas.apis.leave_group import (
     MemberResponse,
 )
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import Code, Leave, Leaving, Left
-from kafkalite.server.coordinator import Groups
+from kafkalite.server.classic_events import Leave, Leaving, Left
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import code_of, coordinator_code_of
+from kafkalite.server.error_code import coordinator_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 
 
@@ -27,29 +23,13 @@ async def leave_group(request: LeaveGroupRequest, call: Call) -> LeaveGroupRespo
     leaving = tuple(Leaving(one.member_id, one.group_instance_id) for one in members)
     try:
         left: Left = await call.send_to_group(request.group_id, lambda answer: Leave(answer, leaving))
-        codes: Sequence[int] = left.codes
-        if Code.UNKNOWN_MEMBER_ID in codes:
-            codes = await call.broker.coordinator.run(partial(_remove_consumers, request.group_id, leaving)) or codes
     except KafkaliteError as error:
-        return LeaveGroupResponse(error_code=code_of(error))
+        return LeaveGroupResponse(error_code=coordinator_code_of(error))
     outcomes = [
         MemberResponse(member_id=one.member_id, group_instance_id=one.group_instance_id, error_code=code)
-        for one, code in zip(members, codes, strict=True)
+        for one, code in zip(members, left.codes, strict=True)
     ]
-    return LeaveGroupResponse(error_code=0 if has_several else codes[0], members=outcomes)
-
-
-def _remove_consumers(group_id: str, members: Sequence[Leaving], groups: Groups) -> list[int]:
-    """Remove members of a consumer group, and return a code for each. Return no codes for another type of group."""
-    codes = []
-    for one in members if groups.classic.type_of(group_id) == "Consumer" else ():
-        try:
-            groups.consumer.remove(group_id, *one)
-        except KafkaliteError as error:
-            codes.append(coordinator_code_of(error))
-        else:
-            codes.append(0)
-    return codes
+    return LeaveGroupResponse(error_code=0 if has_several else left.codes[0], members=outcomes)
 
 
 ENDPOINT = Endpoint(

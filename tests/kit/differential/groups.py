@@ -145,7 +145,7 @@ def classic_requests(probe: Probe, topic: Topic, member: Member) -> Iterator[Req
     yield from any_group_requests(probe, topic, member)
     group_id, static, stranger = member.group_id, probe.name("static"), probe.name("stranger")
     changes: dict[str, Fields] = {
-        "later generation": {"generation_id": 2},
+        "later generation": {"generation_id": member.epoch + 1},
         "stranger": {"member_id": stranger},
         "no member": {"member_id": ""},
         "instance": {"group_instance_id": static},

@@ -128,12 +128,6 @@ KNOWN: Final = (
     ),
     Known(
         NOT_FIXED,
-        r"^classic_in_\w+ \| .*ConsumerGroupHeartbeat v1 new member |^consumer_in_\w+ \| .*JoinGroup v9 ",
-        "Lets members of the classic and the consumer protocol share a group, for a rolling migration.",
-        "Refuses a member of the other protocol until the group is empty.",
-    ),
-    Known(
-        NOT_FIXED,
         r"Metadata v\d+ internal |DescribeTransactions .*__consumer_offsets",
         "Serves `__consumer_offsets`, and lists it among a transaction's partitions.",
         "Does not serve its internal logs.",
@@ -170,25 +164,6 @@ KNOWN: Final = (
         r"^unusual_batches \| \w+ v\d+ (log append time|no timestamp) ",
         "Accepts a producer's batch that claims LogAppendTime. A batch without timestamps keeps -1 as its greatest.",
         "Refuses the first with INVALID_RECORD, and gives the second the time of the append as its greatest timestamp.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^classic_values \| \w+ v\d+ no group id",
-        "Accepts commits for the empty group id, and describes and deletes that group.",
-        "INVALID_GROUP_ID.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^classic_in_(pending|unknown) \| .*(DeleteGroups|LeaveGroup|JoinGroup v9 no protocols)"
-        r"|^expired_sessions \| (DescribeGroups v6 after|OffsetCommit v10 classic pending) ",
-        "Keeps a classic group from the first JoinGroup on, even if no member ever completes its join.",
-        "Forgets such a group, and cannot delete it while a member id is pending.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^consumer_in_empty \| DescribeGroups ",
-        "Does not find an empty consumer group in DescribeGroups.",
-        "Describes it, so that older tools show the groups of local processes.",
     ),
     Known(
         NOT_FIXED,

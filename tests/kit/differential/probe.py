@@ -17,6 +17,7 @@ from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.apis import APIS
+from kafkalite.formats.schemas.apis.join_group import JoinGroupResponse
 from kafkalite.formats.schemas.apis.list_groups import ListedGroup
 from kafkalite.formats.schemas.fields import MISSING, NO_UUID, Array, Blob, Struct, Text, Type, fields_of
 from tests.kit.wire_client import WireClient
@@ -165,7 +166,10 @@ class Probe:
         if isinstance(value, Struct):
             found = {one: getattr(value, one.name) for one in fields_of(type(value))}
             pairs = [(one.name, self._normalized(one.name, each), one.default) for one, each in found.items()]
-            return {key: each for key, each, default in pairs if each != self._default(key, default)}
+            fields = {key: each for key, each, default in pairs if each != self._default(key, default)}
+            if isinstance(value, JoinGroupResponse) and not (value.error_code or value.leader):  # in a consumer group
+                fields["generation_id"] = self._scalar("member_epoch", value.generation_id)
+            return fields
         if name == "records" and value is not None:
             return self._batches(b"".join(value))
         if name.endswith("error_message"):
