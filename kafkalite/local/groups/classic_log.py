@@ -33,6 +33,8 @@ from kafkalite.storage.snapshot import Snapshot
 
 CONSUMER_TYPE: Final = "consumer"
 """The protocol type whose assignments are partitions."""
+COOPERATIVE_STICKY: Final = "cooperative-sticky"
+"""With this assignor, librdkafka returns each member's own user data in its assignment. No member needs it."""
 
 
 def classic_group(snapshot: Snapshot, group_id: str) -> GroupMetadata | None:
@@ -102,7 +104,7 @@ def check_upgrade(group: GroupMetadata) -> None:
         for member in group.members:
             if member.subscription:
                 SubscribedTopics.read(member.subscription)
-            if member.assignment and has_user_data(member.assignment):
+            if member.assignment and has_user_data(member.assignment) and group.protocol != COOPERATIVE_STICKY:
                 raise ValueError(f"their assignor {group.protocol!r} sends them data of its own")
     except ValueError as error:
         raise ConfigError(

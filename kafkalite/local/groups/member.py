@@ -150,8 +150,9 @@ class Membership:
         """Return whether the catalog, the group, or another group in the same slot has changed since `sync`."""
         if self.is_held and self.owned and self.file.words[HEARTBEAT]:
             return False
+        has_new_topics = self.announced_catalog > self.catalog and self.epoch > 0  # they need a target to compare with
         try:
-            return bool(self.page.epochs[self._slot] != self._seen) or self.announced_catalog > self.catalog
+            return bool(self.page.epochs[self._slot] != self._seen) or has_new_topics
         except ValueError as error:  # the page was closed with the store
             raise ClosedError("the store was closed during the call: open it again") from error
 

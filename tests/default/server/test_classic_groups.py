@@ -1,4 +1,4 @@
-"""Classic groups of a served store: recorded, shown, and kept apart from embedded groups."""
+"""Classic groups of a served store: recorded, shown, and kept apart from other groups. See also `test_migration`."""
 
 import contextlib
 import itertools
@@ -97,14 +97,14 @@ def test_who_may_not_commit_is_told_why(served: ClassicGroups) -> None:
     assert served.commit("g", {T0: Committed(2)}) == {T0: Code.UNKNOWN_MEMBER_ID}
     assert served.commit("other", {T0: Committed(2)}) == {T0: Code.NONE}, "it assigns its partitions itself"
     with pytest.raises(InvalidGroupIdError):
-        served.commit("", {T0: Committed(2)})
+        served.commit("a\0b", {T0: Committed(2)})
 
 
-def test_an_embedded_member_is_refused_while_kafka_clients_are_members(
+def test_an_embedded_member_is_refused_while_the_members_are_not_consumers(
     store: kafkalite.Store, served: ClassicGroups
 ) -> None:
     member_id = member(served)
-    with pytest.raises(ConfigError, match="'g' has members that are Kafka clients"), store.consumer_group("g", ["t"]):
+    with pytest.raises(ConfigError, match="'g' has members with the classic"), store.consumer_group("g", ["t"]):
         pass
     with pytest.raises(GroupNotEmptyError):
         store.delete_group("g")
@@ -113,7 +113,7 @@ def test_an_embedded_member_is_refused_while_kafka_clients_are_members(
     assert admin.describe_group(engine_of(store), "g").state == "Empty"
     with store.consumer_group("g", ["t"]) as group:
         assert [record.value for record in group.records(until="end")] == [b"2"], "it goes on behind the clients"
-        assert join(served).code is Code.INCONSISTENT_GROUP_PROTOCOL
+        assert join(served).code is Code.REBALANCE_IN_PROGRESS
         assert served.commit("g", {T0: Committed(0)}) == {T0: Code.UNKNOWN_MEMBER_ID}
         assert admin.describe_group(engine_of(store), "g").type == "Consumer"
     assert join(served).code is Code.NONE
@@ -127,7 +127,7 @@ def test_an_embedded_member_that_was_first_ends_the_clients_group(
     with store.consumer_group("g", ["t"]) as group:
         assert group.poll(timeout=0)
         refused = ask(served, Sync(next(numbers), joined.member_id, 1, {joined.member_id: ALL}))
-        assert refused.code is Code.INCONSISTENT_GROUP_PROTOCOL
+        assert refused.code is Code.REBALANCE_IN_PROGRESS
 
 
 def test_a_group_without_members_may_become_a_share_group(store: kafkalite.Store, served: ClassicGroups) -> None:

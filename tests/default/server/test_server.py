@@ -100,7 +100,7 @@ def test_it_is_the_stores_server_until_its_groups_are_written(
 ) -> None:
     writing, may_end, was_server = threading.Event(), threading.Event(), []
 
-    def write(_: ClassicGroups) -> list[Answer]:
+    def write(_: ClassicGroups, _step: object) -> list[Answer]:
         thread = threading.current_thread()
 
         def join() -> None:

@@ -109,6 +109,20 @@ KNOWN: Final = (
         "Repeats the assignment.",
     ),
     Known(
+        KAFKA_BUG,
+        r"^migrated_members \| SyncGroup v5 the last instance ",
+        "Makes a group classic again without a rebalance when a static member replaces the last one with the consumer "
+        "protocol. No member is told that it is the leader, which has to watch for new partitions.",
+        "Starts a rebalance.",
+    ),
+    Known(
+        KAFKA_BUG,
+        r"^migrated_members \| ConsumerGroupHeartbeat v1 cooperative-sticky ",
+        "Takes librdkafka's `cooperative-sticky` for a custom assignor, because its assignments have user data, and "
+        "refuses to upgrade the group.",
+        "Upgrades it.",
+    ),
+    Known(
         NOT_FIXED,
         r'error_message \| (null|"<default>") \| "<message>"$',
         "Sends many errors without a message.",
@@ -125,6 +139,14 @@ KNOWN: Final = (
         r"ApiVersions v4 (key 8[89] |\w+ streams\.version )",
         "Has streams groups (`group.protocol=streams`, KIP-1071).",
         "Has none. Kafka Streams works with its default, the classic protocol.",
+    ),
+    Known(
+        NOT_FIXED,
+        r"^classic_in_upgraded \| ConsumerGroupDescribe v1 after (LeaveGroup|JoinGroup v9 stranger).*(_epoch|_state) "
+        r"|^consumer_in_away \| ConsumerGroupDescribe v1 after JoinGroup v9 stranger \| \S+assignment\.",
+        "Reassigns partitions only in a heartbeat: a consumer group is Assigning after a member has left, and a static "
+        "member that is away keeps partitions that its target gives to others.",
+        "Reassigns them at once.",
     ),
     Known(
         NOT_FIXED,

@@ -44,9 +44,8 @@ def sole_member(probe: Probe, topic: Topic, user_data: bytes = NULL, **fields: A
     joined = probe.call("JoinGroup", version, **owning(topic, Member(group_id, "", -1), [], **fields))
     member = Member(group_id, joined.member_id, joined.generation_id)
     assigned = [{"member_id": member.member_id, "assignment": b"\0\1" + _partitions(topic, [0, 1]) + user_data}]
-    probe.call(
-        "SyncGroup", **syncing(member, assignments=assigned, protocol_type=fields.get("protocol_type", "consumer"))
-    )
+    protocol = {"protocol_type": fields.get("protocol_type", "consumer"), "protocol_name": joined.protocol_name}
+    assert not probe.call("SyncGroup", **syncing(member, assignments=assigned, **protocol)).error_code
     return member
 
 
@@ -94,7 +93,7 @@ def rolling_migration(probe: Probe) -> None:
 
 
 def migrated_members(probe: Probe) -> None:
-    """Eager and static members, groups that cannot be upgraded, and timeouts."""
+    """Eager and static members, and groups that are rebalancing or cannot be upgraded."""
     topic, static = probe.topic(2), probe.name("static")
     eager = sole_member(probe, topic)
     consumer = join_consumer(probe, "beside an eager member", topic, eager.group_id)
@@ -118,6 +117,10 @@ def migrated_members(probe: Probe) -> None:
     changes: dict[str, Fields] = {
         "user data": {"user_data": b"\0\0\0\1x"},
         "empty user data": {"user_data": bytes(4)},
+        "cooperative-sticky": {
+            "user_data": b"\0\0\0\1x",
+            "protocols": joining(topic, "", protocol="cooperative-sticky")["protocols"],
+        },
         "other type": {"protocol_type": "connect"},
         "garbage": {"protocols": [{"name": "range", "metadata": b"x"}]},
     }
@@ -126,6 +129,13 @@ def migrated_members(probe: Probe) -> None:
         join_consumer(probe, label, topic, sole_member(probe, topic, **fields).group_id)
 
     probe.next_case()
+    group_id = classic_in("preparing", probe, topic).group_id
+    join_consumer(probe, "during a rebalance", missing(probe), group_id)
+    probe.keep("interrupted", "JoinGroup", 3, probe.receive("JoinGroup", 3, on=group_id))
+
+
+def expired_classic_members(probe: Probe) -> None:
+    topic = probe.topic(2)
     silent = sole_member(probe, topic, session_timeout_ms=6000)
     late = sole_member(probe, topic, rebalance_timeout_ms=3000)
     survivors = {
@@ -153,5 +163,6 @@ def upgraded(probe: Probe, topic: Topic) -> Member:
 SCENARIOS: dict[str, Callable[[Probe], None]] = {
     "rolling_migration": rolling_migration,
     "migrated_members": migrated_members,
+    "expired_classic_members": expired_classic_members,
     "classic_in_upgraded": partial(each_request, upgraded, classic_requests, "ConsumerGroupDescribe"),
 }

@@ -152,11 +152,15 @@ def test_a_pattern_matches_only_topics_that_the_client_may_describe(client: Wire
     assert assigned(beat(client, "one", 0, **wishes)) == set(ids.values())
 
 
-def test_an_empty_group_changes_its_type_and_others_do_not(client: WireClient, store: kafkalite.Store) -> None:
+def test_a_group_whose_members_are_not_consumers_changes_its_type_only_when_empty(
+    client: WireClient, store: kafkalite.Store
+) -> None:
     store.topic("orders")
     assert join(client).error_code == 0
     assert commit(client, "one", 1, 7) == 0
-    assert client.call(JOIN_GROUP, join_request()).error_code == 23
+    other = join_request()
+    other.protocol_type = "connect"
+    assert client.call(JOIN_GROUP, other).error_code == 23
     beat(client, "one", -1)
     joined = join_classic(client)
     sync(client, joined, b"all")

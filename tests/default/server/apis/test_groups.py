@@ -151,7 +151,7 @@ def test_what_cannot_be_committed_says_why(client: WireClient, store: kafkalite.
     store.topic("orders")
     assert commit(client, 0, 0) == [0, 3]
     assert commit(client, 0, topic="missing") == [3]
-    assert commit(client, 0, group_id=INVALID) == [24]
+    assert commit(client, 0, group_id="a\0b") == [24]
     assert client.call(JOIN_GROUP, join_request(group_id=INVALID)).error_code == 24
 
 
