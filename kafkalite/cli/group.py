@@ -77,9 +77,10 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
     """
     failed = 0
     with open_store(store) as opened:
-        for name in dict.fromkeys(names or [one.group_id for one in opened.groups()]):
+        listed = {} if names else {one.group_id: one for one in opened.groups()}
+        for name in dict.fromkeys(names or listed):
             try:
-                (found,) = opened.groups(name)
+                found = listed.get(name) or opened.groups(name)[0]
             except kafkalite.KafkaliteError as error:
                 show_error(error)
                 failed += 1

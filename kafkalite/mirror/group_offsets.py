@@ -94,5 +94,5 @@ def _committed(groups: Iterable[GroupInfo]) -> Committed:
             if one.committed is not None
         }
         for group in groups
-        if group.type != "Share"
+        if group.type != "Share" and group.group_id  # only Kafka's clients can commit for the empty id
     }

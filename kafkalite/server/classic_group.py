@@ -438,7 +438,8 @@ class ClassicGroup:
 
     def _fail_waiting(self, member: ClassicGroupMember, code: Code) -> None:
         if member.join is not None:
-            self._responses.append(Joined(member.join, code))
+            member_id = member.member_id if code is Code.REBALANCE_IN_PROGRESS else ""
+            self._responses.append(Joined(member.join, code, member_id))
         if member.sync is not None:
             self._responses.append(Synced(member.sync, code))
         member.join = member.sync = None

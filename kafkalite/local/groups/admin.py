@@ -7,7 +7,7 @@ removes members whose process has died: if all members have crashed, no other pr
 
 import contextlib
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final, Literal
 
@@ -65,10 +65,10 @@ STATEMENT_GROUP: Final = re.compile(r"sql-.+-[0-9a-f]{12}")
 GroupType = Literal["Classic", "Consumer", "Share"]
 
 
-def list_groups(engine: Engine) -> list[GroupInfo]:
-    """Return all groups that have or had members, or have offsets, sorted by name."""
+def list_groups(engine: Engine, is_wanted: Callable[[str], bool] | None = None) -> list[GroupInfo]:
+    """Return the groups that have or had members, or have offsets, sorted by name. One may have the empty id."""
     try_remove_dead(engine)
-    return [_info(engine, name) for name in group_ids(engine)]
+    return [_info(engine, name) for name in group_ids(engine) if is_wanted is None or is_wanted(name)]
 
 
 def describe_group(engine: Engine, group_id: str) -> GroupInfo:

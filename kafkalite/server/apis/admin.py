@@ -10,7 +10,6 @@ from kafkalite.aio.threads import CHORES, READS, SCANS
 from kafkalite.errors import (
     ClosedError,
     ConfigError,
-    GroupNotFoundError,
     UnknownTopicError,
     UnsupportedError,
 )
@@ -32,7 +31,7 @@ from kafkalite.formats.schemas.apis.admin import (
     TopicDescription,
 )
 from kafkalite.formats.schemas.extension import Failure
-from kafkalite.local.groups.admin import group_ids
+from kafkalite.local.groups.admin import list_groups
 from kafkalite.model import GroupInfo, TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -145,15 +144,12 @@ def _repartition(request: AdminRequest, call: Call) -> AdminResponse:
 
 def _describe_groups(request: AdminRequest, call: Call) -> AdminResponse:
     """Describe the named groups, or all that the client may describe. Forbidden topics are omitted."""
-    store, groups = call.broker.store, []
     for group_id in request.group_ids:
         call.check("GROUP", group_id)
     if request.group_ids:
-        groups = store.groups(*dict.fromkeys(request.group_ids))
+        groups = call.broker.store.groups(*dict.fromkeys(request.group_ids))
     else:
-        for group_id in group_ids(call.broker.engine):
-            with contextlib.suppress(GroupNotFoundError):  # just deleted
-                groups += store.groups(group_id) if call.allows("GROUP", group_id) else []
+        groups = list_groups(call.broker.engine, partial(call.allows, "GROUP"))
     is_visible = cache(partial(call.allows, "TOPIC"))
     return AdminResponse(groups=[_group(one, is_visible) for one in groups])
 

@@ -33,6 +33,7 @@ from kafkalite.formats.schemas.apis.offset_fetch import (
 from kafkalite.formats.schemas.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupRequestAssignment
 from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.local.groups import admin
+from kafkalite.mirror.group_offsets import GroupOffsets
 from kafkalite.server.server import Server
 from tests.kit.wire_client import WireClient
 
@@ -153,6 +154,16 @@ def test_what_cannot_be_committed_says_why(client: WireClient, store: kafkalite.
     assert commit(client, 0, topic="missing") == [3]
     assert commit(client, 0, group_id="a\0b") == [24]
     assert client.call(JOIN_GROUP, join_request(group_id=INVALID)).error_code == 24
+
+
+def test_offsets_of_the_empty_group_id_break_no_listing(client: WireClient, store: kafkalite.Store) -> None:
+    store.topic("orders").append(b"a")
+    assert commit(client, 1, group_id="") == [0]
+    host, port = client.socket.getpeername()[:2]
+    with kafkalite.connect(f"kafka://{host}:{port}") as remote:
+        for opened in (store, remote):
+            assert [(one.group_id, one.partitions[0].committed) for one in opened.groups()] == [("", 1)]
+        assert GroupOffsets(store, remote).committed() == {}
 
 
 def test_administrators_see_all_groups(client: WireClient, store: kafkalite.Store) -> None:
