@@ -146,7 +146,7 @@ class Migration:
         for member_id, partitions in owned.items():
             client = clients[member_id]
             client.sent_epoch, client.assigned_epoch = group.generation, max(group.generation, 1)
-            client.membership.take(partitions)
+            client.take(partitions, client.assigned_epoch)
             client.membership.needs_refresh = True
             members_of_store(self._engine).add(client.membership)
         self._engine.wakeup.poke([epoch_slot(group_id)])
