@@ -2,6 +2,7 @@
 
 gain, lose TIME PARTITION    a rebalance callback, with the machine's monotonic time
 read TIME PARTITION VALUE    a record
+forfeit TIME PARTITION       what it read since it gained the partition could not be committed when it closed
 stale accepted, refused      after SIGUSR1 it stops itself. When it is resumed, it commits offset 0, and exits
 """
 
@@ -64,6 +65,7 @@ def _librdkafka(bootstrap: str, settings: dict[str, Any]) -> None:
     common = {"bootstrap.servers": bootstrap, "group.id": GROUP, "auto.offset.reset": "earliest"}
     consumer = confluent_kafka.Consumer(CLIENT | common | {"enable.auto.commit": False} | settings)
     positions: dict[int, int] = {}
+    is_closing = False
 
     def commit(offsets: dict[int, int]) -> None:
         wanted = [confluent_kafka.TopicPartition(EVENTS, *one) for one in offsets.items()]
@@ -72,7 +74,13 @@ def _librdkafka(bootstrap: str, settings: dict[str, Any]) -> None:
                 raise confluent_kafka.KafkaException(one.error)
 
     def revoke(_: object, partitions: list[Any]) -> None:
-        commit({one.partition: positions.pop(one.partition) for one in partitions if one.partition in positions})
+        try:
+            commit({one.partition: positions.pop(one.partition) for one in partitions if one.partition in positions})
+        except confluent_kafka.KafkaException:
+            # A cooperative member that closes during its JoinGroup has missed a generation, in any classic group.
+            if not (is_closing and settings is LIBRDKAFKA["cooperative"]):
+                raise
+            _report("forfeit", partitions)
         _report("lose", partitions)
 
     def poll() -> None:
@@ -85,6 +93,7 @@ def _librdkafka(bootstrap: str, settings: dict[str, Any]) -> None:
 
     consumer.subscribe([EVENTS], on_assign=lambda _, partitions: _report("gain", partitions), on_revoke=revoke)
     _run(poll, lambda: commit(dict.fromkeys(positions, 0)), confluent_kafka.KafkaException)
+    is_closing = True
     consumer.close()
 
 

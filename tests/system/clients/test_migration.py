@@ -56,7 +56,7 @@ class Group:
     def _events(self) -> list[tuple[int, str, int, int, list[str]]]:
         """Return what the members have printed, in order: time, event, member, partition, and a record's value."""
         lines = [(number, line.split()) for number, child in enumerate(self._members) for line in child.lines]
-        timed = [(number, words) for number, words in lines if words[0] in ("gain", "lose", "read")]
+        timed = [(number, words) for number, words in lines if words[0] in ("gain", "lose", "read", "forfeit")]
         return sorted((int(words[1]), words[0], number, int(words[2]), words[3:]) for number, words in timed)
 
     def _wait(self, is_so: Callable[[], object]) -> None:
@@ -88,14 +88,19 @@ class Group:
         for child in list(self.running):
             self.stop(child)
         owners: dict[int, int] = {}
-        for _, event, member, partition, _ in self._events():
+        reads: Counter[str] = Counter()
+        uncommitted: dict[int, list[str]] = {}
+        for _, event, member, partition, values in self._events():
             assert owners.get(partition, member) == member, (event, member, partition, owners)
-            if event == "lose":
-                owners.pop(partition, None)
-            else:
-                owners[partition] = member
-        reads = Counter(event[4][0] for event in self._events() if event[1] == "read")
-        assert reads == Counter(self._sent)
+            owners[partition] = member
+            uncommitted.setdefault(partition, []).extend(values)
+            if event == "forfeit":
+                uncommitted[partition].clear()
+            elif event == "lose":
+                del owners[partition]
+                reads.update(uncommitted.pop(partition))
+        assert not owners
+        assert [value for value, count in reads.items() if count > 1] == []
 
     def close(self) -> None:
         self._is_done.set()
