@@ -110,7 +110,7 @@ class ClassicGroup:
 
     @classmethod
     def load(cls, record: GroupMetadata, now_ms: int, initial_delay_ms: int = 0) -> "ClassicGroup":
-        """Load a recorded group; its members get a full session timeout."""
+        """Load a recorded group; its members get a full session timeout. Without a leader they have to rebalance."""
         group = cls(record.group_id, initial_delay_ms)
         group.generation, group.protocol_type = record.generation, record.protocol_type
         group.protocol, group.leader = record.protocol, record.leader
@@ -123,6 +123,9 @@ class ClassicGroup:
             for one in record.members
         }  # fmt: skip
         group.state = State.STABLE if group.members else State.EMPTY
+        if group.members and group.leader is None:
+            group.leader = next(iter(group.members))
+            group._wait_for_members(now_ms)
         return group
 
     def record(self, now_ms: int) -> GroupMetadata:
@@ -435,7 +438,8 @@ class ClassicGroup:
 
     def _fail_waiting(self, member: ClassicGroupMember, code: Code) -> None:
         if member.join is not None:
-            self._responses.append(Joined(member.join, code))
+            member_id = member.member_id if code is Code.REBALANCE_IN_PROGRESS else ""
+            self._responses.append(Joined(member.join, code, member_id))
         if member.sync is not None:
             self._responses.append(Synced(member.sync, code))
         member.join = member.sync = None

@@ -122,6 +122,20 @@ KNOWN: Final = (
         "Repeats the assignment.",
     ),
     Known(
+        KAFKA_BUG,
+        r"^migrated_members \| SyncGroup v5 the last instance ",
+        "Makes a group classic again without a rebalance when a static member replaces the last one with the consumer "
+        "protocol. No member is told that it is the leader, which has to watch for new partitions.",
+        "Starts a rebalance.",
+    ),
+    Known(
+        KAFKA_BUG,
+        r"^migrated_members \| ConsumerGroupHeartbeat v1 cooperative-sticky ",
+        "Takes librdkafka's `cooperative-sticky` for a custom assignor, because its assignments have user data, and "
+        "refuses to upgrade the group.",
+        "Upgrades it.",
+    ),
+    Known(
         NOT_FIXED,
         r'error_message \| (null|"<default>") \| "<message>"$',
         "Sends many errors without a message.",
@@ -141,9 +155,11 @@ KNOWN: Final = (
     ),
     Known(
         NOT_FIXED,
-        r"^classic_in_\w+ \| .*ConsumerGroupHeartbeat v1 new member |^consumer_in_\w+ \| .*JoinGroup v9 ",
-        "Lets members of the classic and the consumer protocol share a group, for a rolling migration.",
-        "Refuses a member of the other protocol until the group is empty.",
+        r"^classic_in_upgraded \| ConsumerGroupDescribe v1 after LeaveGroup .*\.(assignment_epoch|group_state) "
+        r"|^consumer_in_away \| ConsumerGroupDescribe v1 after JoinGroup v9 stranger \| \S+assignment\.",
+        "Reassigns partitions only in a heartbeat: a consumer group is Assigning after a member has left, and a static "
+        "member that is away keeps partitions that its target gives to others.",
+        "Reassigns them at once.",
     ),
     Known(
         NOT_FIXED,
@@ -156,25 +172,6 @@ KNOWN: Final = (
         r"Metadata v13 created ",
         "Reports an automatically created topic as unknown in the first response.",
         "Describes it in the first response, which saves a client's first send about 100 ms.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^classic_values \| \w+ v\d+ no group id",
-        "Accepts commits for the empty group id, and describes and deletes that group.",
-        "INVALID_GROUP_ID.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^classic_in_(pending|unknown) \| .*(DeleteGroups|LeaveGroup|JoinGroup v9 no protocols)"
-        r"|^expired_sessions \| (DescribeGroups v6 after|OffsetCommit v10 classic pending) ",
-        "Keeps a classic group from the first JoinGroup on, even if no member ever completes its join.",
-        "Forgets such a group, and cannot delete it while a member id is pending.",
-    ),
-    Known(
-        NOT_FIXED,
-        r"^consumer_in_empty \| DescribeGroups ",
-        "Does not find an empty consumer group in DescribeGroups.",
-        "Describes it, so that older tools show the groups of local processes.",
     ),
 )
 
