@@ -10,13 +10,14 @@ from typing import Final, NamedTuple
 
 
 class Reason(StrEnum):
-    """The headings of the page. Only the first four justify a difference."""
+    """The headings of the page."""
 
     BROKERS = "Needs several brokers"
     LIMIT = "Resource limits"
     DEFAULT = "Defaults"
     KAFKA_BUG = "Bugs in Kafka"
-    NOT_FIXED = "Not yet fixed"
+    DELIBERATE = "Deliberate"
+    MISSING = "Not implemented"
 
 
 class Known(NamedTuple):
@@ -27,7 +28,7 @@ class Known(NamedTuple):
     kafkalite: str
 
 
-BROKERS, LIMIT, DEFAULT, KAFKA_BUG, NOT_FIXED = Reason
+BROKERS, LIMIT, DEFAULT, KAFKA_BUG, DELIBERATE, MISSING = Reason
 
 KNOWN: Final = (
     Known(
@@ -136,39 +137,40 @@ KNOWN: Final = (
         "Upgrades it.",
     ),
     Known(
-        NOT_FIXED,
+        DELIBERATE,
         r'error_message \| (null|"<default>") \| "<message>"$',
         "Sends many errors without a message.",
         "Adds a message that says what to do.",
     ),
     Known(
-        NOT_FIXED,
+        DELIBERATE,
         r"ApiVersions v4 key 1000\d ",
         "Has no APIs with keys from 10000.",
         "Advertises its [extension APIs](../decisions/0041-extension-apis.md), which Kafka clients ignore.",
     ),
     Known(
-        NOT_FIXED,
+        MISSING,
         r"ApiVersions v4 (key 8[89] |\w+ streams\.version )",
         "Has streams groups (`group.protocol=streams`, KIP-1071).",
         "Has none. Kafka Streams works with its default, the classic protocol.",
     ),
     Known(
-        NOT_FIXED,
+        DELIBERATE,
         r"^classic_in_upgraded \| ConsumerGroupDescribe v1 after LeaveGroup .*\.(assignment_epoch|group_state) "
         r"|^consumer_in_away \| ConsumerGroupDescribe v1 after JoinGroup v9 stranger \| \S+assignment\.",
         "Reassigns partitions only in a heartbeat: a consumer group is Assigning after a member has left, and a static "
         "member that is away keeps partitions that its target gives to others.",
-        "Reassigns them at once.",
+        "Reassigns them at once, because members in other processes have no coordinator to wait for.",
     ),
     Known(
-        NOT_FIXED,
+        MISSING,
         r"Metadata v\d+ internal |DescribeTransactions .*__consumer_offsets",
         "Serves `__consumer_offsets`, and lists it among a transaction's partitions.",
-        "Does not serve its internal logs.",
+        "Does not serve its internal logs. Tools that read that topic, such as Burrow, do not work; those that use "
+        "OffsetFetch do.",
     ),
     Known(
-        NOT_FIXED,
+        DELIBERATE,
         r"Metadata v13 created ",
         "Reports an automatically created topic as unknown in the first response.",
         "Describes it in the first response, which saves a client's first send about 100 ms.",

@@ -50,14 +50,13 @@ def unread(store: kafkalite.Store) -> Rows:
 @pytest.mark.parametrize(
     ("setting", "copied"),
     [
-        ({"max.message.bytes": "2147483647"}, {"max_message_bytes": 1 << 29}),
-        ({"cleanup.policy": "", "retention.ms": "1000"}, {"cleanup_policy": "delete", "retention_ms": -1}),
+        ({"max.message.bytes": "2147483647"}, {"max_message_bytes": 2147483647}),
+        ({"cleanup.policy": "", "retention.ms": "1000"}, {"cleanup_policy": "", "retention_ms": 1000}),
     ],
 )
-def test_settings_that_no_store_has_get_near_ones(
+def test_extreme_settings_are_copied(
     broker: str, tmp_path: Path, setting: dict[str, str], copied: dict[str, object]
 ) -> None:
-    """Apache Kafka's limits are wider, and an empty policy keeps everything."""
     topic = NewTopic(f"limits-{len(setting)}", num_partitions=1, replication_factor=1, config=setting)
     admin = AdminClient({"bootstrap.servers": broker})
     (created,) = admin.create_topics([topic]).values()
