@@ -64,6 +64,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "re2": {"server.patterns": "the regular expressions of clients (extra `wire`)"},
     "msgspec": {
         "formats.serde": "typed JSON and MessagePack, imported when a typed topic is first used",
+        "formats.decoded": "writes decoded values as JSON",
         "formats.tables": "infers fields, and decodes those that a query needs",
         "sql": "the definitions, checkpoints and state of persistent queries",
     },
@@ -85,7 +86,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "confluent_kafka": {"remote": "the client of Kafka clusters (extra `kafka`)"},
     "fastavro": {
         "registry.avro": "checks Avro schemas (extra `registry`)",
-        "formats.tables.registered": "reads values in Avro, imported when a topic has them",
+        "formats.avro": "reads values in Avro, imported when a topic has them",
     },
     "jsonschema_rs": {"registry.json_constraints": "checks JSON Schemas (extra `registry`)"},
     "google": {

@@ -15,6 +15,7 @@ from typing import Any, Final
 from google.protobuf import json_format, message_factory
 
 from kafkalite.errors import DeserializationError
+from kafkalite.formats.decoded import OutOfRange
 
 TIMESTAMP: Final = "google.protobuf.Timestamp"
 DECIMAL: Final = "confluent.type.Decimal"
@@ -92,7 +93,12 @@ class _Converters:
         descriptor = message.DESCRIPTOR
         if descriptor not in self._by_type:
             self._by_type[descriptor] = _SPECIAL.get(descriptor.full_name) or self._for_message(descriptor)
-        return self._by_type[descriptor](message)
+        try:
+            return self._by_type[descriptor](message)
+        except (ValueError, ArithmeticError):
+            if descriptor.full_name not in _SPECIAL:
+                raise
+            return OutOfRange(self._for_message(descriptor)(message), descriptor.full_name)
 
     def _for_message(self, descriptor: Any) -> Callable[[Any], Any]:
         fields = [(field.name, field.has_presence, self._for_field(field)) for field in descriptor.fields]

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
+from kafkalite.formats.decoded import OutOfRangeError
 from kafkalite.formats.tables import kinds
 from kafkalite.formats.tables.kinds import MISFIT, UNKNOWN, Kind
 from kafkalite.formats.tables.loading import MALFORMED, Broken
@@ -67,8 +68,12 @@ class Column:
             elif value is not None:
                 try:
                     converted[index] = convert(value)
-                except MISFIT:
-                    shown = _shown(value)
+                except (*MISFIT, OutOfRangeError):
+                    try:
+                        shown = _shown(value)
+                    except OutOfRangeError as error:  # no wider type would help
+                        misfits[index] = f"{self.field!r} cannot be decoded: {error}"
+                        continue
                     reason = f"{place(index)} has {shown}"
                     if widens and self.widen(kinds.widened(self.kind, value), reason, pinned=pinned):
                         return self.convert(values, place, widens=widens, pinned=pinned)

@@ -25,13 +25,15 @@ import msgspec
 import pyarrow as pa
 from msgspec import Raw
 
+from kafkalite.formats.decoded import json_encoder, text_or_raise
+
 MAX_DIGITS: Final = 38
 """The precision of DuckDB's widest decimal, and of the Arrow decimal that carries a HUGEINT."""
 MAX_EXACT_IN_DOUBLE: Final = 2**53
 MISFIT: Final = (ValueError, ArithmeticError, RecursionError, msgspec.MsgspecError)
 """What `Kind.convert` raises."""
 
-encode_json: Final = msgspec.json.Encoder(enc_hook=str).encode
+encode_json: Final = json_encoder(text_or_raise)
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +130,7 @@ def as_text(value: Any) -> str:
         return value
     if type(value) in (Raw, float, int, bool, dict, list):
         return _duckdb_json(value)
-    return str(msgspec.to_builtins(value, enc_hook=str))
+    return str(msgspec.to_builtins(value, enc_hook=text_or_raise))
 
 
 def _duckdb_json(value: Any) -> str:

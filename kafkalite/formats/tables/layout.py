@@ -26,6 +26,7 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 
 from kafkalite.errors import QueryError
+from kafkalite.formats.decoded import to_json
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.formats.serde.plain import IntSerde
@@ -407,7 +408,7 @@ class Layout:
             if is_int or data is None:
                 whole.append(value if type(value) is int else None)
             elif is_encoded and type(value) is not Broken:
-                whole.append(None if value is None else kinds.encode_json(value).decode())
+                whole.append(None if value is None else to_json(value).decode())
             else:
                 whole.append(data.decode("utf-8", "backslashreplace"))
         return pa.array(whole, self._arrow_type("_value"))

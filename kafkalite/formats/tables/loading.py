@@ -94,9 +94,8 @@ def _guarded(decode: Callable[[Any], Any], data: bytes | Raw) -> Any:
         return decode(data)
     except UnsupportedError:  # an extra is missing
         raise
-    except Exception as error:  # noqa: BLE001  (fastavro and a user's serde may raise anything)
-        is_beyond_python = isinstance(error, OverflowError) or str(error).startswith("year ")  # a valid time
-        return Broken(str(error) or type(error).__name__, is_beyond_python)
+    except Exception as error:  # noqa: BLE001  (a user's serde may raise anything)
+        return Broken(str(error) or type(error).__name__)
 
 
 def _from_json(data: bytes) -> Any:

@@ -11,18 +11,17 @@ import json
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
-from io import BytesIO
 from typing import Any, Final, Literal
 
 import msgspec
 
 from kafkalite.errors import DeserializationError, UnknownTopicError, UnsupportedError, missing_extra
+from kafkalite.formats import decoded
 from kafkalite.formats.tables.readers import StoreReader, offset_ranges, read_ranges
 
 TOPIC: Final = "_schemas"
 HEADER_SIZE: Final = 5
 
-_encode: Final = msgspec.json.Encoder(enc_hook=str).encode
 _decode: Final = msgspec.json.Decoder().decode
 
 
@@ -80,8 +79,8 @@ class Schemas:
             return data
         read, content = self.schema_of(data).read, data[HEADER_SIZE:]
         try:
-            return _encode(read(content)) if read else msgspec.json.format(content, indent=-1)
-        except Exception as error:  # fastavro may raise anything
+            return decoded.to_json(read(content)) if read else msgspec.json.format(content, indent=-1)
+        except Exception as error:  # each format has its own errors
             raise DeserializationError(str(error) or type(error).__name__) from error
 
     def has_schema_id(self, data: bytes) -> bool:
@@ -159,24 +158,10 @@ def _parse_json(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[
 
 
 def _parse_avro(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[[bytes], Schema]:
-    import fastavro  # noqa: PLC0415  (it needs the extra)
+    from kafkalite.formats import avro  # noqa: PLC0415  (it needs the extra)
 
-    names: dict[str, Any] = {}
-    for text in dict.fromkeys(each["schema"] for _, each in referenced):
-        fastavro.parse_schema(json.loads(text), names)
-    parsed = fastavro.parse_schema(json.loads(registered["schema"]), names)
-    # fastavro keeps the named types only in a record, and a record with one field has the encoding of that field.
-    wrapper: dict[str, Any] = {"type": "record", "name": "", "fields": [{"name": "root", "type": parsed}]}
-    wrapper |= {"__fastavro_parsed": True, "__named_schemas": names}
-
-    def read(data: bytes) -> Any:
-        stream = BytesIO(data)
-        record: Any = fastavro.schemaless_reader(stream, wrapper, None)
-        if stream.tell() != len(data):
-            raise DeserializationError(f"it has {len(data) - stream.tell()} more bytes than schema {registered['id']}")
-        return record["root"]
-
-    schema = Schema("AVRO", parsed, names, read)
+    root, names = avro.parse(registered["schema"], (each["schema"] for _, each in referenced))
+    schema = Schema("AVRO", root, names, avro.reader(root, names))
     return lambda _: schema
 
 

@@ -172,11 +172,12 @@ def test_an_unknown_schema_is_an_error_that_names_the_record(store: kafkalite.St
         assert list(store.sql(f"SELECT sum(n) FROM orders WHERE {condition}")) == [(1,)]
 
 
-def test_a_time_beyond_the_year_9999_is_an_error(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
+def test_a_time_beyond_the_year_9999_is_a_warning(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
     schema = json.loads(order(("n", "int"), ("until", {"type": "long", "logicalType": "timestamp-millis"})))
     store.topic("orders").append(registered(client, "orders-value", schema, {"n": 1, "until": 2**63 - 1}))
-    with pytest.raises(kafkalite.QueryError, match="'orders', partition 0, offset 0"):
-        list(store.sql("SELECT sum(n) FROM orders"))
+    result = store.sql("SELECT sum(n), max(until) FROM orders")
+    assert list(result) == [(1, None)]
+    assert "'until' cannot be decoded" in str(result.warnings)
 
 
 def test_the_console_shows_them_as_json(store: kafkalite.Store, client: SchemaRegistryClient) -> None:

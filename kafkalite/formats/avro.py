@@ -1,0 +1,157 @@
+"""Decodes Avro's binary encoding to Python values. This module needs the extra `registry`.
+
+fastavro parses the schemas, but its reader has no limits. A null, an empty record and a fixed of size 0 take no bytes,
+so a few bytes can claim billions of them.
+"""
+
+import json
+import struct
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from decimal import Decimal
+from io import BytesIO
+from typing import Any, Final
+
+from fastavro import parse_schema
+from fastavro.read import LOGICAL_READERS
+
+from kafkalite.errors import DeserializationError
+from kafkalite.formats.decoded import OutOfRange
+
+MAX_VALUES: Final = 1024
+MAX_VALUES_PER_BYTE: Final = 16
+"""Data may have `MAX_VALUES` items and fields in total, plus this many for each of its bytes."""
+MAX_VARINT_BYTES: Final = 10
+
+_TRUNCATED: Final = "it ends in the middle of a value"
+
+
+class _Input(BytesIO):
+    """The data of one key or value."""
+
+    values_left: int
+
+    def count(self, values: int) -> None:
+        self.values_left -= values
+        if self.values_left < 0:
+            raise DeserializationError(f"it has more than {MAX_VALUES} values plus {MAX_VALUES_PER_BYTE} per byte")
+
+    def take(self, size: int) -> bytes:
+        data = self.read(size)
+        if len(data) != size:
+            raise DeserializationError(_TRUNCATED)
+        return data
+
+    def long(self) -> int:
+        number = shift = 0
+        while byte := self.read(1):
+            number |= (byte[0] & 0x7F) << shift
+            if byte[0] < 0x80:
+                return (number >> 1) ^ -(number & 1)
+            shift += 7
+            if shift == 7 * MAX_VARINT_BYTES:
+                raise DeserializationError(f"it has an integer that is longer than {MAX_VARINT_BYTES} bytes")
+        raise DeserializationError(_TRUNCATED)
+
+    def choose(self, choices: list[Any]) -> Any:
+        index = self.long()
+        if not 0 <= index < len(choices):
+            raise DeserializationError(f"it has the index {index} for a union or an enum of {len(choices)}")
+        return choices[index]
+
+    def items(self) -> Iterator[int]:
+        """Yield once for each item of an array or a map."""
+        while count := self.long():
+            if count < 0:
+                self.long()  # the size of the block
+            self.count(abs(count))
+            yield from range(abs(count))
+
+
+_Read = Callable[[_Input], Any]
+_PRIMITIVES: Final[Mapping[str, _Read]] = {
+    "null": lambda _: None,
+    "boolean": lambda data: data.take(1) != b"\0",
+    "int": _Input.long,
+    "long": _Input.long,
+    "float": lambda data: struct.unpack("<f", data.take(4))[0],
+    "double": lambda data: struct.unpack("<d", data.take(8))[0],
+    "bytes": lambda data: data.take(data.long()),
+    "string": lambda data: data.take(data.long()).decode(),
+}
+
+
+def parse(text: str, referenced: Iterable[str]) -> tuple[Any, dict[str, Any]]:
+    """Return a schema and its named types, given the schemas that it uses, dependencies first."""
+    names: dict[str, Any] = {}
+    for each in dict.fromkeys(referenced):
+        parse_schema(json.loads(each), names)
+    return parse_schema(json.loads(text), names), names
+
+
+def reader(root: Any, names: Mapping[str, Any]) -> Callable[[bytes], Any]:
+    """Return a function that decodes the data of a parsed schema."""
+    named: dict[str, _Read] = {}
+    named |= {name: _compile(schema, named) for name, schema in names.items()}
+    is_bytes = root == "bytes" or (isinstance(root, dict) and root["type"] == "bytes")
+    read_root = _logical(root, _Input.read) if is_bytes else _compile(root, named)  # Confluent writes no length
+
+    def read(content: bytes) -> Any:
+        data = _Input(content)
+        data.values_left = MAX_VALUES + MAX_VALUES_PER_BYTE * len(content)
+        value = read_root(data)
+        if rest := data.read():
+            raise DeserializationError(f"it has {len(rest)} more bytes than its schema describes")
+        return value
+
+    return read
+
+
+def _compile(schema: Any, named: Mapping[str, _Read]) -> _Read:
+    if isinstance(schema, str):
+        return _PRIMITIVES.get(schema) or (lambda data: named[schema](data))  # noqa: PLW0108  (it may be recursive)
+    if isinstance(schema, list):
+        branches = [_compile(branch, named) for branch in schema]
+        return lambda data: data.choose(branches)(data)
+    return _logical(schema, _compile_type(schema, named))
+
+
+def _compile_type(schema: dict[str, Any], named: Mapping[str, _Read]) -> _Read:
+    match schema["type"]:
+        case "record" | "error":
+            fields = [(field["name"], _compile(field["type"], named)) for field in schema["fields"]]
+
+            def read_record(data: _Input) -> dict[str, Any]:
+                data.count(len(fields))
+                return {name: read(data) for name, read in fields}
+
+            return read_record
+        case "array":
+            item = _compile(schema["items"], named)
+            return lambda data: [item(data) for _ in data.items()]
+        case "map":
+            key, value = _PRIMITIVES["string"], _compile(schema["values"], named)
+            return lambda data: {key(data): value(data) for _ in data.items()}
+        case "enum":
+            return lambda data: data.choose(schema["symbols"])
+        case "fixed":
+            return lambda data: data.take(schema["size"])
+    return _compile(schema["type"], named)
+
+
+def _logical(schema: Any, read: _Read) -> _Read:
+    """Add the conversion to a schema's logical type, if it has one."""
+    name = schema.get("logicalType") if isinstance(schema, dict) else None
+    convert = name and LOGICAL_READERS.get(f"{schema['type']}-{name}")
+    if not convert:
+        return read
+
+    def read_logical(data: _Input) -> Any:
+        stored = read(data)
+        try:
+            if name == "decimal":  # fastavro would round it to the precision
+                return Decimal(f"{int.from_bytes(stored, 'big', signed=True)}E{-schema.get('scale', 0)}")
+            return convert(stored, schema, None)
+        except (ValueError, ArithmeticError):
+            return OutOfRange(stored, str(name))
+
+    return read_logical
