@@ -1,8 +1,9 @@
 """The handlers of Confluent's REST API. Each is a pure function from the state to a response and new records."""
 
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from time import thread_time
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 from urllib.parse import unquote
 
 from kafkalite.registry import api_error, schema
@@ -31,6 +32,16 @@ MAX_VERSION: Final = 2**31 - 1
 LATEST: Final = ("latest", "-1")
 ALL_CONTEXTS: Final = ":*:"
 """The prefix that clients use to search all contexts. Contexts are not supported here."""
+PARAMETERS: Final = frozenset(
+    ("deleted", "deletedOnly", "deleted_only", "latestOnly", "subjectPrefix", "offset", "limit")
+) | {"permanent", "verbose", "defaultToGlobal"}
+"""The query parameters that handlers read, besides `format`. Confluent's Python client sends `deleted_only`."""
+INERT_PARAMETERS: Final = frozenset(
+    ("normalize", "subject", "referenceFormat", "reference_format", "recursive", "aliases", "force")
+)
+"""These change nothing: schemas are always compared normalized, and there are no contexts, aliases or IMPORT mode."""
+UNSUPPORTED_FIELDS: Final = ("id", "version", "schemaTagsToAdd", "schemaTagsToRemove", "propagateSchemaTags")
+"""The fields of a registration that are refused."""
 
 
 class Request(NamedTuple):
@@ -43,6 +54,29 @@ class Request(NamedTuple):
     def flag(self, name: str) -> bool:
         """Return whether a query parameter is true."""
         return self.query.get(name, "").lower() == "true"
+
+    @property
+    def is_deleted_only(self) -> bool:
+        """Whether a list must have only soft-deleted entries."""
+        return self.flag("deletedOnly") or self.flag("deleted_only")
+
+    def page(self, entries: list[Any]) -> list[Any]:
+        """Return the part of a list that `offset` and `limit` select. A limit below 1 means none."""
+        offset, limit = self.query.get("offset", "0"), self.query.get("limit", "-1")
+        if not re.fullmatch(r"\d{1,10} -?\d{1,10}", f"{offset} {limit}"):
+            raise ApiError(400, f"Invalid offset {offset!r} or limit {limit!r}: use integers, and an offset from 0")
+        return entries[int(offset) :][: int(limit) if int(limit) > 0 else None]
+
+    def check_query(self) -> None:
+        """Raise `ApiError` if a query parameter asks for something that no handler does."""
+        for name, value in self.query.items():
+            allowed = ("serialized", "default") if name == "format" else ("false",)
+            if name not in PARAMETERS | INERT_PARAMETERS and value.lower() not in allowed:
+                _refuse(f"The query parameter {name}={value}")
+
+
+def _refuse(what: str) -> NoReturn:
+    raise ApiError(422, f"{what} is not supported by kafkalite's schema registry: omit it")
 
 
 Outcome = tuple[Any, Sequence[Change]]
@@ -63,24 +97,28 @@ def route(method: str, path: str) -> tuple[Callable[[Subjects, Request], Outcome
             methods.append(route_method)
     if methods:
         raise ApiError(405, f"HTTP 405 Method Not Allowed: use {' or '.join(methods)}")
-    raise ApiError(404, "HTTP 404 Not Found")
+    raise ApiError(404, f"HTTP 404 Not Found: kafkalite's schema registry does not support {path}")
 
 
 # Subjects and versions
 
 
 def _list_subjects(subjects: Subjects, request: Request) -> Outcome:
+    return request.page(_subject_names(subjects, request)), ()
+
+
+def _subject_names(subjects: Subjects, request: Request) -> list[str]:
     prefix = request.query.get("subjectPrefix", "").removeprefix(ALL_CONTEXTS)
-    is_deleted_only = request.flag("deletedOnly")
-    names = subjects.names(deleted=is_deleted_only or request.flag("deleted"))
-    excluded = subjects.names() if is_deleted_only else ()
-    return [name for name in names if name.startswith(prefix) and name not in excluded], ()
+    names = subjects.names(deleted=request.is_deleted_only or request.flag("deleted"))
+    excluded = subjects.names() if request.is_deleted_only else ()
+    return [name for name in names if name.startswith(prefix) and name not in excluded]
 
 
 def _list_versions(subjects: Subjects, request: Request) -> Outcome:
-    deleted = request.flag("deleted")
+    deleted = request.is_deleted_only or request.flag("deleted")
     subjects.version(request.path[0], None, deleted=deleted)
-    return [version.number for version in subjects.versions(request.path[0], deleted=deleted)], ()
+    versions = subjects.versions(request.path[0], deleted=deleted)
+    return request.page([each.number for each in versions if each.is_deleted or not request.is_deleted_only]), ()
 
 
 def _version_of(subjects: Subjects, request: Request, *, deleted: bool = False) -> Version:
@@ -102,11 +140,11 @@ def _get_text(subjects: Subjects, request: Request) -> Outcome:
 
 
 def _get_referrers(subjects: Subjects, request: Request) -> Outcome:
-    return subjects.referrers_of(_version_of(subjects, request)), ()
+    return request.page(subjects.referrers_of(_version_of(subjects, request))), ()
 
 
 def _describe(subjects: Subjects, request: Request, version: Version) -> dict[str, Any]:
-    return {"schemaType": schema.AVRO, **version.as_json(_fields(subjects, request, version))}
+    return {"schemaType": schema.AVRO, "guid": version.guid, **version.as_json(_fields(subjects, request, version))}
 
 
 def _fields(subjects: Subjects, request: Request, version: Version) -> Fields:
@@ -128,7 +166,7 @@ def _text(subjects: Subjects, request: Request, version: Version) -> Any:
 def _look_up_schema(subjects: Subjects, request: Request) -> Outcome:
     """Return the version of a subject that has the request's schema."""
     (subject,) = request.path
-    fields = schema.from_request(request.body, subjects.dependencies_of)
+    fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
     subjects.version(subject, None, deleted=request.flag("deleted"))
     version = subjects.find(fields, reversed(subjects.versions(subject, deleted=request.flag("deleted"))))
     if version is None:
@@ -139,7 +177,10 @@ def _look_up_schema(subjects: Subjects, request: Request) -> Outcome:
 def _register(subjects: Subjects, request: Request) -> Outcome:
     (subject,) = request.path
     _check_subject(subject)
-    fields = schema.from_request(request.body, subjects.dependencies_of)
+    fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
+    for name in UNSUPPORTED_FIELDS:
+        if (value := request.body.get(name)) and (name, value) != ("id", -1):
+            _refuse(f"The field {name!r} of a registration")
     versions = subjects.versions(subject)
     if version := subjects.find(fields, reversed(versions)):
         return _describe(subjects, request, version), ()
@@ -155,6 +196,8 @@ def _register(subjects: Subjects, request: Request) -> Outcome:
     known = subjects.find(fields, subjects.all_versions())
     number = max((each.number for each in subjects.versions(subject, deleted=True)), default=0) + 1
     version = new_version(subject, number, subjects.next_id() if known is None else known.schema_id, fields)
+    if known is not None:
+        version = version._replace(guid=known.guid)
     return _describe(subjects, request, version), [version.change(is_deleted=False)]
 
 
@@ -221,8 +264,9 @@ def _check_unreferenced(subjects: Subjects, versions: Iterable[Version]) -> None
 
 
 def _with_id(subjects: Subjects, request: Request) -> list[Version]:
-    text = request.path[0]
-    versions = sorted(version for version in subjects.all_versions() if str(version.schema_id) == text)
+    """Return the versions that have the id or GUID in the path."""
+    text = request.path[0].lower()
+    versions = sorted(each for each in subjects.all_versions() if text in (str(each.schema_id), each.guid))
     if not versions:
         raise ApiError(api_error.SCHEMA_NOT_FOUND, f"Schema {text} not found")
     return versions
@@ -233,7 +277,8 @@ def _live_with_id(subjects: Subjects, request: Request) -> list[Version]:
 
 
 def _get_schema(subjects: Subjects, request: Request) -> Outcome:
-    return _fields(subjects, request, _with_id(subjects, request)[0]), ()
+    version = _with_id(subjects, request)[0]
+    return {"guid": version.guid, **_fields(subjects, request, version)}, ()
 
 
 def _get_schema_text(subjects: Subjects, request: Request) -> Outcome:
@@ -241,18 +286,20 @@ def _get_schema_text(subjects: Subjects, request: Request) -> Outcome:
 
 
 def _get_subjects_of_schema(subjects: Subjects, request: Request) -> Outcome:
-    return sorted({each.subject for each in _live_with_id(subjects, request)}), ()
+    return request.page(sorted({each.subject for each in _live_with_id(subjects, request)})), ()
 
 
 def _get_versions_of_schema(subjects: Subjects, request: Request) -> Outcome:
-    return [{"subject": each.subject, "version": each.number} for each in _live_with_id(subjects, request)], ()
+    versions = request.page(_live_with_id(subjects, request))
+    return [{"subject": each.subject, "version": each.number} for each in versions], ()
 
 
 def _list_schemas(subjects: Subjects, request: Request) -> Outcome:
-    names, _ = _list_subjects(subjects, request)
+    names = _subject_names(subjects, request)
     latest = -1 if request.flag("latestOnly") else None
     versions = [subjects.versions(name, deleted=request.flag("deleted"))[latest:] for name in names]
-    return [_describe(subjects, request, version) for each in versions for version in each], ()
+    page = request.page([version for each in versions for version in each])
+    return [_describe(subjects, request, version) for version in page], ()
 
 
 # Compatibility
@@ -296,7 +343,7 @@ def _test_versions(subjects: Subjects, request: Request) -> Outcome:
 
 
 def _test(subjects: Subjects, request: Request, versions: Sequence[Version]) -> Outcome:
-    fields = schema.from_request(request.body, subjects.dependencies_of)
+    fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
     schema.check(fields, subjects.dependencies_of(fields))
     differences = _differences(subjects, request.path[0], fields, versions)
     return {"is_compatible": not differences} | ({"messages": differences} if request.flag("verbose") else {}), ()
@@ -319,7 +366,11 @@ def _get_level(subjects: Subjects, request: Request) -> Outcome:
 def _set_level(_: Subjects, request: Request) -> Outcome:
     for subject in request.path:
         _check_subject(subject)
-    requested = request.body.get("compatibility") if isinstance(request.body, dict) else None
+    settings = request.body if isinstance(request.body, dict) else {}
+    for name, value in settings.items():
+        if value and name not in ("compatibility", "compatibilityLevel"):  # clients send back what they read
+            _refuse(f"The setting {name!r}")
+    requested = settings.get("compatibility")
     level = requested.upper() if isinstance(requested, str) else None
     if level not in LEVELS:
         raise ApiError(api_error.INVALID_LEVEL, f"Invalid compatibility level {requested!r}: use {', '.join(LEVELS)}")
@@ -376,6 +427,7 @@ ROUTES: Final[Mapping[tuple[str, str], Callable[[Subjects, Request], Outcome]]] 
     ("GET", "subjects/*/versions/*/referencedby"): _get_referrers,
     ("GET", "schemas"): _list_schemas,
     ("GET", "schemas/types"): lambda *_: (list(schema.LANGUAGES), ()),
+    ("GET", "schemas/guids/*"): _get_schema,
     ("GET", "schemas/ids/*"): _get_schema,
     ("GET", "schemas/ids/*/schema"): _get_schema_text,
     ("GET", "schemas/ids/*/subjects"): _get_subjects_of_schema,

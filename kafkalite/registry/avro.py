@@ -25,7 +25,7 @@ PRIMITIVE: Final = ("null", "boolean", "int", "long", "float", "double", "bytes"
 NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 ORDERS: Final = ("ascending", "descending", "ignore")
 MAX_STEPS: Final = 200_000
-"""The maximum number of type pairs to compare."""
+"""The maximum number of type pairs to compare, or of steps to check defaults."""
 
 
 class AvroSchema(NamedTuple):
@@ -77,6 +77,58 @@ def check(document: Any, schema: AvroSchema) -> None:
             types += each
         elif isinstance(each, dict) and each["type"] in ("array", "map"):
             types.append(each["items" if each["type"] == "array" else "values"])
+    _check_defaults(schema.names)
+
+
+def _check_defaults(names: Mapping[str, Any]) -> None:
+    """Check that each default is a value of its field's type. Nested unions can take exponentially many steps."""
+    steps = 0
+
+    def fits(value: Any, schema: Any) -> bool:
+        nonlocal steps
+        schema = _resolve(schema, names)
+        scanned = (value, schema.get("symbols"), schema.get("fields")) if isinstance(schema, dict) else (value,)
+        steps += 1 + sum(len(each) for each in scanned if isinstance(each, str | list)) // 100
+        if steps > MAX_STEPS:
+            raise TimeoutError
+        if isinstance(schema, list):
+            return any(fits(value, branch) for branch in schema)
+        match _type(schema), value:
+            case "array", list():
+                return all(fits(each, schema["items"]) for each in value)
+            case "map", dict():
+                return all(fits(each, schema["values"]) for each in value.values())
+            case "record" | "error", dict():
+                return all(
+                    fits(value[field["name"]], field["type"]) if field["name"] in value else "default" in field
+                    for field in schema["fields"]
+                )
+        return _is_scalar_of(value, schema)
+
+    for name, definition in names.items():
+        for field in definition.get("fields", ()):
+            try:
+                if "default" in field and not fits(field["default"], field["type"]):
+                    raise ValueError(
+                        f"the default {field['default']!r:.100} of {name}.{field['name']} is not of its type"
+                    )
+            except (TimeoutError, RecursionError):
+                raise ValueError(f"the defaults of {name} are too complex to check: use smaller ones") from None
+
+
+def _is_scalar_of(value: Any, schema: Any) -> bool:
+    match kind := _type(schema):
+        case "int" | "long":
+            limit = 1 << (31 if kind == "int" else 63)
+            return type(value) is int and -limit <= value < limit
+        case "float" | "double":
+            return type(value) in (int, float) or value in ("NaN", "Infinity", "-Infinity")  # as Java writes them
+        case "bytes" | "fixed":
+            is_bytes = isinstance(value, str) and max(value, default="") <= "\xff"
+            return is_bytes and (kind == "bytes" or len(value) == schema["size"])
+        case "enum":
+            return value in schema["symbols"]
+    return type(value) is {"null": type(None), "boolean": bool, "string": str}.get(kind)
 
 
 def _check_union(branches: list[Any]) -> None:

@@ -8,6 +8,7 @@ A schema without `$schema` may use the keywords of any draft: Java clients assum
 
 import json
 import math
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from fractions import Fraction
@@ -35,6 +36,9 @@ _INTRODUCED: Final = {
     **dict.fromkeys(("unevaluatedProperties", "unevaluatedItems"), 2019),
     **dict.fromkeys(("prefixItems", "$dynamicRef"), 2020),
 }
+_REMOVED: Final = {"dependencies": 2019, "$recursiveRef": 2020}
+_PYTHON_SYNTAX: Final = re.compile(r"^\(\?[aimsux]+\)|\(\?P=\w+\)|\\[AZz]|(\(\?)P(?=<)|(\\.)")
+"""Python's syntax beyond ECMA-262: leading flags, named groups and anchors. Groups 1 and 2 are kept."""
 _SCHEMA_MAPS: Final = ("properties", "patternProperties", "$defs", "definitions", "dependencies", "dependentSchemas")
 _DATA: Final = ("enum", "const", "default", "examples")
 _IN_PLACE: Final = frozenset(
@@ -175,7 +179,7 @@ class _Translator:
         elif isinstance(schema, dict):
             if isinstance(uri := schema.get("id" if scope.draft == 4 else "$id"), str):
                 address, _, anchor = uri.partition("#")
-                scope = scope._replace(base=urljoin(scope.base, address))
+                scope = _Scope(urljoin(scope.base, address), _draft(schema) or scope.draft)
                 self._by_uri.setdefault(f"{scope.base}#{anchor}" if anchor else scope.base, schema)
             for keyword in schema.keys() & {"$anchor", "$dynamicAnchor"}:
                 self._by_uri[f"{scope.base}#{schema[keyword]}"] = schema
@@ -238,10 +242,11 @@ class _Translator:
             yield Constraint("not", None, (self._node(schema["not"]),))
         if "if" in schema:
             yield Constraint("if", None, tuple(self._child(schema, keyword) for keyword in ("if", "then", "else")))
-        # What these keywords accept depends on their context, so they are equal only if that is.
+        # What these keywords accept depends on their context, so they are equal only if that is. In 2019-09,
+        # `contains` evaluates no items.
         for keyword in ("unevaluatedProperties", "unevaluatedItems"):
             if keyword in schema and _has_applicators(schema):
-                yield Constraint(keyword, None, (self._node(schema[keyword]), self._node(whole)))
+                yield Constraint(keyword, scope.draft == 2019, (self._node(schema[keyword]), self._node(whole)))
         for keyword in ("$dynamicRef", "$recursiveRef"):
             if keyword in schema:
                 yield Constraint(keyword, (schema[keyword], self._text))
@@ -259,7 +264,9 @@ class _Translator:
             raise ValueError(f"a pattern has {len(pattern)} characters: use at most {MAX_PATTERN_CHARACTERS}")
         started = thread_time()
         try:
-            jsonschema_rs.Draft7Validator({"pattern": pattern})
+            # Only the syntax is checked. `matcher` refuses the original, so no proof relies on this approximation.
+            plain = _PYTHON_SYNTAX.sub(lambda match: match[1] or match[2] or ".", pattern)
+            jsonschema_rs.Draft7Validator({"pattern": plain})
         except ValueError:
             raise ValueError(f"the pattern {pattern[:100]!r} is not valid in ECMA-262, or is too complex") from None
         self._patterns.add(pattern)
@@ -303,7 +310,11 @@ def _effective(schema: dict[str, Any], draft: int | None) -> dict[str, Any]:
         return schema
     if draft <= 7 and "$ref" in schema:
         return {"$ref": schema["$ref"]}
-    return {keyword: value for keyword, value in schema.items() if _INTRODUCED.get(keyword, 0) <= draft}
+    return {
+        keyword: value
+        for keyword, value in schema.items()
+        if _INTRODUCED.get(keyword, 0) <= draft < _REMOVED.get(keyword, math.inf)
+    }
 
 
 def _newer_subschemas(schema: Mapping[str, Any]) -> Iterator[Any]:

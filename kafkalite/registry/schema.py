@@ -33,8 +33,13 @@ class Reference(NamedTuple):
     version: int
 
 
-def from_request(body: Any, dependencies_of: Callable[[Fields], Dependencies]) -> Fields:
-    """Return the schema in a request body. A Protobuf schema gets both of its forms. Raises `ApiError`."""
+def from_request(
+    body: Any, dependencies_of: Callable[[Fields], Dependencies], latest_number: Callable[[str], int]
+) -> Fields:
+    """Return the schema in a request body. Raises `ApiError`.
+
+    A Protobuf schema gets both of its forms, and a reference to version -1 gets the subject's latest version.
+    """
     if not isinstance(body, dict) or not isinstance(body.get("schema"), str):
         reject('the request has no schema: send {"schema": "…"}, with the schema as a string')
     kind = body.get("schemaType") or AVRO
@@ -43,7 +48,11 @@ def from_request(body: Any, dependencies_of: Callable[[Fields], Dependencies]) -
     fields = {name: body[name] for name in FIELDS if body.get(name)}
     if kind == AVRO:
         fields.pop("schemaType", None)
-    references(fields)
+    if listed := references(fields):
+        fields["references"] = [
+            sent | {"version": latest_number(each.subject)} if each.version == -1 else sent
+            for sent, each in zip(fields["references"], listed, strict=True)
+        ]
     fields = {"schema": "", **fields}
     if kind != PROTOBUF:
         return fields

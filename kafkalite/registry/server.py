@@ -124,6 +124,7 @@ class _Handler(Handler):
         address = urlsplit(self.path)
         handler, path = route(self.command, address.path)
         request = Request(path, dict(parse_qsl(address.query)), _json(body))
+        request.check_query()
 
         def decide(subjects: Subjects) -> Outcome:
             result, changes = handler(subjects, request)

@@ -10,10 +10,13 @@ A record's key is JSON with a `keytype`, and its value is JSON or null:
 Compaction keeps the last record of each key. Keys are therefore written byte for byte as Confluent's registry does.
 """
 
+import base64
+import hashlib
 import json
 import logging
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from kafkalite.registry import schema
 from kafkalite.registry.api_error import SUBJECT_NOT_FOUND, VERSION_NOT_FOUND, ApiError
@@ -34,6 +37,8 @@ class Version(NamedTuple):
     identity: str
     is_deleted: bool
     key: bytes
+    guid: str
+    """The id that serializers put in a header. A record has it only if `_guid` cannot derive it."""
 
     def as_json(self, fields: Fields) -> dict[str, Any]:
         """Return the version as JSON, with these fields of its schema."""
@@ -41,7 +46,8 @@ class Version(NamedTuple):
 
     def change(self, *, is_deleted: bool) -> Change:
         """Return the record that stores this version."""
-        return self.key, encoded({**self.as_json(self.fields), "deleted": is_deleted})
+        guid = {} if self.guid == _guid(self.fields) else {"guid": self.guid}
+        return self.key, encoded({**self.as_json(self.fields), **guid, "deleted": is_deleted})
 
 
 class Subjects:
@@ -115,6 +121,12 @@ class Subjects:
                 return version
         raise ApiError(VERSION_NOT_FOUND, f"Version {number} not found.")
 
+    def latest_number(self, subject: str) -> int:
+        """Return the latest version of a subject that a reference names. Raises `ApiError`."""
+        if not (versions := self.versions(subject)):
+            schema.reject(f"a reference cannot be resolved: Subject '{subject}' not found.")
+        return versions[-1].number
+
     def dependencies_of(self, fields: Fields) -> schema.Dependencies:
         """Return all schemas that a schema uses, dependencies first. Raises `ApiError`."""
         found: dict[schema.Reference, Fields] = {}
@@ -175,13 +187,23 @@ def _version(subject: str, key: bytes, value: Any) -> Version:
     except ApiError:  # of an unknown type
         identity = json.dumps(fields, sort_keys=True)
     is_deleted = bool(value.get("deleted"))
-    return Version(subject, int(value["version"]), int(value["id"]), fields, identity, is_deleted, key)
+    confluents = value.get("md5") and UUID(bytes=base64.b64decode(value["md5"]))
+    guid = str(value.get("guid") or confluents or _guid(fields))
+    return Version(subject, int(value["version"]), int(value["id"]), fields, identity, is_deleted, key, guid)
+
+
+def _guid(fields: Fields) -> str:
+    """Derive a GUID. It must never change, because the headers of stored records have it."""
+    text = json.dumps([fields.get(name) for name in schema.FIELDS], sort_keys=True)
+    return str(UUID(bytes=hashlib.sha256(text.encode()).digest()[:16]))
 
 
 def new_version(subject: str, number: int, schema_id: int, fields: Fields) -> Version:
     """Create a version that has no record yet."""
     key = key_of("SCHEMA", subject, version=number, magic=1)
-    return Version(subject, number, schema_id, fields, schema.identity(fields), is_deleted=False, key=key)
+    return Version(
+        subject, number, schema_id, fields, schema.identity(fields), is_deleted=False, key=key, guid=_guid(fields)
+    )
 
 
 def key_of(kind: str, subject: str | None, **more: int) -> bytes:

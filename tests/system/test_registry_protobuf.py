@@ -137,7 +137,9 @@ def test_a_damaged_descriptor_is_refused_or_usable(seed: int) -> None:
     generator, refused = random.Random(seed), 0
 
     def parse(data: bytes | bytearray) -> Any:
-        return schema.from_request({"schemaType": "PROTOBUF", "schema": base64.b64encode(data).decode()}, lambda _: [])
+        return schema.from_request(
+            {"schemaType": "PROTOBUF", "schema": base64.b64encode(data).decode()}, lambda _: [], lambda _: 1
+        )
 
     originals = [compiled(text).serialized_pb for text in SCHEMAS.values()]
     for _ in range(3000):

@@ -158,3 +158,34 @@ def test_what_apache_avro_refuses_is_refused(document: Any) -> None:
         apache_schema.parse(json.dumps(document))
     with pytest.raises(ValueError):
         avro.check(document, avro.parse(document, ()))
+
+
+@pytest.mark.parametrize(
+    ("kind", "valid", "invalid"),
+    [  # from the specification's table of default values
+        ("int", -(2**31), 2**31),
+        ("long", 2**63 - 1, 2**63),
+        ("int", 1, True),
+        ("double", 1, True),
+        ("bytes", "\xff", "\u0100"),
+        (fixed(2), "ab", "a"),
+        (enum("A"), "A", "Z"),
+        (["null", enum("A")], "A", "Z"),
+        ({"type": "array", "items": "int"}, [1], ["1"]),
+        ({"type": "map", "values": "string"}, {"a": "b"}, {"a": None}),
+        (record(field("a", "int"), field("b", "int", default=0), name="S"), {"a": 1}, {"b": 1}),
+        (["null", "R"], {"x": None}, {"x": 1}),
+    ],
+)
+def test_a_default_must_be_a_value_of_its_type(kind: Any, valid: Any, invalid: Any) -> None:
+    good, bad = (record(field("x", kind, default=default)) for default in (valid, invalid))
+    avro.check(good, avro.parse(good, ()))
+    with pytest.raises(ValueError, match="default"):
+        avro.check(bad, avro.parse(bad, ()))
+
+
+def test_checking_defaults_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(avro, "MAX_STEPS", 5)
+    document = record(field("x", {"type": "array", "items": "int"}, default=[1] * 5))
+    with pytest.raises(ValueError, match="use smaller"):
+        avro.check(document, avro.parse(document, ()))

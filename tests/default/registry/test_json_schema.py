@@ -3,6 +3,7 @@
 import random
 from typing import Any
 
+import jsonschema
 import pytest
 
 from kafkalite.registry import json_constraints, json_schema
@@ -152,6 +153,7 @@ def test_a_validator_confirms_compatible_verdicts(seed: int, request: pytest.Fix
         {"type": "text"},
         {"properties": []},
         {"pattern": "("},
+        {"pattern": "(?i)(?P<a>"},
         {"pattern": "a" * 10_001},
         {"patternProperties": {"[": {}}},
         {"$defs": {"a": {"type": "text"}}},
@@ -165,3 +167,36 @@ def test_a_validator_confirms_compatible_verdicts(seed: int, request: pytest.Fix
 def test_what_is_not_a_schema_is_refused(document: Any) -> None:
     with pytest.raises(ValueError):
         parse(document)
+
+
+DRAFT_7 = {"$schema": "http://json-schema.org/draft-07/schema#"}
+DRAFT_2019, DRAFT_2020 = ({"$schema": f"https://json-schema.org/draft/{n}/schema"} for n in ("2019-09", "2020-12"))
+DEPENDENT = {"dependencies": {"a": ["b"]}}
+UNEVALUATED = {"contains": NULL, "unevaluatedItems": False}
+
+
+@pytest.mark.parametrize(
+    ("reader", "writer", "document"),
+    [
+        (DRAFT_7 | DEPENDENT, DRAFT_2019 | DEPENDENT, {"a": 1}),
+        (DRAFT_7 | DEPENDENT, DRAFT_2020 | DEPENDENT, {"a": 1}),
+        (DRAFT_2020 | {"allOf": [DRAFT_7 | DEPENDENT | {"$id": "urn:a"}]}, DRAFT_2020, {"a": 1}),
+    ],
+)
+def test_a_keyword_binds_only_in_its_drafts(reader: Any, writer: Any, document: Any) -> None:
+    jsonschema.validate(document, writer)
+    with pytest.raises(jsonschema.ValidationError):
+        jsonschema.validate(document, reader)
+    assert json_schema.difference(parse(reader), parse(writer))
+    assert json_schema.difference(parse(writer), parse(reader)) is None
+
+
+def test_contains_evaluates_items_only_since_2020() -> None:
+    assert json_schema.difference(parse(DRAFT_2019 | UNEVALUATED), parse(DRAFT_2020 | UNEVALUATED))
+
+
+@pytest.mark.parametrize("pattern", [r"(?i)^abc$", r"^(?P<year>\d+)-(?P=year)$", r"\A\d+\Z"])
+def test_a_python_pattern_is_accepted_but_never_evaluated(pattern: str) -> None:
+    schema = STRING | {"pattern": pattern}
+    assert json_schema.difference(parse(schema), parse(schema | {"maxLength": 3})) is None
+    assert "cannot determine" in str(json_schema.difference(parse(schema), parse({"const": "abc"})))

@@ -5,13 +5,20 @@ import contextlib
 import http.client
 import json
 import socket
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 import trustme
-from confluent_kafka.schema_registry import Schema, SchemaRegistryClient, SchemaRegistryError
+from confluent_kafka.schema_registry import (
+    Schema,
+    SchemaRegistryClient,
+    SchemaRegistryError,
+    header_schema_id_serializer,
+)
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
@@ -105,6 +112,59 @@ def test_only_deleted_subjects_are_listed(client: SchemaRegistryClient, registry
     assert call(registry, "GET", "/subjects?deletedOnly=true") == (200, ["gone"])
     assert call(registry, "GET", "/subjects?subjectPrefix=:*:k") == (200, ["kept"])
     assert call(registry, "PUT", "/config/kept", {"compatibility": "full"}) == (200, {"compatibility": "FULL"})
+
+
+def test_lists_are_filtered_and_paged(client: SchemaRegistryClient, registry: Registry) -> None:
+    for name in "abcd":
+        schema_id = client.register_schema(name, avro("a"))
+    client.register_schema("a", avro())
+    client.delete_version("a", 2)
+    client.delete_subject("d")
+    assert client.get_versions("a", deleted_only=True) == [2]
+    assert client.get_versions("a", deleted=True, limit=1) == [1]
+    assert client.get_subjects(deleted_only=True) == ["d"]
+    assert client.get_subjects(offset=1, limit=1) == ["b"]
+    assert client.get_subjects_by_schema_id(schema_id, offset=1) == ["b", "c"]
+    assert [each.subject for each in client.get_schema_versions(schema_id, limit=2)] == ["a", "b"]
+    assert [each["subject"] for each in call(registry, "GET", "/schemas?offset=2")[1]] == ["c"]
+    assert call(registry, "GET", f"/schemas/ids/{schema_id}?fetchMaxId=false&subject=")[0] == 200  # as Java asks
+
+
+def test_the_schema_id_may_be_in_a_header(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
+    text = '{"type": "string"}'
+    other = client.register_schema_full_response("a", Schema(text, "JSON"))
+    context = SerializationContext("orders", MessageField.VALUE, [])
+    data = AvroSerializer(client, text, conf={"schema.id.serializer": header_schema_id_serializer})(
+        "green tea", context
+    )
+    guid = client.get_latest_version("orders-value").guid
+    assert other.guid != guid == client.register_schema_full_response("b", Schema('"string"')).guid
+    with Registry(store, port=0) as restarted, SchemaRegistryClient({"url": restarted.url}) as reader:
+        assert AvroDeserializer(reader)(data, context) == "green tea"
+        assert reader.get_latest_version("b").guid == guid
+
+
+def test_a_derived_guid_is_the_same_in_every_release(client: SchemaRegistryClient) -> None:
+    assert client.register_schema_full_response("s", Schema('"string"')).guid == "cfdd8e59-36e5-ca4c-85c4-06ad64935b37"
+
+
+def test_a_stored_guid_is_kept(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
+    value = {"subject": "s", "version": 1, "id": 1, "md5": "AAAAAAAAAAAAAAAAAAAA/w==", "schema": USER}
+    key = b'{"keytype":"SCHEMA","subject":"s","version":1,"magic":1}'
+    store.topic("_schemas").append(json.dumps(value).encode(), key=key)
+    client.delete_version("s", 1)
+    assert client.get_schema_by_guid("00000000-0000-0000-0000-0000000000FF").schema_str == USER
+
+
+def test_a_reference_to_the_latest_version_is_pinned(client: SchemaRegistryClient, registry: Registry) -> None:
+    for schema in (avro("a", "b"), avro("a"), avro()):
+        client.register_schema("order", schema)
+    client.delete_version("order", 3)
+    reference = {"name": "Order", "subject": "order", "version": -1}
+    body = {"schema": '["Order"]', "references": [reference]}
+    for path in ("/subjects/s/versions", "/subjects/s"):
+        assert call(registry, "POST", path, body)[1]["references"] == [reference | {"version": 2}]
+    assert [len(client.get_referenced_by("order", 2, offset=offset)) for offset in (0, 1)] == [1, 0]
 
 
 @pytest.mark.parametrize(
@@ -217,6 +277,15 @@ def test_a_read_only_registry_refuses_changes(client: SchemaRegistryClient) -> N
         ("DELETE", "/subjects/known/versions/1?permanent=true", None, 40407),
         ("PUT", "/config", {"compatibility": "SOME"}, 42203),
         ("PUT", "/config", {"compatibility": ["FULL"]}, 42203),
+        ("PUT", "/config", {"compatibility": "FULL", "compatibilityGroup": "major"}, 422),
+        ("PUT", "/config/known", {"alias": "other"}, 422),
+        ("POST", "/subjects/s/versions", {"schema": '"int"', "id": 7}, 422),
+        ("POST", "/subjects/s/versions", {"schema": '"int"', "version": 7}, 422),
+        ("GET", "/schemas?ruleType=CEL", None, 422),
+        ("GET", "/schemas/ids/1?format=resolved", None, 422),
+        ("GET", "/subjects?offset=-1", None, 400),
+        ("GET", "/subjects?limit=x", None, 400),
+        ("GET", f"/schemas/guids/{uuid.UUID(int=1)}", None, 40403),
         ("PUT", "/mode", {"mode": "IMPORT"}, 42204),
         ("POST", "/subjects/%00/versions", {"schema": '"int"'}, 42208),
         ("PUT", "/subjects/known", None, 405),
@@ -339,7 +408,7 @@ def test_registries_on_one_store_give_out_the_same_ids(store: kafkalite.Store) -
     assert others == [ids] * 3
     assert len(set(ids.values())) == 8
     with Registry(store, port=0) as restarted:
-        assert call(restarted, "GET", f"/schemas/ids/{ids[0]}") == (200, bodies[0])
+        assert call(restarted, "GET", f"/schemas/ids/{ids[0]}") == (200, bodies[0] | {"guid": ANY})
         assert call(restarted, "GET", "/subjects/s0/versions") == (200, [1])
 
 
