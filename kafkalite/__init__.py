@@ -85,6 +85,7 @@ from kafkalite.model import (
     GroupPartition,
     Record,
     RecordMetadata,
+    ScheduledRecord,
     ShareRecord,
     TopicPartition,
 )
@@ -157,6 +158,7 @@ __all__ = [
     "Record",
     "RecordBatch",
     "RecordMetadata",
+    "ScheduledRecord",
     "RecordTooLargeError",
     "RepairReport",
     "Report",

@@ -142,8 +142,13 @@ class Writer(Protocol):
     def validate(self, timestamps_ms: Collection[int], headers: Iterable[HeaderTuple], is_conditional: bool) -> None:
         """Refuse records that are valid in a store, but that this backend cannot represent. Does not block."""
 
+    def check_delay(self) -> None:
+        """Raise `UnsupportedError` if records cannot be scheduled. Does not block."""
+
     def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
         """Commit appends and their expectations, in order. Each commit gets its own outcome.
+
+        Either all appends of a commit have due times, or none has. Only a transaction may mix them.
 
         An error that is raised applies to all commits that have no `error` of their own. If it is retriable, the same
         objects may be passed again, and each is still stored only once.
@@ -494,6 +499,12 @@ class Topics(Protocol):
 
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
         """Return the first offset of each partition with this timestamp or a later one, or else its end."""
+
+    def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
+        """Return the next rows of scheduled records after a key, as `storage.delayed` defines them; none at the end."""
+
+    def scheduled_count(self, topic: TopicState) -> int:
+        """Return the number of scheduled records."""
 
 
 class AccessPolicy(NamedTuple):

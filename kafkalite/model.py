@@ -30,7 +30,9 @@ REPARTITION_GAP: Final = 500_000_000
 """After a repartition, every partition starts at least this many offsets above the end of every old partition."""
 REPEATS: Final = "repartitioned: processed records may follow"
 """The metadata of a committed offset after a repartition, if the group will receive some records again."""
-INTERNAL_TOPICS: Final = ("__cluster_metadata", "__consumer_offsets", "__transaction_state", "__share_group_state")
+INTERNAL_TOPICS: Final = (
+    "__cluster_metadata", "__consumer_offsets", "__transaction_state", "__share_group_state", "__delayed_records",
+)  # fmt: skip
 """The internal logs, by log id. Everything but users' records is a record in one of these."""
 
 
@@ -180,7 +182,7 @@ class RecordMetadata(NamedTuple):
     Attributes:
         topic: The topic name.
         partition: The partition number, or -1 if a concurrent repartition left it unknown.
-        offset: The record's offset, or -1 if it is unknown, as with `acks=0`.
+        offset: The record's offset, or -1 if it is unknown, as with `acks=0` or a delay.
         timestamp_ms: The record's timestamp, in milliseconds since the Unix epoch.
     """
 
@@ -215,6 +217,33 @@ class Record(NamedTuple, Generic[K_co, V_co]):
     def timestamp(self) -> datetime:
         """The record's timestamp as an aware `datetime` in UTC."""
         return datetime.fromtimestamp(self.timestamp_ms / 1000, UTC)
+
+
+class ScheduledRecord(NamedTuple, Generic[K_co, V_co]):
+    """A record that is waiting for its due time, from `Topic.scheduled`. It has no offset yet.
+
+    Attributes:
+        topic: The topic name.
+        partition: The partition that it would go to now.
+        deliver_at_ms: When it is due, in milliseconds since the Unix epoch.
+        timestamp_ms: The record's timestamp, in milliseconds since the Unix epoch.
+        key: The deserialized key, or `None`.
+        value: The deserialized value. A tombstone has `None`.
+        headers: Pairs of name and value, in order. Names may repeat.
+    """
+
+    topic: str
+    partition: int
+    deliver_at_ms: int
+    timestamp_ms: int
+    key: K_co | None
+    value: V_co
+    headers: tuple[tuple[str, bytes | None], ...]
+
+    @property
+    def deliver_at(self) -> datetime:
+        """When it is due, as an aware `datetime` in UTC."""
+        return datetime.fromtimestamp(self.deliver_at_ms / 1000, UTC)
 
 
 class ShareRecord(Record[K_co, V_co]):

@@ -9,6 +9,7 @@ import asyncio
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
 from typing import Any, Final, Self, TypeVar, overload
@@ -204,6 +205,8 @@ class Producer:
         partition: int | None = None,
         timestamp_ms: int | None = None,
         headers: Headers = (),
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> RecordMetadata: ...
     @overload
     async def send(
@@ -215,6 +218,8 @@ class Producer:
         partition: int | None = None,
         timestamp_ms: int | None = None,
         headers: Headers = (),
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> RecordMetadata: ...
     async def send(
         self,
@@ -225,6 +230,8 @@ class Producer:
         partition: int | None = None,
         timestamp_ms: int | None = None,
         headers: Headers = (),
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> RecordMetadata:
         """Send a record and wait until it is committed.
 
@@ -239,6 +246,9 @@ class Producer:
                 key are spread over the partitions.
             headers: Pairs of name and value, or a mapping.
             timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
+            delay: Seconds until the record is appended to the topic. Until then, it is stored in the schedule. The
+                timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
             The record's topic, partition, offset and timestamp. With `acks=0`, the offset is -1.
@@ -253,14 +263,16 @@ class Producer:
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
             StoreFullError: The disk is full.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
+            UnsupportedError: A delay was passed for Apache Kafka.
         """
         loop = self._use()
         handle = handle_of(topic)
         delivery: Delivery[RecordMetadata] = await self._added(
             lambda: self._sync.send(
-                handle, value, key=key, partition=partition, timestamp_ms=timestamp_ms, headers=headers
+                handle, value, key=key, partition=partition, timestamp_ms=timestamp_ms, headers=headers,
+                delay=delay, deliver_at=deliver_at,
             )
-        )
+        )  # fmt: skip
         batch = delivery._pending
         if not isinstance(batch, PendingBatch) or batch.is_done:  # acks=0: there is no outcome to wait for
             return delivery.result()
@@ -333,6 +345,8 @@ class Producer:
         partition: int | None = None,
         timestamps_ms: Iterable[int] | None = None,
         headers: Iterable[Headers] | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> dict[int, range]: ...
     @overload
     async def send_many(
@@ -344,6 +358,8 @@ class Producer:
         partition: int | None = None,
         timestamps_ms: Iterable[int] | None = None,
         headers: Iterable[Headers] | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> dict[int, range]: ...
     async def send_many(
         self,
@@ -354,6 +370,8 @@ class Producer:
         partition: int | None = None,
         timestamps_ms: Iterable[int] | None = None,
         headers: Iterable[Headers] | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> dict[int, range]:
         """Send many records efficiently, and wait until they are committed: batch by batch, not atomically.
 
@@ -367,10 +385,13 @@ class Producer:
             partition: The partition for all records. By default, each record's key determines it.
             timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
             headers: One set of headers per value.
+            delay: Seconds until the records are appended to the topic. Until then, they are stored in the schedule. The
+                timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
             The offsets from the first record to the last, by partition. A range may include records from other
-            producers.
+            producers. Scheduled records have no offsets yet.
 
         Raises:
             SerializationError: A key or value does not match the topic's type.
@@ -383,6 +404,7 @@ class Producer:
             StoreFullError: The disk is full.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
+            UnsupportedError: A delay was passed for Apache Kafka.
         """
         self._use()
         handle = handle_of(topic)
@@ -392,21 +414,18 @@ class Producer:
             if not self._sync._has_room():
                 await self._room(Deadline(self.settings["max_block_ms"] / 1000))
                 self._use()
-            taken, *others = [None if stream is None else list(islice(stream, STREAM_RECORDS)) for stream in streams]
-            add = self._adding_many(handle, taken or [], others, partition)
+            taken, some_keys, stamps, pairs = [
+                None if one is None else list(islice(one, STREAM_RECORDS)) for one in streams
+            ]
+            add = partial(
+                self._sync.send_many, handle, taken or [], keys=some_keys, partition=partition, timestamps_ms=stamps,
+                headers=pairs, delay=delay, deliver_at=deliver_at,
+            )  # fmt: skip
             deliveries.append(await self._added(add))
             if not taken:
                 break
             await asyncio.sleep(0)
         return await self._ranges(deliveries)
-
-    def _adding_many(
-        self, handle: Any, values: list[Any], others: list[list[Any] | None], partition: int | None
-    ) -> Callable[[], Delivery[dict[int, range]]]:
-        keys, stamps, headers = others
-        return lambda: self._sync.send_many(
-            handle, values, keys=keys, partition=partition, timestamps_ms=stamps, headers=headers
-        )
 
     async def _ranges(self, deliveries: list[Delivery[dict[int, range]]]) -> dict[int, range]:
         """Wait for all deliveries, and return their offsets by partition."""

@@ -4,6 +4,7 @@ Values are serialized during the call, so invalid ones raise immediately. Commit
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack
 
@@ -12,11 +13,12 @@ from kafkalite.aio.steps import nothing_yet
 from kafkalite.aio.threads import CHORES
 from kafkalite.api import topic as sync
 from kafkalite.api.batches import RecordBatch
+from kafkalite.api.delays import scheduled_records
 from kafkalite.backend import Commit
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Headers, Position, Record, RecordMetadata, Until
+from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, Until
 from kafkalite.storage.catalog import TopicState
 from kafkalite.system.clock import check_timeout
 
@@ -142,6 +144,8 @@ class Topic(Generic[K, V]):
         timestamp_ms: int | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> RecordMetadata:
         """Append one record and wait until it is committed. This does not flush records pending in a `Producer`.
 
@@ -157,6 +161,9 @@ class Topic(Generic[K, V]):
             expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
             expected_key_offset: Append only if the latest record of `key` has this offset, or with -1 if there is none.
                 Requires `key_index=True`.
+            delay: Seconds until the record is appended to the topic. Until then, it is stored in the schedule. Expected
+                offsets are checked when it is scheduled. The timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
             The record's topic, partition, offset and timestamp.
@@ -171,11 +178,11 @@ class Topic(Generic[K, V]):
             StoreFullError: The disk is full. Nothing was stored.
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
-            UnsupportedError: An expected offset was passed for Apache Kafka.
+            UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._use_to_write()
         arguments = value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
-        commit, number = await self._context.encode(partial(self._sync._one, *arguments))
+        commit, number = await self._context.encode(partial(self._sync._one, *arguments, delay, deliver_at))
         await self._commit(commit)
         return self._sync._metadata(commit, number)
 
@@ -189,6 +196,8 @@ class Topic(Generic[K, V]):
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> dict[int, range]:
         """Append records atomically and wait until they are committed. On Apache Kafka, this uses a transaction.
 
@@ -203,9 +212,12 @@ class Topic(Generic[K, V]):
             expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
             expected_key_offset: Append only if the key's latest record has this offset, or with -1 if there is none.
                 All records must have the same key. Requires `key_index=True`.
+            delay: Seconds until the records are appended to the topic. Until then, they are stored in the schedule.
+                Expected offsets are checked when they are scheduled. The timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
-            The offsets of the new records, by partition.
+            The offsets of the new records, by partition. Scheduled records have no offsets yet.
 
         Raises:
             OffsetConflictError: An expected offset did not match. Nothing was stored.
@@ -218,11 +230,11 @@ class Topic(Generic[K, V]):
             StoreFullError: The disk is full. Nothing was stored.
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
-            UnsupportedError: An expected offset was passed for Apache Kafka.
+            UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._use_to_write()
         arguments = values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset
-        commit = await self._context.encode(partial(self._sync._many, *arguments))
+        commit = await self._context.encode(partial(self._sync._many, *arguments, delay, deliver_at))
         if commit.appends:
             await self._commit(commit)
         return self._sync._ranges(commit)
@@ -233,6 +245,34 @@ class Topic(Generic[K, V]):
     def _use_to_write(self) -> None:
         self._context.use()
         self._sync._handle.use_to_write()
+
+    async def scheduled(self) -> AsyncIterator[ScheduledRecord[K, V]]:
+        """List the records that are waiting for their due time, the earliest first.
+
+        This is not a snapshot: records may be delivered or scheduled during the iteration. An Apache Kafka cluster has
+        none.
+
+        Yields:
+            Each record with its due time.
+
+        Raises:
+            DeserializationError: A record does not match the topic's types.
+        """
+        self._context.use()
+        after = b""
+        while rows := await self._context.threads.call(partial(self._sync._scheduled_rows, after)):
+            for record in scheduled_records(self._sync._encoder, rows):
+                yield record
+            after = rows[-1][0]
+
+    async def scheduled_count(self) -> int:
+        """Count the records that are waiting for their due time. This takes about a second for each million.
+
+        Returns:
+            The number of records that were sent with `delay=` or `deliver_at=`, and are not in the topic yet.
+        """
+        self._context.use()
+        return await self._context.threads.call(self._sync.scheduled_count, CHORES)
 
     # Reading
 

@@ -6,6 +6,7 @@ other `steps`. A commit that has started always runs to completion.
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime, timedelta
 from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar, overload
@@ -131,6 +132,8 @@ class Transaction:
         headers: Headers = (),
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[RecordMetadata]: ...
     @overload
     async def send(
@@ -144,6 +147,8 @@ class Transaction:
         headers: Headers = (),
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[RecordMetadata]: ...
     async def send(
         self,
@@ -156,6 +161,8 @@ class Transaction:
         headers: Headers = (),
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[RecordMetadata]:
         """Add a record to the transaction. If this raises, the transaction remains open without the record.
 
@@ -174,6 +181,9 @@ class Transaction:
                 records in this transaction count toward it.
             expected_key_offset: Fail the commit with `OffsetConflictError` unless the latest record of `key` before
                 this transaction has this offset, or with -1 unless there is none. Requires `key_index=True`.
+            delay: Seconds until the record is appended to the topic. Until then, it is stored in the schedule. Expected
+                offsets are checked when it is scheduled. The timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
             A future for the record's metadata, which completes when the transaction ends.
@@ -186,7 +196,7 @@ class Transaction:
             InvalidRecordError: A record for a compacted topic has no key.
             UnknownTopicError: The topic does not exist.
             UnknownPartitionError: The partition does not exist.
-            UnsupportedError: An expected offset was passed for Apache Kafka.
+            UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         handle = handle_of(topic)
         self._check_open()
@@ -200,6 +210,8 @@ class Transaction:
             headers=headers,
             expected_end_offset=expected_end_offset,
             expected_key_offset=expected_key_offset,
+            delay=delay,
+            deliver_at=deliver_at,
         )
 
     @overload
@@ -214,6 +226,8 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
         validate: bool = True,
     ) -> Delivery[dict[int, range]]: ...
     @overload
@@ -228,6 +242,8 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
         validate: bool = True,
     ) -> Delivery[dict[int, range]]: ...
     async def send_many(
@@ -241,6 +257,8 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
         validate: bool = True,
     ) -> Delivery[dict[int, range]]:
         """Add many records to the transaction efficiently. If this raises an error, none of them is added.
@@ -258,12 +276,16 @@ class Transaction:
             expected_end_offset: Fail the commit with `OffsetConflictError` unless the first record gets this offset.
             expected_key_offset: Fail the commit with `OffsetConflictError` unless the key's latest record before this
                 transaction has this offset, or with -1 unless there is none. All records must have the same key.
+            delay: Seconds until the records are appended to the topic. Until then, they are stored in the schedule.
+                Expected offsets are checked when they are scheduled. The timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
             validate: Whether to check for oversized records, missing keys in a compacted topic, and negative
                 timestamps. Pass `False` to copy records that another topic has accepted. A broker still applies its own
                 checks.
 
         Returns:
-            A future for the records' offsets by partition, which completes when the transaction ends.
+            A future for the records' offsets by partition, which completes when the transaction ends. Scheduled records
+            have no offsets yet.
 
         Raises:
             TransactionStateError: The transaction is not open.
@@ -273,7 +295,7 @@ class Transaction:
             InvalidRecordError: A record for a compacted topic has no key.
             UnknownTopicError: The topic does not exist.
             UnknownPartitionError: The partition does not exist.
-            UnsupportedError: An expected offset was passed for Apache Kafka.
+            UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         handle = handle_of(topic)
         self._check_open()
@@ -287,6 +309,8 @@ class Transaction:
             headers=headers,
             expected_end_offset=expected_end_offset,
             expected_key_offset=expected_key_offset,
+            delay=delay,
+            deliver_at=deliver_at,
             validate=validate,
         )
 

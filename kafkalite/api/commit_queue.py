@@ -28,7 +28,6 @@ from kafkalite.errors import (
     StoreBusyError,
 )
 from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
@@ -187,9 +186,7 @@ class CommitQueue:
         operation = Commit()
         operation.is_atomic = False
         try:
-            sealed = self._encoder_of(batch.topic).seal(*batch.sealed_columns().sealable(), codec=self._writer.codec)
-            batch.append = Append(batch.log_id, sealed, batch.topic)
-            operation.appends = [batch.append]
+            operation.appends = [batch.to_append(self._encoder_of(batch.topic), self._writer.codec)]
         except KafkaliteError as error:
             operation.error, operation.is_done = error, True
         batch.operation = operation

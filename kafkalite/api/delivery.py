@@ -17,7 +17,7 @@ from kafkalite.log import log
 from kafkalite.model import Record, RecordMetadata
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
-from kafkalite.storage.encoder import RawColumns
+from kafkalite.storage.encoder import RawColumns, TopicEncoder
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
@@ -147,6 +147,13 @@ def delivery_of(pending: Pending, token: Any = None) -> Delivery[Any]:
 tokens: Iterator[int] = itertools.count()
 """Tokens, which mark records in their batches: numbers that are unique in this process. Take one with `next`."""
 
+
+class DueToken(int):
+    """The token of a scheduled record. Its value is the due time; like any token, it is compared by identity."""
+
+    __slots__ = ()
+
+
 ROW: Final = 5
 """Entries of a record in `PendingBatch.rows`: value, key, timestamp, headers, and a token."""
 
@@ -170,9 +177,9 @@ class PendingBatch:
     """
 
     __slots__ = (
-        "_calls", "_deliver", "_indexes", "_seen", "append", "columns", "count", "error", "expires",
-        "has_callbacks", "has_headers", "is_done", "is_sealed", "is_settled", "log_id", "offsets", "operation",
-        "partition", "queue", "queued_size", "rows", "size", "topic",
+        "_calls", "_deliver", "_indexes", "_seen", "append", "columns", "count", "due_ms", "error", "expires",
+        "has_callbacks", "has_headers", "is_done", "is_scheduled", "is_sealed", "is_settled", "log_id", "offsets",
+        "operation", "partition", "queue", "queued_size", "rows", "size", "topic",
     )  # fmt: skip
 
     def __init__(
@@ -191,6 +198,9 @@ class PendingBatch:
         self.size = 0
         self.queued_size = NOT_QUEUED
         self.has_headers = False
+        self.is_scheduled = False
+        self.due_ms: int | None = None
+        """The due time of records that were added as columns. Rows have theirs in their tokens."""
         self.append: Append | None = None
         self.operation: Commit | None = None
         self.is_sealed = False
@@ -221,6 +231,19 @@ class PendingBatch:
             self.columns = RawColumns(values, keys if has_keys else None, pairs, stamps)
         return self.columns
 
+    def schedule(self, due_ms: int | None) -> None:
+        """Set the due time of records that are added as columns, if they have one."""
+        self.is_scheduled, self.due_ms = due_ms is not None, due_ms
+
+    def to_append(self, encoder: TopicEncoder[Any, Any], codec: int, expected: int | None = None) -> Append:
+        """Encode a sealed batch, and set `append`."""
+        due: Sequence[int] = ()
+        if self.is_scheduled:
+            due = (self.due_ms,) * self.count if self.due_ms else self.rows[ROW - 1 : self.count * ROW : ROW]
+        sealed = encoder.seal(*self.sealed_columns().sealable(), codec=codec)
+        self.append = Append(self.log_id, sealed, self.topic, expected, due)
+        return self.append
+
     def holds(self, token: object) -> bool:
         """Whether a record was counted when the batch was sealed."""
         return not any(one is token for one in self.rows[self.count * ROW :])
@@ -249,7 +272,7 @@ class PendingBatch:
 
     def settle(self, offsets: Sequence[int] = (), error: BaseException | None = None) -> None:
         """Set the outcome, and run the functions that wait for it."""
-        self.offsets = offsets
+        self.offsets = () if self.is_scheduled else offsets
         self.error = error
         with _settling:
             self.is_settled = self.is_done = True

@@ -91,7 +91,7 @@ def _offsets(
     if position == "latest":
         return {partition: end for partition, (_, end) in bounds.items()}
     if isinstance(position, datetime | timedelta):
-        return topics.offsets_for_time(topic, list(bounds), _timestamp(position, name))
+        return topics.offsets_for_time(topic, list(bounds), timestamp_of(position, name))
     if isinstance(position, Mapping):
         for partition in position:
             topic.log_id(partition)  # raises UnknownPartitionError
@@ -113,7 +113,8 @@ def _offset(offset: Any, name: str) -> int:
     return offset
 
 
-def _timestamp(position: datetime | timedelta, name: str) -> int:
+def timestamp_of(position: datetime | timedelta, name: str) -> int:
+    """Return a time, or an interval before now, in milliseconds since the Unix epoch. `name` is for errors."""
     if isinstance(position, timedelta):
         return clock.now_ms() - int(position.total_seconds() * 1000)
     if position.tzinfo is None:

@@ -12,11 +12,13 @@ lingering batches.
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime, timedelta
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overload
 
 from kafkalite.api.commit_queue import RETRY_SECONDS, CommitQueue
-from kafkalite.api.delivery import NOT_QUEUED, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
+from kafkalite.api.delays import due_time
+from kafkalite.api.delivery import NOT_QUEUED, Delivery, DueToken, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.handle import Handle
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.errors import (
@@ -72,12 +74,14 @@ class Pace(NamedTuple):
 class _Buffer:
     """A topic's open batches by partition, and the partition for records without a key until its batch is full."""
 
-    __slots__ = ("encoder", "open", "sticky", "topic")
+    __slots__ = ("encoder", "open", "scheduled", "sticky", "topic")
 
     def __init__(self, encoder: TopicEncoder[Any, Any]) -> None:
         self.topic = encoder.state
         self.encoder = encoder
         self.open: dict[int, PendingBatch] = {}
+        self.scheduled: dict[int, PendingBatch] = {}
+        """The same for scheduled records, which have batches of their own."""
         self.sticky = encoder.next_turn()
 
 
@@ -196,6 +200,8 @@ class Producer:
         partition: int | None = None,
         timestamp_ms: int | None = None,
         headers: Headers = (),
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[RecordMetadata]: ...
     @overload
     def send(
@@ -207,6 +213,8 @@ class Producer:
         partition: int | None = None,
         timestamp_ms: int | None = None,
         headers: Headers = (),
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[RecordMetadata]: ...
     def send(  # noqa: PLR0915  (the hot path is inlined)
         self,
@@ -217,6 +225,8 @@ class Producer:
         partition: int | None = None,
         timestamp_ms: int | None = None,
         headers: Headers = (),
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[RecordMetadata]:
         """Add a record to its partition's batch, which is committed when it is full or after `linger_ms`.
 
@@ -228,6 +238,9 @@ class Producer:
                 key are spread over the partitions.
             headers: Pairs of name and value, or a mapping.
             timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
+            delay: Seconds until the record is appended to the topic. Until then, it is stored in the schedule. The
+                timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
             A future for the record's metadata. It also reports commit errors, such as `StoreFullError` or, over
@@ -241,6 +254,7 @@ class Producer:
             UnknownTopicError: The topic does not exist.
             TransactionStateError: The producer has an open transaction or a `transactional_id`.
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
+            UnsupportedError: A delay was passed for Apache Kafka.
         """
         if _main.call is not None:
             lifecycle.refuse_handler()
@@ -256,6 +270,10 @@ class Producer:
             size += len(key) if key is not None else 0
         if key is None and target.buffer.topic.is_compacted:
             target.encoder.refuse_missing_key()
+        token, batches = next(tokens), target.open
+        if (delay is not None or deliver_at is not None) and (due_ms := due_time(delay, deliver_at, self._writer)):
+            token, batches = DueToken(due_ms), target.buffer.scheduled
+            timestamp_ms = due_ms if timestamp_ms is None else timestamp_ms
         now = clock.wall_ns() // 1_000_000 if timestamp_ms is None else check_timestamp(timestamp_ms)
         pairs = header_tuple(headers) if headers else None
         if pairs or size > target.max_bytes or not now:
@@ -265,20 +283,20 @@ class Producer:
                 target.buffer.topic.log_id(partition)
             except UnknownPartitionError:
                 target.encoder.check_partition(partition)
-        token = next(tokens)
         while True:
             chosen = partition
             if chosen is None:
                 chosen = target.buffer.sticky if key is None else target.partitions[key]
-            batch = target.open.get(chosen)
+            batch = batches.get(chosen)
             if batch is None:
                 try:
                     log_ids = self._log_ids(target)
                     if log_ids is None:
                         continue
-                    batch = self._open(target.buffer, chosen, log_ids[chosen])
+                    batch = self._open(target.buffer, batches, chosen, log_ids[chosen])
                 except UnknownTopicError:
                     target = self._refresh_target(topic)
+                    batches = target.buffer.scheduled if type(token) is DueToken else target.open
                     continue
             if pairs:
                 batch.has_headers = True
@@ -339,18 +357,19 @@ class Producer:
         target.max_bytes = target.buffer.topic.max_record_bytes
 
     @lifecycle.call
-    def _open(self, buffer: _Buffer, partition: int, log_id: int) -> PendingBatch:
-        """Open a new batch for a partition, unless another thread has just done so."""
+    def _open(self, buffer: _Buffer, batches: dict[int, PendingBatch], partition: int, log_id: int) -> PendingBatch:
+        """Open a new batch for a partition in one of a buffer's dictionaries, unless another thread has just done so."""
         self._pace.wait_for_memory()
         with self._queue.lock:
             self._use()
-            batch = buffer.open.get(partition)
+            batch = batches.get(partition)
             if batch is None:
                 self._pace.on_open()  # do this first: an interrupt must not leave an open batch that nobody commits
                 expires = clock.monotonic() + self._delivery_timeout
                 batch = PendingBatch(self._queue, self._deliver, buffer.topic, partition, log_id, expires)
                 batch.is_done = not self._awaits
-                buffer.open[partition] = batch
+                batch.is_scheduled = batches is buffer.scheduled
+                batches[partition] = batch
                 self._open_batches[batch] = buffer
         return batch
 
@@ -377,8 +396,9 @@ class Producer:
             raise
 
     def _move_to_queue(self, buffer: _Buffer, batch: PendingBatch) -> None:
-        if buffer.open.get(batch.partition) is batch:
-            del buffer.open[batch.partition]
+        batches = buffer.scheduled if batch.is_scheduled else buffer.open
+        if batches.get(batch.partition) is batch:
+            del batches[batch.partition]
         self._open_batches.pop(batch, None)
         batch.seal()
         if buffer.sticky == batch.partition:
@@ -401,6 +421,8 @@ class Producer:
         partition: int | None = None,
         timestamps_ms: Iterable[int] | None = None,
         headers: Iterable[Headers] | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[dict[int, range]]: ...
     @overload
     def send_many(
@@ -412,6 +434,8 @@ class Producer:
         partition: int | None = None,
         timestamps_ms: Iterable[int] | None = None,
         headers: Iterable[Headers] | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[dict[int, range]]: ...
     def send_many(
         self,
@@ -422,6 +446,8 @@ class Producer:
         partition: int | None = None,
         timestamps_ms: Iterable[int] | None = None,
         headers: Iterable[Headers] | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[dict[int, range]]:
         """Send many records efficiently. They are committed batch by batch, not atomically.
 
@@ -434,10 +460,13 @@ class Producer:
             partition: The partition for all records. By default, each record's key determines it.
             timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
             headers: One set of headers per value.
+            delay: Seconds until the records are appended to the topic. Until then, they are stored in the schedule. The
+                timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
             A future for the offsets from the first record to the last, by partition. A range may include records from
-            other producers. The future also reports commit errors.
+            other producers. The future also reports commit errors. Scheduled records have no offsets yet.
 
         Raises:
             SerializationError: A key or value does not match the topic's type.
@@ -448,12 +477,14 @@ class Producer:
             TransactionStateError: The producer has an open transaction or a `transactional_id`.
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
             ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
+            UnsupportedError: A delay was passed for Apache Kafka.
         """
         target = self._recent_target(topic)
         buffer = target.buffer
         handle = self._handles[topic] if isinstance(topic, str) else topic
         if partition is not None:
             target.encoder.check_partition(partition)
+        due_ms = due_time(delay, deliver_at, self._writer)
         streams = [None if column is None else iter(column) for column in (values, keys, headers, timestamps_ms)]
         batches: list[PendingBatch] = []
         while True:
@@ -461,7 +492,7 @@ class Producer:
             if not taken[0]:
                 _refuse_longer(taken[1:])
                 break
-            batches += self._send_columns(handle._encoder, buffer, taken, partition)
+            batches += self._send_columns(handle._encoder, buffer, taken, partition, due_ms)
             self._pace.on_full()
         return delivery_of(PendingGroup(batches))
 
@@ -477,11 +508,16 @@ class Producer:
 
     @lifecycle.call
     def _send_columns(
-        self, encoder: TopicEncoder[Any, Any], buffer: _Buffer, taken: Sequence[list[Any] | None], partition: int | None
+        self,
+        encoder: TopicEncoder[Any, Any],
+        buffer: _Buffer,
+        taken: Sequence[list[Any] | None],
+        partition: int | None,
+        due_ms: int | None,
     ) -> list[PendingBatch]:
         values, keys, headers, stamps = taken
         assert values is not None
-        columns = encoder.columns(values, keys, headers, stamps)
+        columns = encoder.columns(values, keys, headers, stamps, due_ms)
         self._writer.validate(columns.stamps or (), columns.headers or (), False)
         log_ids = buffer.topic.log_ids
         expires = clock.monotonic() + self._delivery_timeout
@@ -489,13 +525,14 @@ class Producer:
         with self._queue.lock:
             self._use()
             for number, part in encoder.by_partition(columns, partition):
-                earlier = buffer.open.get(number)
+                earlier = (buffer.open if due_ms is None else buffer.scheduled).get(number)
                 if earlier is not None:
                     self._seal_locked(buffer, earlier)
                 log_id = buffer.topic.chosen_log(log_ids, number)
                 for run in part.split(self._full_at):
                     batch = PendingBatch(self._queue, self._deliver, buffer.topic, number, log_id, expires)
                     batch.seal(run)
+                    batch.schedule(due_ms)
                     batch.size = run.size
                     batch.is_done = not self._awaits
                     batches.append(batch)

@@ -6,19 +6,22 @@ may share it.
 """
 
 import base64
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records
+from kafkalite.api.delays import due_time, scheduled_records
+from kafkalite.api.delivery import NO_OFFSET
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.positions import resolve_range, tail_offsets
 from kafkalite.backend import Backend, Commit, Reader, Source
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError, UnsupportedError, missing_extra
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Headers, Position, Record, RecordMetadata, Until
+from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, Until
 from kafkalite.storage.catalog import TopicState, check_partitions
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import TopicEncoder
@@ -156,6 +159,8 @@ class Topic(Generic[K, V]):
         timestamp_ms: int | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> RecordMetadata:
         """Append one record and wait until it is committed. This does not flush records pending in a `Producer`.
 
@@ -169,6 +174,9 @@ class Topic(Generic[K, V]):
             expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
             expected_key_offset: Append only if the latest record of `key` has this offset, or with -1 if there is none.
                 Requires `key_index=True`.
+            delay: Seconds until the record is appended to the topic. Until then, it is stored in the schedule. Expected
+                offsets are checked when it is scheduled. The timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
             The record's topic, partition, offset and timestamp.
@@ -183,11 +191,11 @@ class Topic(Generic[K, V]):
             StoreFullError: The disk is full. Nothing was stored.
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
-            UnsupportedError: An expected offset was passed for Apache Kafka.
+            UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._handle.use_to_write()
         commit, partition = self._one(
-            value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
+            value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset, delay, deliver_at
         )
         self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
         return self._metadata(commit, partition)
@@ -201,15 +209,20 @@ class Topic(Generic[K, V]):
         timestamp_ms: int | None,
         expected_end_offset: int | None,
         expected_key_offset: int | None,
+        delay: float | timedelta | None,
+        deliver_at: datetime | None,
     ) -> tuple[Commit, int]:
         """Validate the arguments of `append`. Return its commit, and the record's partition."""
         state = self._state
         if self._backend.is_remote:
             self._backend.topics.recent(state)
         log_ids = state.log_ids
+        due_ms = None if delay is None and deliver_at is None else due_time(delay, deliver_at, self._handle.writer)
+        if timestamp_ms is None:
+            timestamp_ms = due_ms
         partition, batch = self._encoder.one(value, key, partition, headers, timestamp_ms, expected_end_offset)
         log_id = log_ids[partition] if partition < len(log_ids) else state.log_ids[partition]  # see `chosen_log`
-        commit = Commit((_new(Append, (log_id, batch, state, expected_end_offset)),))
+        commit = Commit((_new(Append, (log_id, batch, state, expected_end_offset, (due_ms,) if due_ms else ())),))
         if expected_key_offset is not None:
             commit.expectations = (self._encoder.expectation(log_id, (key,), expected_key_offset),)
         return commit, partition
@@ -221,7 +234,7 @@ class Topic(Generic[K, V]):
         append = commit.appends[0]
         if commit.is_moved:
             partition = self._state.log_ids.index(append.log_id)
-        return _new(RecordMetadata, (self.name, partition, commit.offsets[0], append[1][7]))
+        return _new(RecordMetadata, (self.name, partition, NO_OFFSET if append[4] else commit.offsets[0], append[1][7]))
 
     def append_many(
         self,
@@ -233,6 +246,8 @@ class Topic(Generic[K, V]):
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> dict[int, range]:
         """Append records atomically and wait until they are committed. On Apache Kafka, this uses a transaction.
 
@@ -245,9 +260,12 @@ class Topic(Generic[K, V]):
             expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
             expected_key_offset: Append only if the key's latest record has this offset, or with -1 if there is none.
                 All records must have the same key. Requires `key_index=True`.
+            delay: Seconds until the records are appended to the topic. Until then, they are stored in the schedule.
+                Expected offsets are checked when they are scheduled. The timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
-            The offsets of the new records, by partition.
+            The offsets of the new records, by partition. Scheduled records have no offsets yet.
 
         Raises:
             OffsetConflictError: An expected offset did not match. Nothing was stored.
@@ -260,10 +278,12 @@ class Topic(Generic[K, V]):
             StoreFullError: The disk is full. Nothing was stored.
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
-            UnsupportedError: An expected offset was passed for Apache Kafka.
+            UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._handle.use_to_write()
-        commit = self._many(values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset)
+        commit = self._many(
+            values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset, delay, deliver_at
+        )
         if commit.appends:
             self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
         return self._ranges(commit)
@@ -277,6 +297,8 @@ class Topic(Generic[K, V]):
         headers: Iterable[Headers] | None,
         expected_end_offset: int | None,
         expected_key_offset: int | None,
+        delay: float | timedelta | None,
+        deliver_at: datetime | None,
     ) -> Commit:
         """Validate the arguments of `append_many`, and return its commit."""
         keys = keys if expected_key_offset is None or keys is None else list(keys)
@@ -285,10 +307,11 @@ class Topic(Generic[K, V]):
             self._backend.topics.recent(state)
         log_ids = state.log_ids
         appends = []
-        expected = expected_end_offset
-        for number, batch in self._encoder.many(values, keys, partition, headers, timestamps_ms, expected):
-            appends.append(Append(state.chosen_log(log_ids, number), batch, state, expected))
-            expected = None if expected is None else expected + batch.count
+        expected, due_ms = expected_end_offset, due_time(delay, deliver_at, self._handle.writer)
+        for number, batch in self._encoder.many(values, keys, partition, headers, timestamps_ms, expected, due_ms):
+            due = () if due_ms is None else (due_ms,) * batch.count
+            appends.append(Append(state.chosen_log(log_ids, number), batch, state, expected, due))
+            expected = expected if expected is None or due else expected + batch.count
         commit = Commit(appends)
         if expected_key_offset is not None and appends:
             commit.expectations = (self._encoder.expectation(appends[0].log_id, keys, expected_key_offset),)
@@ -301,9 +324,42 @@ class Topic(Generic[K, V]):
         log_ids = self._state.log_ids
         ranges: dict[int, range] = {}
         for index, append in enumerate(commit.appends):
+            if append.due_ms:
+                continue
             number, offsets = log_ids.index(append.log_id), commit.offsets_of(index)
             ranges[number] = range(ranges[number].start if number in ranges else offsets[0], offsets[-1] + 1)
         return ranges
+
+    def scheduled(self) -> Iterator[ScheduledRecord[K, V]]:
+        """List the records that are waiting for their due time, the earliest first.
+
+        This is not a snapshot: records may be delivered or scheduled during the iteration. An Apache Kafka cluster has
+        none.
+
+        Yields:
+            Each record with its due time.
+
+        Raises:
+            DeserializationError: A record does not match the topic's types.
+        """
+        after = b""
+        while rows := self._scheduled_rows(after):
+            yield from scheduled_records(self._encoder, rows)
+            after = rows[-1][0]
+
+    @lifecycle.call
+    def _scheduled_rows(self, after: bytes) -> Sequence[tuple[bytes, bytes]]:
+        self._handle.use()
+        return self._backend.topics.scheduled(self._backend.topics.recent(self._state), after)
+
+    def scheduled_count(self) -> int:
+        """Count the records that are waiting for their due time. This takes about a second for each million.
+
+        Returns:
+            The number of records that were sent with `delay=` or `deliver_at=`, and are not in the topic yet.
+        """
+        self._handle.use()
+        return self._backend.topics.scheduled_count(self._state)
 
     # Reading
 

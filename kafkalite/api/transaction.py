@@ -15,16 +15,19 @@ preconditions of the commit (`topic_view`).
 
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
 from enum import Enum
 from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
 
 from kafkalite.api.batches import decode_records
+from kafkalite.api.delays import due_time
 from kafkalite.api.delivery import (
     ROW,
     UNKNOWN_PARTITION,
     Delivery,
+    DueToken,
     PendingBatch,
     PendingGroup,
     delivery_of,
@@ -94,7 +97,8 @@ class _Batches:
         self.bytes = 0
         self._full_at = full_at
         self._deliver = deliver
-        self._open: dict[tuple[TopicState, int], PendingBatch] = {}
+        self._open: dict[tuple[TopicState, int, bool], PendingBatch] = {}
+        """By topic, partition, and whether the records are scheduled."""
         self._sticky: dict[TopicState, int] = {}
         self._first_log_ids: dict[TopicState, Sequence[int]] = {}
 
@@ -107,24 +111,36 @@ class _Batches:
         return self._sticky[encoder.state]
 
     def open(
-        self, encoder: TopicEncoder[Any, Any], partition: int, log_ids: Sequence[int], expected: int | None
+        self,
+        encoder: TopicEncoder[Any, Any],
+        partition: int,
+        log_ids: Sequence[int],
+        expected: int | None,
+        is_scheduled: bool,
     ) -> PendingBatch:
         """The batch for the partition's next record. A record with an expected offset begins a new batch.
 
         `log_ids` are the topic's, taken before the partition was chosen.
         """
-        place = (encoder.state, partition)
+        if expected is not None:  # later records must not join an earlier batch, and count toward it
+            self._close(encoder.state, partition)
+        place = (encoder.state, partition, is_scheduled)
         batch = self._open.get(place)
-        if batch is None or expected is not None:
+        if batch is None:
             batch = self._open[place] = self._new(encoder, partition, log_ids, expected)
+            batch.is_scheduled = is_scheduled
         return batch
+
+    def _close(self, topic: TopicState, partition: int) -> None:
+        for is_scheduled in (False, True):
+            self._open.pop((topic, partition, is_scheduled), None)
 
     def grown(self, batch: PendingBatch, size: int) -> None:
         """Count a record that was added to a batch; a full batch takes no more."""
         batch.size += size
         self.bytes += size
         if batch.size >= self._full_at or len(batch.rows) >= MAX_BATCH_RECORDS * ROW:
-            del self._open[batch.topic, batch.partition]
+            del self._open[batch.topic, batch.partition, batch.is_scheduled]
             self._sticky.pop(batch.topic, None)
 
     def add(
@@ -134,17 +150,19 @@ class _Batches:
         log_ids: Sequence[int],
         expected: int | None,
         size: int,
+        due_ms: int | None,
     ) -> list[PendingBatch]:
         """Add whole columns as batches, after the existing batches of their partitions."""
         added: list[PendingBatch] = []
         for number, part in parts:
-            self._open.pop((encoder.state, number), None)
+            self._close(encoder.state, number)
             for run in part.split(self._full_at):
                 batch = self._new(encoder, number, log_ids, expected)
+                batch.schedule(due_ms)
                 batch.columns = run
                 batch.count = len(run.values)
                 added.append(batch)
-                expected = None if expected is None else expected + batch.count
+                expected = expected if expected is None or due_ms else expected + batch.count
         self.bytes += size
         return added
 
@@ -160,7 +178,7 @@ class _Batches:
 
     def view(self, backend: Backend, topic: TopicState) -> TopicView:
         """Return a new view of a topic, with the records that were sent to it so far."""
-        batches = [batch for batch, _, _ in self.all if batch.topic is topic]
+        batches = [batch for batch, _, _ in self.all if batch.topic is topic and not batch.is_scheduled]
         return TopicView(backend, topic, self._first_log_ids.get(topic, topic.log_ids), batches)
 
     def appends(self, codec: int) -> list[Append]:
@@ -172,8 +190,7 @@ class _Batches:
                 continue
             batch.seal(batch.columns)
             if batch.count:
-                sealed = encoder.seal(*batch.sealed_columns().sealable(), codec=codec)
-                batch.append = Append(batch.log_id, sealed, batch.topic, expected)
+                batch.to_append(encoder, codec, expected)
         return [batch.append for batch, _, _ in self.all if batch.append is not None]
 
     def call_back(self, call: Callable[[], object]) -> None:
@@ -355,6 +372,8 @@ class Transaction:
         headers: Headers = (),
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[RecordMetadata]: ...
     @overload
     def send(
@@ -368,6 +387,8 @@ class Transaction:
         headers: Headers = (),
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[RecordMetadata]: ...
     def send(
         self,
@@ -380,6 +401,8 @@ class Transaction:
         headers: Headers = (),
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> Delivery[RecordMetadata]:
         """Add a record to the transaction. If this raises, the transaction remains open without the record.
 
@@ -395,6 +418,9 @@ class Transaction:
                 records in this transaction count toward it.
             expected_key_offset: Fail the commit with `OffsetConflictError` unless the latest record of `key` before
                 this transaction has this offset, or with -1 unless there is none. Requires `key_index=True`.
+            delay: Seconds until the record is appended to the topic. Until then, it is stored in the schedule. Expected
+                offsets are checked when it is scheduled. The timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
             A future for the record's metadata, which completes when the transaction ends.
@@ -407,7 +433,7 @@ class Transaction:
             InvalidRecordError: A record for a compacted topic has no key.
             UnknownTopicError: The topic does not exist.
             UnknownPartitionError: The partition does not exist.
-            UnsupportedError: An expected offset was passed for Apache Kafka.
+            UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._refuse_forked()
         with self._lock:
@@ -420,7 +446,8 @@ class Transaction:
             if raw_key is None and state.is_compacted:
                 raise missing_key(state)
             pairs = header_tuple(headers) if headers else None
-            stamp = clock.now_ms() if timestamp_ms is None else check_timestamp(timestamp_ms)
+            due_ms = due_time(delay, deliver_at, self._writer)
+            stamp = due_ms or clock.now_ms() if timestamp_ms is None else check_timestamp(timestamp_ms)
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
             self._writer.validate((stamp,), (pairs or (),), is_conditional)
             size = len(raw or b"") + len(raw_key or b"") + (header_size(pairs) if pairs else 0)
@@ -433,12 +460,12 @@ class Transaction:
             if expected_key_offset is not None:
                 log_id = state.chosen_log(log_ids, partition)
                 self._expectations.append(encoder.expectation(log_id, (key,), expected_key_offset))
-            batch = self._batches.open(encoder, partition, log_ids, expected_end_offset)
-            token = next(tokens)
+            batch = self._batches.open(encoder, partition, log_ids, expected_end_offset, due_ms is not None)
+            token = next(tokens) if due_ms is None else DueToken(due_ms)
             batch.has_headers = batch.has_headers or bool(pairs)
             batch.rows += (raw, raw_key, stamp, pairs, token)
             self._batches.grown(batch, size)
-            if state in self._views:
+            if state in self._views and due_ms is None:
                 self._views[state].write(partition, raw_key, (raw, stamp, pairs))
         return delivery_of(batch, token)
 
@@ -454,6 +481,8 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
         validate: bool = True,
     ) -> Delivery[dict[int, range]]: ...
     @overload
@@ -468,6 +497,8 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
         validate: bool = True,
     ) -> Delivery[dict[int, range]]: ...
     def send_many(
@@ -481,6 +512,8 @@ class Transaction:
         headers: Iterable[Headers] | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
+        delay: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
         validate: bool = True,
     ) -> Delivery[dict[int, range]]:
         """Add many records to the transaction efficiently. If this raises an error, none of them is added.
@@ -495,12 +528,16 @@ class Transaction:
             expected_end_offset: Fail the commit with `OffsetConflictError` unless the first record gets this offset.
             expected_key_offset: Fail the commit with `OffsetConflictError` unless the key's latest record before this
                 transaction has this offset, or with -1 unless there is none. All records must have the same key.
+            delay: Seconds until the records are appended to the topic. Until then, they are stored in the schedule.
+                Expected offsets are checked when they are scheduled. The timestamp defaults to the due time.
+            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
             validate: Whether to check for oversized records, missing keys in a compacted topic, and negative
                 timestamps. Pass `False` to copy records that another topic has accepted. A broker still applies its own
                 checks.
 
         Returns:
-            A future for the records' offsets by partition, which completes when the transaction ends.
+            A future for the records' offsets by partition, which completes when the transaction ends. Scheduled records
+            have no offsets yet.
 
         Raises:
             TransactionStateError: The transaction is not open.
@@ -510,7 +547,7 @@ class Transaction:
             InvalidRecordError: A record for a compacted topic has no key.
             UnknownTopicError: The topic does not exist.
             UnknownPartitionError: The partition does not exist.
-            UnsupportedError: An expected offset was passed for Apache Kafka.
+            UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._refuse_forked()
         with self._lock:
@@ -520,7 +557,8 @@ class Transaction:
             if partition is not None:
                 encoder.check_partition(partition)
             keys = keys if expected_key_offset is None or keys is None else list(keys)
-            columns = encoder.columns(values, keys, headers, timestamps_ms, validate=validate)
+            due_ms = due_time(delay, deliver_at, self._writer)
+            columns = encoder.columns(values, keys, headers, timestamps_ms, due_ms, validate=validate)
             self._check_open()  # the iterable may have ended the transaction
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
             self._writer.validate(columns.stamps or (), columns.headers or (), is_conditional)
@@ -532,8 +570,8 @@ class Transaction:
             if expected_key_offset is not None and parts:
                 log_id = encoder.state.chosen_log(log_ids, parts[0][0])
                 self._expectations.append(encoder.expectation(log_id, keys, expected_key_offset))
-            added = self._batches.add(encoder, parts, log_ids, expected_end_offset, size)
-            if encoder.state in self._views:
+            added = self._batches.add(encoder, parts, log_ids, expected_end_offset, size, due_ms)
+            if encoder.state in self._views and due_ms is None:
                 for number, part in parts:
                     self._views[encoder.state].write_many(number, part)
             return delivery_of(PendingGroup(added))

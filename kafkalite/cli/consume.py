@@ -7,6 +7,7 @@ batch before it waits.
 import json
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from itertools import chain
 from queue import Queue
@@ -23,6 +24,7 @@ from kafkalite.cli.decoding import Decoder
 from kafkalite.cli.options import (
     complete_topic,
     get_topic,
+    is_url,
     json_option,
     open_store,
     start_option,
@@ -119,7 +121,7 @@ def consume(
     except FormatError as error:
         raise click.UsageError(str(error)) from error
     raw = None if key is None else key.encode()
-    with open_store(store) as opened:
+    with open_store(store) as opened, _delivering(store, opened, topics, follow=follow):
         batches: Iterator[Sequence[RawRecord]]
         if latest:
             batches = _latest(opened, topics, raw)
@@ -130,6 +132,16 @@ def consume(
         _print(
             batches, partial(_render, show, decoder, as_json=as_json), count, flush_each=follow or output.is_terminal()
         )
+
+
+def _delivering(
+    store: str, opened: kafkalite.Store, topics: Sequence[str], *, follow: bool
+) -> AbstractContextManager[object]:
+    """Open a local store for writing too, if scheduled records may have to be delivered and the user may do that."""
+    with suppress(kafkalite.StorePermissionError):
+        if not is_url(store) and (follow or any(any(get_topic(opened, name).scheduled()) for name in topics)):
+            return open_store(store, write=True)
+    return nullcontext()
 
 
 def as_json_line(record: kafkalite.Record[Any, Any], _: int, decoded: Mapping[str, bytes] | None = None) -> bytes:

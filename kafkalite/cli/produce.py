@@ -27,6 +27,7 @@ from kafkalite.cli.options import (
     settings_option,
     store_or_url_argument,
 )
+from kafkalite.cli.position import span_ms
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, read_json
 
 MAX_SHOWN_FAILURES: Final = 10
@@ -66,6 +67,7 @@ Read = Callable[[bytes], Line]
 @click.option("-p", "--partition", type=click.IntRange(min=0), metavar="N", help="The partition of all records.")
 @click.option("-z", "--compression", type=click.Choice(["none", "zstd"]), help="The compression codec.")
 @click.option("-Z", "--nulls", is_flag=True, help="Send empty values and keys as nulls (tombstones).")
+@click.option("--delay", metavar="DURATION", help="Deliver each record after this time, such as 30s or 1h30m.")
 @click.option("--create", is_flag=True, help="Create the store and the topic if they are missing.")
 @click.option("-q", "--quiet", is_flag=True, help="Do not print a summary.")
 @settings_option
@@ -82,6 +84,7 @@ def produce(
     partition: int | None,
     compression: str | None,
     nulls: bool,
+    delay: str | None,
     create: bool,
     quiet: bool,
     settings: dict[str, str],
@@ -96,7 +99,8 @@ def produce(
     try:
         read, end = _reader(template, key_delimiter, is_json=is_json)
         common = Line(key=None if key is None else key.encode(), headers=tuple(map(header, headers)))
-    except FormatError as error:
+        seconds = None if delay is None else span_ms(delay) / 1000
+    except ValueError as error:
         raise click.UsageError(str(error)) from error
     if compression:
         settings = {**settings, "compression.type": compression}
@@ -107,7 +111,7 @@ def produce(
             raise CommandFailedError(f"{error}; pass --create to create it") from error
         started = perf_counter()
         with opened.producer(config=settings) as producer:
-            sender = _Sender(producer, topic, common._replace(partition=partition), read, nulls=nulls)
+            sender = _Sender(producer, topic, common._replace(partition=partition), read, seconds, nulls=nulls)
             if not files and not quiet and sys.stdin.isatty():
                 output.note("Type records, one per line. Press Ctrl-D to finish.")
             for name in files or [STANDARD_INPUT]:
@@ -140,11 +144,14 @@ def _keyed(line: bytes, separator: bytes) -> Line:
 class _Sender:
     """Sends lines and counts them."""
 
-    def __init__(self, producer: kafkalite.Producer, topic: str, common: Line, read: Read, *, nulls: bool) -> None:
+    def __init__(
+        self, producer: kafkalite.Producer, topic: str, common: Line, read: Read, delay: float | None, *, nulls: bool
+    ) -> None:
         self._producer = producer
         self._topic = topic
         self._common = common
         self._read = read
+        self._delay = delay
         self._nulls = nulls
         self.sent = 0
         self.bytes = 0
@@ -185,6 +192,7 @@ class _Sender:
             partition=common.partition if record.partition is None else record.partition,
             timestamp_ms=record.timestamp_ms,
             headers=(*common.headers, *record.headers),
+            delay=self._delay,
         )
 
     def summary(self, seconds: float) -> str:

@@ -1,9 +1,10 @@
-"""`kafkalite topic`: create, list, describe, alter, repartition, trim, delete."""
+"""`kafkalite topic`: create, list, describe, scheduled, alter, repartition, trim, delete."""
 
 import sys
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
-from typing import Any
+from itertools import islice
+from typing import Any, Final
 
 import rich_click as click
 
@@ -21,6 +22,9 @@ from kafkalite.cli.options import (
     store_or_url_argument,
 )
 from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
+
+SHOWN_SCHEDULED: Final = 20
+PREVIEW_LENGTH: Final = 60
 
 topics_argument = click.argument(
     "names", nargs=-1, required=True, metavar="TOPIC...", shell_complete=complete_topic
@@ -157,6 +161,42 @@ def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalit
         for one in partitions
     ]
     output.print_table(columns, rows, right=columns)
+
+
+@topic.command(
+    epilog=examples("kafkalite topic scheduled shop.klite mails", "kafkalite topic scheduled shop.klite mails --count")
+)
+@store_or_url_argument
+@click.argument("name", metavar="TOPIC", shell_complete=complete_topic)
+@click.option("-n", "--limit", type=click.IntRange(1), metavar="N", help="List at most this many. A table has 20.")
+@click.option("--count", "is_count", is_flag=True, help="Print only their number.")
+@json_option
+def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_json: bool) -> None:
+    """List the records that are waiting for their due time, the earliest first."""
+    with open_store(store) as opened:
+        found = get_topic(opened, name)
+        if is_count:
+            output.print_json(found.scheduled_count())
+        elif as_json:
+            for one in islice(found.scheduled(), limit):
+                times = {"deliver_at_ms": one.deliver_at_ms, "timestamp_ms": one.timestamp_ms}
+                headers = [{"name": header} | output.plain("value", value) for header, value in one.headers]
+                content = output.plain("key", one.key) | output.plain("value", one.value) | {"headers": headers}
+                output.print_json({"topic": name, "partition": one.partition} | times | content)
+        else:
+            rows = [
+                (output.moment(one.deliver_at_ms), str(one.partition), _preview(one.key), _preview(one.value))
+                for one in islice(found.scheduled(), limit or SHOWN_SCHEDULED)
+            ]
+            output.print_table(["DUE", "PARTITION", "KEY", "VALUE"], rows, right=["PARTITION"])
+            if (total := found.scheduled_count()) > len(rows):
+                output.note(f"the first {len(rows)} of {output.count(total)}: pass --limit or --json for more")
+
+
+def _preview(data: bytes | None) -> str:
+    text = "" if data is None else data[: 4 * PREVIEW_LENGTH + 1].decode(errors="replace")
+    shown = "".join(one if one.isprintable() else "\N{REPLACEMENT CHARACTER}" for one in text[:PREVIEW_LENGTH])
+    return shown + "…" * (len(text) > PREVIEW_LENGTH)
 
 
 @topic.command(

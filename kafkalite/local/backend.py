@@ -31,7 +31,9 @@ from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
 from kafkalite.model import Acl, GroupInfo, TopicPartition
+from kafkalite.storage import delayed
 from kafkalite.storage.catalog import TopicState
+from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock, disk, permissions
@@ -55,6 +57,8 @@ def open_local(
     try:
         if not read_only:
             keep_clean(engine)
+            if not engine.is_read_only:
+                timer_of(engine).catch_up()
     except BaseException:
         engine.close()
         raise
@@ -218,6 +222,12 @@ class LocalTopics:
 
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
         return {number: log_reader.offset_at(self._engine, topic, number, timestamp_ms) for number in partitions}
+
+    def scheduled(self, topic: TopicState, after: bytes) -> Sequence[delayed.Row]:
+        return self._engine.read(delayed.page, delayed.queue_of(self.current(topic)), after)
+
+    def scheduled_count(self, topic: TopicState) -> int:
+        return delayed.count(self._engine, topic)
 
 
 class LocalAdmin:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from kafkalite.backend import Commit, GroupOffsets
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.storage import delayed
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.key_index import Expectation
@@ -31,10 +32,13 @@ class LocalWriter:
     def validate(self, timestamps_ms: Collection[int], headers: Iterable[HeaderTuple], is_conditional: bool) -> None:
         """A store can represent every valid record."""
 
+    def check_delay(self) -> None:
+        """A store supports delays."""
+
     def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
         for commit in commits:
-            if commit.expectations:
-                commit.decide = partial(_if_expected, commit.expectations, commit.appends)
+            if commit.decide is None and (commit.expectations or (commit.appends and commit.appends[0].due_ms)):
+                commit.decide = partial(_if_expected, self._engine, commit.expectations, commit.appends)
         self._engine.commit_all(commits, timeout)
 
     def claim(self, timeout: float) -> None:
@@ -56,8 +60,8 @@ class LocalWriter:
 
 
 def _if_expected(
-    expectations: Sequence[Expectation], appends: Sequence[Append], snapshot: Snapshot
+    engine: Engine, expectations: Sequence[Expectation], appends: Sequence[Append], snapshot: Snapshot
 ) -> Sequence[Append]:
     for expectation in expectations:
         expectation.check(snapshot)
-    return appends
+    return delayed.schedule(engine, snapshot, appends, replicas=1)

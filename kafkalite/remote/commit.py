@@ -6,6 +6,7 @@ stays unknown is never used for another one.
 """
 
 import contextlib
+import struct
 import weakref
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
@@ -112,6 +113,9 @@ class CommitWriter:
 
     def validate(self, timestamps_ms: Collection[int], headers: Iterable[HeaderTuple], is_conditional: bool) -> None:
         """Accept everything: the server stores whatever a local store does."""
+
+    def check_delay(self) -> None:
+        """A kafkalite server supports delays."""
 
     def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
         """Commit in order, and retry until each outcome is known or `timeout` seconds have passed."""
@@ -232,7 +236,7 @@ class CommitWriter:
         flight = self._flights.get(commit)
         if flight is not None:
             return flight
-        if any(one.topic is not None and not one.topic.has_log(one.log_id) for one in commit.appends):
+        if any(map(_must_move, commit.appends)):
             commit.appends, commit.is_moved = [part for one in commit.appends for part in moved(one)], True
         groups = [_group(one) for one in commit.group_offsets]
         if commit.member_offsets is not None and commit.member_offsets.offsets:
@@ -294,7 +298,7 @@ class CommitWriter:
             with contextlib.suppress(KafkaliteError):
                 extensions.refresh(self._connection, topic)
         for commit, error in outcomes:
-            if _is_stale(error) and all(one.topic is None or one.topic.has_log(one.log_id) for one in commit.appends):
+            if _is_stale(error) and not any(map(_must_move, commit.appends)):
                 commit.error, commit.is_done = error, True
 
     def _fail(self, commit: Commit, flight: _Flight, error: KafkaliteError) -> None:
@@ -318,14 +322,19 @@ def _is_stale(error: KafkaliteError | None) -> bool:
     return isinstance(error, UnknownPartitionError)
 
 
+def _must_move(append: Append) -> bool:
+    return append.topic is not None and not append.topic.has_log(append.log_id) and not append.due_ms
+
+
 def _batch(append: Append) -> CommitBatch:
-    log_id, batch, topic, expected = append
+    log_id, batch, topic, expected, due_ms = append
     assert topic is not None, "a client appends only to topics"
     if expected is not None and not 0 <= expected <= MAX_OFFSET:
         expected = MAX_OFFSET  # no partition ends there, so the commit still conflicts
     return CommitBatch(
         name=topic.name, topic_id=topic.topic_id, log_id=log_id, partition_count=topic.partition_count,
         expected_end_offset=NO_OFFSET if expected is None else expected, records=envelope.to_bytes(batch),
+        due_ms=struct.pack(f">{len(due_ms)}Q", *due_ms),
     )  # fmt: skip
 
 

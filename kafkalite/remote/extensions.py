@@ -122,6 +122,17 @@ def repartition(connection: Connection, topic: TopicState, partitions: int) -> N
     _update(connection, Action.REPARTITION, topic, partitions=partitions, is_slow=True)
 
 
+def scheduled(connection: Connection, topic: TopicState, after: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the next rows of a topic's scheduled records."""
+    response = _call(connection, Action.LIST_SCHEDULED, name=topic.name, topic_id=topic.topic_id, after=after)
+    return [(one.row_key, one.row_value) for one in response.scheduled]
+
+
+def scheduled_count(connection: Connection, topic: TopicState) -> int:
+    """Return the number of a topic's scheduled records."""
+    return _call(connection, Action.COUNT_SCHEDULED, name=topic.name, topic_id=topic.topic_id).scheduled_count
+
+
 def _update(connection: Connection, action: Action, topic: TopicState, **arguments: Any) -> TopicState:
     topic.update(_topic_value(_call(connection, action, name=topic.name, topic_id=topic.topic_id, **arguments)))
     return topic

@@ -99,6 +99,12 @@ class ServerTopics:
         found = list_offsets(self._connection, topic.name, partitions, max(0, timestamp_ms))
         return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
 
+    def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
+        return extensions.scheduled(self._connection, topic, after)
+
+    def scheduled_count(self, topic: TopicState) -> int:
+        return extensions.scheduled_count(self._connection, topic)
+
 
 class ServerAdmin:
     """The `Admin` of a kafkalite server."""

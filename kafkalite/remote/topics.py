@@ -214,6 +214,12 @@ class KafkaTopics:
         starts = self._offsets(topic, partitions, OffsetSpec.earliest(), IsolationLevel.READ_COMMITTED)
         return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
 
+    def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
+        return ()  # a cluster refuses delays
+
+    def scheduled_count(self, topic: TopicState) -> int:
+        return 0
+
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
         """Return each partition's first offset at or after a timestamp, or its end offset if there is none."""
         ends = self._offsets(topic, partitions, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)

@@ -246,13 +246,16 @@ class KafkaWriter:
                     f"the header name {name!r} cannot be sent to a cluster, whose client cuts it at the NUL"
                 )
 
+    def check_delay(self) -> None:
+        raise unsupported("delay= or deliver_at=", "keep the topic in a kafkalite store or server")
+
     def close(self) -> None:
         self._client = None
 
     def _prepare(self, commit: Commit) -> list[_Sent]:
         """Decode a commit's batches, and refuse what a cluster cannot do."""
         found = []
-        for partition, batch, topic, expected_end in commit.appends:
+        for partition, batch, topic, expected_end, _ in commit.appends:
             assert topic is not None
             columns = opened(batch)[1]
             self.validate(columns.timestamps_ms, columns.headers, bool(commit.expectations) or expected_end is not None)

@@ -33,11 +33,11 @@ from kafkalite.local.transactions.state_machine import Claim, Whole
 from kafkalite.local.transactions.transaction_log import step
 from kafkalite.local.transactions.transactional_id import TIMEOUT_MS
 from kafkalite.model import TopicPartition
-from kafkalite.storage import internal
+from kafkalite.storage import delayed, internal
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, Operation, new_producer_id
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
+from kafkalite.storage.internal import DELAYED_LOG, OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
 from kafkalite.storage.key_index import Expectation
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
@@ -86,7 +86,7 @@ class PendingCommit:
         """Return the engine's operation. Plain appends need no `decide`, so they share an index transaction."""
         data = self.data
         is_plain = not (data.attempt or data.claim or self.refusal or self.expectations or self.offsets)
-        if is_plain and len({one.log_id for one in self.appends}) == len(self.appends):
+        if is_plain and len({one.log_id for one in self.appends if not one.due_ms}) == len(self.appends):
             return Operation(self._stamped(self.appends))
         return Operation(decide=self._decide)
 
@@ -137,7 +137,8 @@ class PendingCommit:
         if self.is_repeat:
             return []
         internal_appends = self.validate(snapshot)
-        return self._stamped(self.appends) + internal_appends if self.appends else self._stamped(internal_appends)
+        appends = delayed.schedule(self._engine, snapshot, self.appends, replicas=None)
+        return self._stamped(appends) + internal_appends if appends else self._stamped(internal_appends)
 
     def _stamped(self, appends: Sequence[Append]) -> list[Append]:
         """Make the first batch of each log the receipt. The others follow it without a gap."""
@@ -170,7 +171,8 @@ class PendingCommit:
         for topic in {one.topic for one in self.targets}:
             snapshot.refresh(topic)
         # The cleaner removes the receipts of logs that a repartition has replaced.
-        if ends or (self.targets and not any(one.topic.has_log(one.log_id) for one in self.targets)):
+        is_replaced = DELAYED_LOG not in log_ids and not any(one.topic.has_log(one.log_id) for one in self.targets)
+        if ends or (self.targets and is_replaced):
             if ends or self.data.attempt:
                 self._is_absent = False
                 raise UnknownPartitionError("a topic was repartitioned after this commit was first sent")

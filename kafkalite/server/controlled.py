@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, Self, TypeVar, Unpack
 
-from kafkalite.api.store import Store
+from kafkalite.api.store import Store, engine_of
 from kafkalite.config import ConfigMapping, ServerSettings, resolved
 from kafkalite.errors import ClosedError, ConfigError, GroupNotFoundError
 from kafkalite.formats.schemas.error_names import ERROR_CODES
@@ -14,6 +14,7 @@ from kafkalite.server.broker import Broker
 from kafkalite.server.faults import Fault, Faults
 from kafkalite.server.listener import SocketListener
 from kafkalite.server.server import Server
+from kafkalite.storage.delay_timer import timer_of
 from kafkalite.system import clock
 
 T = TypeVar("T")
@@ -204,6 +205,8 @@ class ControlledServer:
     def advance_clock(self, seconds: float) -> None:
         """Let time pass for kafkalite, at once. Sessions, transactions and share locks expire, and retention runs.
 
+        Scheduled records that have become due are delivered.
+
         The clock moves for all stores in this process, and returns to real time when the server is closed. Clients and
         other processes keep real time, so the records that they send afterward look that much older.
 
@@ -222,6 +225,7 @@ class ControlledServer:
             move_clock()
         else:
             self._in_loop(lambda: self._broker.coordinator.jump(move_clock))
+        timer_of(engine_of(self._store)).catch_up()
         self._store.compact()
 
     def stop(self) -> None:

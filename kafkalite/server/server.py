@@ -29,6 +29,7 @@ from kafkalite.server.broker import Broker
 from kafkalite.server.brokers import ForwardedRequest, Replication
 from kafkalite.server.listener import SocketListener
 from kafkalite.server.tls import server_context
+from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk, lifecycle
 
@@ -134,6 +135,7 @@ class Server:
             on_error.pop_all()
         lifecycle.reset_in_child(self._abandon)
         close_with(store, self)
+        timer_of(self._engine).on_change()  # a host that has become the leader must set its timer
         if cluster is not None:
             cluster.on_start(self._handle_forwarded)
 

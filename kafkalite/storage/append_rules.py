@@ -4,7 +4,7 @@ The default limit on future timestamps applies only to Kafka's Produce API. Appl
 timestamps freely unless a limit was set on the topic.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from kafkalite.config import INT64_MAX
@@ -19,10 +19,11 @@ AFTER: Final = "message_timestamp_after_max_ms"
 BEFORE: Final = "message_timestamp_before_max_ms"
 
 
-def check_native(topic: TopicState, batch: SealedBatch, replicas: int | None) -> None:
+def check_native(topic: TopicState, batch: SealedBatch, replicas: int | None, due_ms: Sequence[int] = ()) -> None:
     """Check a batch of one of kafkalite's own producers, in a store with this many replicas if that is known.
 
-    Raises `InvalidTimestampError`, `TopicSettingsError`.
+    The timestamps of scheduled records count from their due times. Raises `InvalidTimestampError`,
+    `TopicSettingsError`.
     """
     if replicas is not None and (required := topic.settings["min_insync_replicas"]) > replicas:
         raise TopicSettingsError(
@@ -32,21 +33,23 @@ def check_native(topic: TopicState, batch: SealedBatch, replicas: int | None) ->
     if batch.fields[1] & LOG_APPEND_TIME:
         return
     if AFTER in topic.overrides:
-        check_latest(topic, batch.max_timestamp)
+        check_latest(topic, batch.max_timestamp, max(due_ms, default=0))
     if topic.settings[BEFORE] < INT64_MAX:
-        check_earliest(topic, native.decode(envelope.header_of(batch), batch.payload).timestamps_ms)
+        check_earliest(
+            topic, native.decode(envelope.header_of(batch), batch.payload).timestamps_ms, min(due_ms, default=0)
+        )
 
 
-def check_latest(topic: TopicState, timestamp_ms: int) -> None:
+def check_latest(topic: TopicState, timestamp_ms: int, due_ms: int = 0) -> None:
     """Raise `InvalidTimestampError` if a batch's maximum timestamp is too far in the future."""
-    if timestamp_ms - clock.now_ms() > topic.settings[AFTER]:
+    if timestamp_ms - max(due_ms, clock.now_ms()) > topic.settings[AFTER]:
         raise _invalid(topic, timestamp_ms, AFTER)
 
 
-def check_earliest(topic: TopicState, timestamps_ms: Iterable[int]) -> None:
+def check_earliest(topic: TopicState, timestamps_ms: Iterable[int], due_ms: int = 0) -> None:
     """Raise `InvalidTimestampError` if a timestamp is too far in the past."""
     earliest = min({*timestamps_ms} - {NO_TIMESTAMP}, default=INT64_MAX)
-    if clock.now_ms() - earliest > topic.settings[BEFORE]:
+    if (due_ms or clock.now_ms()) - earliest > topic.settings[BEFORE]:
         raise _invalid(topic, earliest, BEFORE)
 
 

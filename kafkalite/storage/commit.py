@@ -69,12 +69,16 @@ _pack_producer_key = index.PRODUCER_KEY.pack
 
 
 class Append(NamedTuple):
-    """One batch for one log. With `expected_end`, only if the log ends there."""
+    """One batch for one log. With `expected_end`, only if the log ends there.
+
+    With `due_ms`, a time for each record, it must pass through `delayed.schedule`.
+    """
 
     log_id: int
     batch: SealedBatch
     topic: TopicState | None = None
     expected_end: int | None = None
+    due_ms: Sequence[int] = ()
 
 
 class Copy(NamedTuple):
@@ -449,7 +453,8 @@ class Committer:
         position, chain, durable, era = group.position, group.chain, group.durable, group.era
         flags, left, records, catalog_end = 0, len(operation.appends), 0, group.catalog
         placed: tuple[SealedBatch, int, int, int, int] | None = None
-        for log_id, batch, topic, expected_end in operation.appends:
+        for log_id, batch, topic, expected_end, due_ms in operation.appends:
+            assert not due_ms or topic is None
             left -= 1
             if topic is not None and topic.epoch != group.catalog:
                 catalog.revalidate(transaction, topic, group.catalog)
@@ -572,16 +577,11 @@ def _end_of(transaction: lmdb.Transaction, log_id: int, topic: TopicState | None
 
 def moved(append: Append) -> list[Append]:
     """Split a batch for a log that its topic no longer has into batches for the topic's current logs."""
-    log_id, batch, topic, expected = append
-    if topic is None or topic.has_log(log_id):
+    log_id, batch, topic, _, due_ms = append
+    if topic is None or topic.has_log(log_id) or due_ms:  # a scheduled record finds its partition when it is due
         return [append]
+    refuse_new_offsets(append)
     partition = topic.former_partition(log_id)
-    if expected is not None:
-        raise OffsetConflictError(
-            f"topic {topic.name!r}, partition {partition}, has new offsets because the topic was repartitioned: read "
-            "it again, then try again",
-            expected,
-        )
     if batch.producer_id >= 0:  # from a Kafka client, which asks for the partitions and sends it again
         raise UnknownPartitionError(
             f"topic {topic.name!r} was repartitioned since this batch was made for partition {partition}: refresh the "
@@ -589,6 +589,17 @@ def moved(append: Append) -> list[Append]:
         )
     parts = split(batch, partition, KeyPartitions(topic.partition_count))
     return [Append(topic.log_ids[part.partition], part.batch, topic) for part in parts]
+
+
+def refuse_new_offsets(append: Append) -> None:
+    """Raise `OffsetConflictError` if an append for a log that its topic no longer has expects an end offset."""
+    log_id, _, topic, expected, _ = append
+    if topic is not None and expected is not None:
+        raise OffsetConflictError(
+            f"topic {topic.name!r}, partition {topic.former_partition(log_id)}, has new offsets because the topic was "
+            "repartitioned: read it again, then try again",
+            expected,
+        )
 
 
 def _rows_of_records(log_id: int, batch: bytes) -> _Rows:

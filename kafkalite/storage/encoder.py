@@ -293,6 +293,7 @@ class TopicEncoder(Generic[K, V]):
         headers: Iterable[Headers] | None,
         timestamps_ms: Iterable[int] | None,
         expected: int | None,
+        due_ms: int | None = None,
     ) -> list[tuple[int, SealedBatch]]:
         """Return batches of at most about 1 MiB, with their partitions, in the order of the records."""
         if expected is not None:
@@ -303,13 +304,13 @@ class TopicEncoder(Generic[K, V]):
             self.check_partition(partition)
         elif self.state.partition_count == 1:
             partition = 0
-        is_plain = keys is None and headers is None and timestamps_ms is None
+        is_plain = keys is None and headers is None and timestamps_ms is None and due_ms is None
         if is_plain and partition is not None and not self.state.is_compacted:
             values = values if isinstance(values, list | tuple) else list(values)
             batch = self._plain_bytes(values)
             if batch is not None:
                 return [(partition, batch)]
-        columns = self.columns(values, keys, headers, timestamps_ms)
+        columns = self.columns(values, keys, headers, timestamps_ms, due_ms)
         if not columns.values:
             return []
         return [
@@ -341,10 +342,14 @@ class TopicEncoder(Generic[K, V]):
         keys: Iterable[K | None] | None = None,
         headers: Iterable[Headers] | None = None,
         timestamps_ms: Iterable[int] | None = None,
+        due_ms: int | None = None,
         *,
         validate: bool = True,
     ) -> "RawColumns":
-        """Serialize and check whole columns; raises the error of the first invalid record."""
+        """Serialize and check whole columns; raises the error of the first invalid record.
+
+        The timestamp of a scheduled record defaults to its due time.
+        """
         given = values if isinstance(values, list | tuple) else list(values)
         count = len(given)
         raw = self.value_serde.serialize_many(given)
@@ -353,6 +358,8 @@ class TopicEncoder(Generic[K, V]):
             self.refuse_missing_key()
         pairs = None if headers is None else [header_tuple(one) for one in _as_long(headers, count, "headers")]
         stamps = None if timestamps_ms is None else _as_long(timestamps_ms, count, "timestamps_ms")
+        if stamps is None and due_ms is not None and count:
+            stamps = [due_ms] * count
         if not validate and (stamps is None or _are_int64(stamps)):
             return RawColumns(raw, raw_keys, pairs, stamps)
         if (

@@ -50,6 +50,7 @@ from kafkalite.system.shared_page import ARMED_MASK
 from kafkalite.system.wakeup import Wakeup
 
 if TYPE_CHECKING:
+    from kafkalite.storage.delay_timer import DelayTimer
     from kafkalite.storage.schedule import Schedule
 
 T = TypeVar("T")
@@ -73,6 +74,7 @@ class Engine:
         self._topics: dict[str, TopicState] = {}
         self.schedule: Schedule | None = None
         """When this process cleans the store; see `schedule_of`."""
+        self.delay_timer: DelayTimer | None = None
         self._attach(opened)
 
     def _attach(self, opened: opening.Opened) -> None:
@@ -90,6 +92,8 @@ class Engine:
         self._owes_flush = False
         self._needs_reopening = False
         self._armed = opened.page.armed
+        self._schedule_changes = opened.page.schedule_changes
+        self._seen_changes = self._schedule_changes[0] if self.delay_timer is None else -1  # a child has no timer yet
         self._checkpoints = background.BackgroundThread("kafkalite-checkpoint")
         self._taking_checkpoint = threading.RLock()
         self._is_ready = not opened.is_read_only
@@ -162,6 +166,8 @@ class Engine:
             self.prepare_later()
         armed = self._armed
         try:
+            if self._schedule_changes[0] != self._seen_changes:
+                self._on_schedule_change()
             for operation in operations:
                 for append in operation.appends:
                     if armed[append[0] & ARMED_MASK]:  # a reader waits, perhaps for this log
@@ -169,6 +175,12 @@ class Engine:
                         return
         except ValueError:  # closed meanwhile: no reader of this process waits anymore
             pass
+
+    def _on_schedule_change(self) -> None:
+        changes = self._schedule_changes[0]
+        if self.delay_timer is not None:
+            self.delay_timer.on_change()
+        self._seen_changes = changes
 
     def _flush_for_topics(self, operations: Sequence[Operation], deadline: Deadline) -> None:
         """Flush for a topic's `flush_messages` or `flush_ms`. Appends to other topics do not wait for that."""
@@ -416,6 +428,8 @@ class Engine:
             self.use()
         opened = self.index
         with opened.reading, self.snapshot() as transaction:  # a lock in a `with` is released even after Ctrl-C
+            if self._schedule_changes[0] != self._seen_changes:
+                self._on_schedule_change()
             return function(Snapshot(transaction, opened.seen(transaction)), *args)
 
     def positions(self) -> Positions:

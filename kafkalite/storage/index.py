@@ -16,7 +16,7 @@ pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is
                                                  (4 each) and base offset (8) of the last five batches, oldest first
     7 positions    (nothing)                     `Positions`: where the journal ends; volatile. The shared page
                                                  has later flushes (`Index.seen`)
-    8 state        log id (1), record key        record value: the last one of each key of internal logs 1 to 3
+    8 state        log id (1), record key        record value: the last one of each key of internal logs 1 to 4
     9 locks        record key                    locks of share groups (`share_groups.state`); volatile, not derived
    10 clean        log id (4)                    `Cleaned`: how far a log was compacted; volatile, not derived
    11 keys         log id (4), a user's key      offset of the key's last record (8), of topics with `key_index`

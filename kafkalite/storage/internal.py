@@ -5,6 +5,7 @@
       1  __consumer_offsets     Kafka's, by group               state: the last value of every key
       2  __transaction_state    Kafka's, by transactional id    state
       3  __share_group_state    Kafka's, by group               state
+      4  __delayed_records      by due time (`delayed`)         state
 
 A null value removes the row. `schemas.internal_records` knows what the records of logs 1 to 3 mean; here a key is
 bytes.
@@ -24,11 +25,12 @@ from kafkalite.system import clock
 OFFSETS_LOG: Final = 1
 TRANSACTION_LOG: Final = 2
 SHARE_LOG: Final = 3
+DELAYED_LOG: Final = 4
 IS_INTERNAL: Final = FIRST_USER_LOG
 """Logs with smaller ids are internal."""
 
 KeyedRecord = tuple[bytes, bytes | None]
-"""Key and value of a record of logs 1 to 3."""
+"""Key and value of a record of logs 1 to 4."""
 
 
 def rows(log_id: int, batch: bytes) -> list[tuple[bytes, bytes | None]]:
@@ -49,11 +51,13 @@ def state(transaction: lmdb.Transaction, log_id: int, key: bytes) -> bytes | Non
     return index.get(transaction, state_key(log_id, key))
 
 
-def states(transaction: lmdb.Transaction, log_id: int, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield keys that begin with `prefix`, and their last values, by key."""
-    start = state_key(log_id, b"")
-    for key, value in index.rows(transaction, start + prefix):
-        yield key[len(start) :], value
+def states(
+    transaction: lmdb.Transaction, log_id: int, prefix: bytes, after: bytes = b""
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield keys that begin with `prefix` and are greater than `after`, and their last values, by key."""
+    table = state_key(log_id, b"")
+    for key, value in index.rows(transaction, table + prefix, table + max(prefix, after and after + b"\0")):
+        yield key[len(table) :], value
 
 
 def has_state(transaction: lmdb.Transaction, log_id: int) -> bool:
@@ -62,7 +66,7 @@ def has_state(transaction: lmdb.Transaction, log_id: int) -> bool:
 
 
 def batch_of(records: Sequence[KeyedRecord]) -> SealedBatch:
-    """Return records as a batch of log 1, 2 or 3."""
+    """Return records as a batch of one of the logs 1 to 4."""
     return native.encode(
         [value for _, value in records], keys=[key for key, _ in records], base_timestamp=clock.now_ms()
     )

@@ -32,7 +32,7 @@ before the store is closed, the header still connects, and only the seal shows t
 import contextlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import chain, islice
 from operator import itemgetter
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -52,6 +52,9 @@ from kafkalite.storage.removal import Removed
 from kafkalite.storage.segment import Extent, Header
 
 ROWS_PER_TRANSACTION: Final = 20_000
+BYTES_PER_TRANSACTION: Final = 16 << 20
+_OFFSETS: Final = b"\xff"
+"""A table that exists only while an index is derived: for each state row, the offset of its record."""
 CATALOG_TABLES: Final = (index.TOPICS, index.CATALOG, index.LOGS)
 """The tables that records of log 0 set."""
 
@@ -250,8 +253,9 @@ class Derivation:
         self._producers: dict[tuple[int, int], ProducerState] = {}
         self._catalog: list[tuple[int, Sequence[tuple[bytes, bytes | None]]]] = []
         """Rows that records of log 0 set, with the offset of their batch."""
-        self._states: dict[bytes, int] = {}
-        """For each key of logs 1 to 3, the offset of its last record."""
+        self._state_bytes = 0
+        """The size of the gathered rows of internal logs, whose values may be large."""
+        self._checkpoint_ends: dict[int, int] = {}
         self._missing: dict[int, list[tuple[int, int, int]]] = {}
         """For each log, the missing offsets in order: first, end, and the position of the batch that follows."""
         self._copied: set[int] = set()
@@ -279,8 +283,7 @@ class Derivation:
         for key, value in index.rows(transaction, index.PRODUCERS):
             _, log_id, producer_id = index.PRODUCER_KEY.unpack(key)
             self._producers[log_id, producer_id] = ProducerState.decode(value)
-        # Records of an internal log count from the log's start on. These are older than all that follow.
-        self._states = {key: self.ends[key[1]] - 1 for key, _ in index.rows(transaction, index.STATE)}
+        self._checkpoint_ends = dict(self.ends)
         indexed = key_index.log_ids(transaction)
         self.indexed = {log_id: end for log_id, end in self.ends.items() if log_id in indexed}
         facts = [row for table in CATALOG_TABLES for row in index.rows(transaction, table)]
@@ -301,7 +304,7 @@ class Derivation:
             latest = max(self._latest.get(found.log_id, index.NO_TIMESTAMP), envelope.max_timestamp)
             self._rows[key] = index.BATCH_ROW.pack(found.position, found.length, latest)
             self._extend(found, envelope, latest)
-        if len(self._rows) >= ROWS_PER_TRANSACTION:
+        if len(self._rows) >= ROWS_PER_TRANSACTION or self._state_bytes >= BYTES_PER_TRANSACTION:
             self.write()
         return envelope
 
@@ -320,7 +323,9 @@ class Derivation:
         elif log_id < FIRST_USER_LOG:  # in the log's order: a later record replaces an earlier one
             rows = internal.rows(log_id, found.batch)
             self._rows.update(rows)
-            self._states.update((key, envelope.base_offset) for key, _ in rows)
+            offset = envelope.base_offset.to_bytes(8)
+            self._rows.update((_OFFSETS + key[1:], None if value is None else offset) for key, value in rows)
+            self._state_bytes += found.length
 
     def _check_continues(self, log_id: int, end: int, envelope: Envelope, position: int) -> None:
         if envelope.base_offset > end:
@@ -358,9 +363,6 @@ class Derivation:
                 for first, end, position in missing:
                     if end > removed.starts.get(log_id, 0) and not removed.is_deleted(log_id):
                         raise _gap(log_id, first, end, position)
-            for key, offset in self._states.items():
-                if offset < removed.starts.get(key[1], 0):  # rewritten after the start, or removed since
-                    transaction.delete(key)
             for (log_id, producer_id), state in self._producers.items():
                 offset = state.batches[-1][2] if state.batches else state.last_offset
                 if offset < removed.starts.get(log_id, 0):  # its later batches may be gone already
@@ -370,6 +372,20 @@ class Derivation:
                     delete_batches(transaction, log_id, 0, start)
             for log_id in removed.starts.keys() | self._copied:
                 index.raise_timestamps(transaction, log_id, is_sorted=log_id not in self._copied)
+        self._delete_old_states(removed.starts)
+
+    def _delete_old_states(self, starts: Mapping[int, int]) -> None:
+        """Delete the state rows whose record lies before its log's start: it was rewritten later, or removed."""
+        next_key = index.STATE
+        while next_key:
+            with self._target.writing() as transaction:
+                keys = [key for key, _ in islice(index.rows(transaction, index.STATE, next_key), ROWS_PER_TRANSACTION)]
+                for key in keys:
+                    row = transaction.pop(_OFFSETS + key[1:])
+                    offset = self._checkpoint_ends[key[1]] - 1 if row is None else int.from_bytes(row)
+                    if offset < starts.get(key[1], 0):
+                        transaction.delete(key)
+            next_key = keys[-1] + b"\0" if len(keys) == ROWS_PER_TRANSACTION else b""
 
     def _catalog_rows(self) -> dict[bytes, bytes | None]:
         """Return the rows that the records of log 0 set, from the log's start on. Its last records determine that
@@ -404,6 +420,7 @@ class Derivation:
             if positions is not None:
                 index.write_positions(transaction, positions)
         self._rows.clear()
+        self._state_bytes = 0
         self._replaced.clear()
 
 

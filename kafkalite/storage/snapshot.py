@@ -6,6 +6,7 @@ cannot reuse a page that a snapshot may still see.
 """
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 
 import lmdb
 
@@ -120,9 +121,13 @@ class Snapshot:
         """Return the last value of a key in an internal log."""
         return internal.state(self.lmdb_transaction, log_id, key)
 
-    def states(self, log_id: int, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys of an internal log that start with `prefix`, in order, with their last values."""
-        return internal.states(self.lmdb_transaction, log_id, prefix)
+    def states(self, log_id: int, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys of an internal log that start with `prefix`, in order after `after`, with their values."""
+        return internal.states(self.lmdb_transaction, log_id, prefix, after)
+
+    def state_keys(self, log_id: int, prefix: bytes, after: bytes = b"", limit: int | None = None) -> list[bytes]:
+        """Return the first keys that `states` yields."""
+        return [key for key, _ in islice(self.states(log_id, prefix, after), limit)]
 
     # The volatile state of share groups, which is not in the journal
 

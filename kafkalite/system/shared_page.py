@@ -13,6 +13,7 @@ Little-endian, written without locks, each field by one store of at most eight b
      152    32  flushed: everything before this position is on the disk and visible, even if the index does not say so
                 yet (8), and its check value (8); then both once more. The two are written in turn, so a kill leaves one
                 of them intact
+     192     8  schedule changes: incremented, under WRITE, when a record is scheduled before all others of its topic
     1024   256  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 256 grows
     4096  8192  group epochs: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
@@ -46,6 +47,7 @@ _CHECK: Final = 0x9E37_79B9_7F4A_7C15
 _COUNT, _TOOK, _DUE, _ENDS = range(4)
 LONG_AGO: Final = 1
 """The due time of an abandoned flush."""
+_SCHEDULE: Final = 192
 _ARMED: Final = 1024
 ARMED_MASK: Final = 0xFF
 
@@ -81,6 +83,7 @@ class SharedPage:
         self._flush = self._words(_FLUSH, 7)
         self.flush_count = self._flush[_COUNT : _COUNT + 1]
         """A counter that changes with every flush, and is cheap to read."""
+        self.schedule_changes = self._words(_SCHEDULE, 1)
         self.epochs = self._words(_EPOCHS, GROUPS)
 
     def _words(self, start: int, count: int) -> memoryview:
@@ -157,7 +160,8 @@ class SharedPage:
 
     def close(self) -> None:
         """Close the map."""
-        for view in (self._holders, self.armed, self.lock_file, self.flush_count, self._flush, self.epochs):
+        words = self.lock_file, self.flush_count, self._flush, self.schedule_changes, self.epochs
+        for view in (self._holders, self.armed, *words):
             view.release()
         if isinstance(self._map, disk.Map):
             self._map.close()

@@ -13,7 +13,7 @@ from kafkalite.errors import KafkaliteError, OutcomeUnknownError, StoreBusyError
 from kafkalite.local.groups.consumer import LocalMember
 from kafkalite.local.transactions.offsets import sent_offset_records
 from kafkalite.local.transactions.transactional_id import Identity
-from kafkalite.storage import internal
+from kafkalite.storage import delayed, internal
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG
@@ -71,7 +71,7 @@ class TransactionCommit:
             member, offsets, _ = commit.member_offsets
             assert isinstance(member, LocalMember)
             records += member.offset_records(snapshot, offsets)
-        found = list(self._appends)
+        found = list(delayed.schedule(self._engine, snapshot, self._appends, replicas=1))
         if records:
             found.append(Append(OFFSETS_LOG, internal.batch_of(records)))
         if self._identity is not None:

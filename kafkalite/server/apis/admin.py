@@ -27,6 +27,7 @@ from kafkalite.formats.schemas.apis.admin import (
     MemberDescription,
     PartitionName,
     PartitionProgress,
+    ScheduledRow,
     Setting,
     TopicDescription,
 )
@@ -38,6 +39,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, on_leader
 from kafkalite.server.limits import Limits
 from kafkalite.server.topics import PartitionBudget, check_count
+from kafkalite.storage import delayed
 from kafkalite.storage.acls import read_acls, restriction
 from kafkalite.storage.catalog import UNFINISHED, TopicState, check_name
 from kafkalite.storage.quotas import CONSUMER
@@ -137,6 +139,17 @@ def _repartition(request: AdminRequest, call: Call) -> AdminResponse:
     PartitionBudget(call.broker.topics).take(max(0, check_count(request.partitions) - topic.partition_count))
     call.broker.store.topic(topic.name, create=False).repartition(request.partitions, progress=stop_if_disconnected)
     return _described(call.broker.engine.current(topic), call)
+
+
+def _list_scheduled(request: AdminRequest, call: Call) -> AdminResponse:
+    queue = delayed.queue_of(authorized_topic(call, request.name, request.topic_id, "READ"))
+    rows = call.broker.engine.read(delayed.page, queue, request.after[: len(queue) + delayed.SUFFIX.size])
+    return AdminResponse(scheduled=[ScheduledRow(row_key=key, row_value=value) for key, value in rows])
+
+
+def _count_scheduled(request: AdminRequest, call: Call) -> AdminResponse:
+    topic = authorized_topic(call, request.name, request.topic_id)
+    return AdminResponse(scheduled_count=delayed.count(call.broker.engine, topic))
 
 
 # Groups
@@ -242,6 +255,8 @@ _ACTIONS: Final[Mapping[int, tuple[Callable[[AdminRequest, Call], AdminResponse 
     Action.CHOOSE_PARTITIONS: (_choose_partitions, CHORES),
     Action.ALTER_TOPIC: (_alter_topic, CHORES),
     Action.REPARTITION: (_repartition, CHORES),
+    Action.LIST_SCHEDULED: (_list_scheduled, READS),
+    Action.COUNT_SCHEDULED: (_count_scheduled, SCANS),
     Action.DESCRIBE_GROUPS: (_describe_groups, SCANS),
     Action.ALTER_OFFSETS: (_alter_offsets, CHORES),
     Action.DELETE_GROUP: (_delete_group, CHORES),

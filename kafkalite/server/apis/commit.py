@@ -4,6 +4,7 @@ Batches need WRITE on their topic. Offsets need READ on their group and topic, a
 needs READ on its topic, because a conflict reveals whether a key exists.
 """
 
+import struct
 from collections.abc import Callable
 from functools import cache, partial
 
@@ -41,8 +42,10 @@ from kafkalite.server.produce_rules import check_replicas
 from kafkalite.storage import append_rules
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
+from kafkalite.storage.delayed import MAX_DUE_MS
 from kafkalite.storage.encoder import missing_key, too_large
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.internal import DELAYED_LOG
 from kafkalite.storage.key_index import Expectation
 from kafkalite.storage.offsets import check_offset_values
 from kafkalite.storage.quotas import PRODUCER
@@ -137,7 +140,7 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
         if not topic.has_log(log_id):
             topic.former_partition(log_id)  # raises unless the log was ever this topic's
     pending.targets = [
-        Target(topic, one.log_id, envelope.parse(one.records).count)
+        Target(topic, DELAYED_LOG if one.due_ms else one.log_id, envelope.parse(one.records).count)
         for topic, one in zip(topics, data.batches, strict=True)
     ]
 
@@ -161,11 +164,20 @@ def _append(batch: CommitBatch, topic: TopicState, budget: Budget, call: Call) -
     if topic.settings["message_timestamp_type"] == "LogAppendTime":
         attributes, max_timestamp = attributes | LOG_APPEND_TIME, clock.now_ms()
     sealed = envelope.seal(payload, header.count, header.base_timestamp, max_timestamp, attributes)
+    due_ms = _due_times(batch, header.count)
     if topic.has_append_rules:
-        append_rules.check_native(topic, sealed, len(call.brokers.addresses))
+        append_rules.check_native(topic, sealed, len(call.brokers.addresses), due_ms)
         check_replicas(topic, len(call.brokers.in_sync))
     expected = None if batch.expected_end_offset == NO_OFFSET else batch.expected_end_offset
-    return Append(batch.log_id, sealed, topic, expected)
+    return Append(batch.log_id, sealed, topic, expected, due_ms)
+
+
+def _due_times(batch: CommitBatch, count: int) -> tuple[int, ...]:
+    if not batch.due_ms:
+        return ()
+    if len(batch.due_ms) != 8 * count or max(times := struct.unpack(f">{count}Q", batch.due_ms)) > MAX_DUE_MS:
+        raise InvalidRequestError(f"a scheduled batch needs {count} due times, each at most {MAX_DUE_MS}")
+    return times
 
 
 def _result(pending: PendingCommit, call: Call) -> CommitResult:

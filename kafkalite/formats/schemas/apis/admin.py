@@ -6,7 +6,7 @@ from typing import Final
 
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.extension import FIRST_KEY, Failure
-from kafkalite.formats.schemas.fields import NO_UUID, Boolean, Int8, Int32, Int64, String, Struct, Uuid
+from kafkalite.formats.schemas.fields import NO_UUID, Boolean, Bytes, Int8, Int32, Int64, String, Struct, Uuid
 
 MAX_ITEMS: Final = 10_000
 """Settings, groups and offsets of one request."""
@@ -30,6 +30,9 @@ class Action(IntEnum):
     ALTER_STORE = 10
     FLUSH = 11
     CLEAR_ACLS = 12
+    LIST_SCHEDULED = 13
+    """Returns the next rows after the key `after`."""
+    COUNT_SCHEDULED = 14
     DESCRIBE_ACCESS = 20
     """Returns who may use the server, unless that is unchanged since `known_epoch`."""
 
@@ -60,6 +63,7 @@ class AdminRequest(Struct):
     group_ids: Sequence[String] = ()
     offsets: Sequence[PartitionOffset] = ()
     known_epoch: Int64 = -1
+    after: Bytes = b""
 
 
 class Extent(Struct):
@@ -151,6 +155,13 @@ class AccessDescription(Struct):
     acls: Sequence[AclDescription] | None
 
 
+class ScheduledRow(Struct):
+    """A scheduled record, as its row in the log of delayed records."""
+
+    row_key: Bytes
+    row_value: Bytes
+
+
 class AdminResponse(Struct):
     """What the action returns. `settings` are the topic's or the store's."""
 
@@ -160,6 +171,8 @@ class AdminResponse(Struct):
     settings: Sequence[Setting] = ()
     groups: Sequence[GroupDescription] = ()
     access: AccessDescription | None = None
+    scheduled: Sequence[ScheduledRow] = ()
+    scheduled_count: Int64 = 0
 
 
 ADMIN = Api(FIRST_KEY + 3, AdminRequest, AdminResponse, first=0, last=0, flexible=0)

@@ -23,7 +23,10 @@ NO_OFFSET: Final = -1
 
 
 class CommitBatch(Struct):
-    """A native batch for a log. The log id and the partition count are those with which its keys were routed."""
+    """A native batch for a log. The log id and the partition count are those with which its keys were routed.
+
+    If the records are scheduled, `due_ms` has each one's due time, as a big-endian u64.
+    """
 
     name: String
     topic_id: Uuid
@@ -31,6 +34,7 @@ class CommitBatch(Struct):
     partition_count: Int32
     expected_end_offset: Int64 = NO_OFFSET
     records: Records
+    due_ms: Bytes = b""
 
 
 class KeyExpectation(Struct):

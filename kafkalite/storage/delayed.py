@@ -1,0 +1,190 @@
+"""Delayed records: log 4, whose keys sort by due time within a queue.
+
+    key                                                         value
+    "s", topic name, NUL, topic id (16), due (8), number (8)    a scheduled record (`Scheduled`), as a msgpack array
+    "r", key of a share partition, due (8), first offset (8)    a retry (`local.share_groups.retries`)
+
+All but the last 16 bytes of a key name its queue. Times are milliseconds since the Unix epoch. The number is the offset
+at which the record first entered this log, so records with the same due time keep their order. Like the state of every
+internal log, the rows are in the index: they take no process memory, and the first row of a queue is the next one due.
+
+`schedule` diverts appends into this log. `deliver` returns the commit that moves due records to their topic, and
+`delay_timer` decides when to make it.
+"""
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from struct import Struct
+from typing import Final, NamedTuple
+
+import msgpack
+
+from kafkalite.config import MIB
+from kafkalite.formats.records import native
+from kafkalite.formats.records.batch import opened
+from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
+from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.formats.serde import resolve, resolve_key
+from kafkalite.storage import append_rules, internal
+from kafkalite.storage.catalog import TopicState
+from kafkalite.storage.commit import Append, conflict, refuse_new_offsets
+from kafkalite.storage.encoder import RawColumns, TopicEncoder
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.internal import DELAYED_LOG
+from kafkalite.storage.snapshot import Snapshot
+
+SCHEDULED: Final = b"s"
+RETRY: Final = b"r"
+SUFFIX: Final = Struct(">QQ")
+"""The end of a key: the due time, and a number that makes the key unique."""
+MAX_DUE_MS: Final = 253_402_300_799_999
+"""The end of the year 9999."""
+ROWS_PER_STEP: Final = 1000
+BYTES_PER_STEP: Final = MIB // 2
+"""One step exceeds this by at most one record. It bounds how long a delivery blocks other appends."""
+_TOPIC_ID_SIZE: Final = 16
+_LAST_SUFFIX: Final = b"\xff" * SUFFIX.size
+
+Row = tuple[bytes, bytes]
+
+
+class Scheduled(NamedTuple):
+    """A scheduled record. Without a partition, it goes to the one that its key has when it is due."""
+
+    partition: int | None
+    timestamp_ms: int
+    key: bytes | None
+    value: bytes | None
+    headers: HeaderTuple
+
+    @classmethod
+    def decode(cls, value: bytes) -> "Scheduled":
+        return cls(*msgpack.unpackb(value, use_list=False))
+
+    def partition_in(self, partitions: KeyPartitions) -> int:
+        return partitions[self.key or b""] if self.partition is None else self.partition
+
+
+def queue_of(topic: TopicState) -> bytes:
+    """Return the queue of a topic's scheduled records."""
+    return SCHEDULED + topic.name.encode() + b"\0" + topic.topic_id
+
+
+def topic_of(snapshot: Snapshot, queue: bytes) -> TopicState | None:
+    """Return the topic of a queue, or None if it was deleted."""
+    topic = snapshot.topic(queue[1 : -1 - _TOPIC_ID_SIZE].decode())
+    return topic if topic is not None and queue_of(topic) == queue else None
+
+
+def due_of(key: bytes) -> int:
+    return int.from_bytes(key[-SUFFIX.size : -SUFFIX.size // 2])
+
+
+def next_due(snapshot: Snapshot, queue: bytes) -> int | None:
+    """Return when the first row of a queue is due; None if there is none."""
+    return next((due_of(key) for key, _ in snapshot.states(DELAYED_LOG, queue)), None)
+
+
+def queues(snapshot: Snapshot) -> dict[bytes, int]:
+    """Return each queue of scheduled records, with its first due time."""
+    found: dict[bytes, int] = {}
+    after = b""
+    while (row := next(snapshot.states(DELAYED_LOG, SCHEDULED, after), None)) is not None:
+        queue = row[0][: -SUFFIX.size]
+        found[queue], after = due_of(row[0]), queue + _LAST_SUFFIX
+    return found
+
+
+def page(snapshot: Snapshot, queue: bytes, after: bytes = b"", now_ms: int = MAX_DUE_MS) -> list[Row]:
+    """Return one step's worth of the rows of a queue that are due at `now_ms`, after the key `after`."""
+    rows: list[Row] = []
+    size = 0
+    for key, value in islice(snapshot.states(DELAYED_LOG, queue, after), ROWS_PER_STEP):
+        if size >= BYTES_PER_STEP or due_of(key) > now_ms:
+            break
+        rows.append((key, value))
+        size += len(key) + len(value)
+    return rows
+
+
+def count(engine: Engine, topic: TopicState) -> int:
+    """Return the number of a topic's scheduled records. Many short snapshots keep the index from growing."""
+    queue, total, after = queue_of(engine.current(topic)), 0, b""
+    while keys := engine.read(Snapshot.state_keys, DELAYED_LOG, queue, after, 10 * ROWS_PER_STEP):
+        total, after = total + len(keys), keys[-1]
+    return total
+
+
+def schedule(engine: Engine, snapshot: Snapshot, appends: Sequence[Append], replicas: int | None) -> Sequence[Append]:
+    """Return a commit's appends, with one to this log in place of each that has due times. Under WRITE.
+
+    Preconditions and the topic's rules are checked now, as for any append. `replicas` is as in `check_native`.
+    """
+    if not any(one.due_ms for one in appends):
+        return appends
+    ends: dict[int, int] = {DELAYED_LOG: snapshot.log_end_offset(DELAYED_LOG)}
+    result = []
+    for append in appends:
+        log_id, batch, topic, expected, due_ms = append
+        end = ends[log_id] if log_id in ends else ends.setdefault(log_id, snapshot.log_end_offset(log_id))
+        if not due_ms or topic is None:
+            ends[log_id] += batch.count
+            result.append(append)
+            continue
+        snapshot.refresh(topic)
+        if not topic.has_log(log_id):
+            refuse_new_offsets(append)
+        if expected is not None and expected != end:
+            raise conflict(topic, log_id, expected, end)
+        if topic.has_append_rules:
+            append_rules.check_native(topic, batch, replicas, due_ms)
+        keys, values = zip(*_rows(topic, append, ends[DELAYED_LOG]), strict=True)
+        ends[DELAYED_LOG] += batch.count
+        entries = native.encode(values, keys=keys, base_timestamp=batch.max_timestamp)
+        result.append(Append(DELAYED_LOG, entries, due_ms=due_ms))
+        first_ms = next_due(snapshot, queue_of(topic))
+        if first_ms is None or min(due_ms) < first_ms:
+            engine.wakeup.page.schedule_changes[0] += 1
+            engine.wakeup.poke([log_id])  # a reader that wakes up notices the change, and sets its timer
+    return result
+
+
+def _rows(topic: TopicState, append: Append, number: int) -> Iterator[Row]:
+    is_current = topic.has_log(append.log_id)
+    partition = topic.log_ids.index(append.log_id) if is_current else topic.former_partition(append.log_id)
+    queue, partitions, pack = queue_of(topic), KeyPartitions(topic.partition_count), msgpack.Packer().pack
+    _, stamps, keys, values, headers = opened(append.batch, 0)[1]
+    for at, (due_ms, stamp, key, value, pairs) in enumerate(
+        zip(append.due_ms, stamps, keys, values, headers, strict=True), number
+    ):
+        follows_key = key is not None and (not is_current or partitions[key] == partition)
+        yield queue + SUFFIX.pack(due_ms, at), pack((None if follows_key else partition, stamp, key, value, pairs))
+
+
+def tombstones(keys: Sequence[bytes]) -> list[Append]:
+    """Return the appends that remove these rows."""
+    parts = (keys[first : first + MAX_BATCH_RECORDS] for first in range(0, len(keys), MAX_BATCH_RECORDS))
+    return [Append(DELAYED_LOG, internal.batch_of([(key, None) for key in part])) for part in parts]
+
+
+def deliver(snapshot: Snapshot, queue: bytes, now_ms: int) -> list[Append]:
+    """Return the commit that moves the first due records of a queue to their topic. Under WRITE.
+
+    The records of a deleted topic are only removed, whether or not they are due.
+    """
+    topic = topic_of(snapshot, queue)
+    rows = page(snapshot, queue, now_ms=MAX_DUE_MS if topic is None else now_ms)
+    appends = tombstones([key for key, _ in rows])
+    if topic is None:
+        return appends
+    encoder = TopicEncoder(topic, resolve_key(None), resolve(None), lambda state: state)
+    by_partition: dict[int, list[Scheduled]] = {}
+    for _, value in rows:
+        record = Scheduled.decode(value)
+        by_partition.setdefault(record.partition_in(encoder.partitions), []).append(record)
+    for partition, records in by_partition.items():
+        _, stamps, keys, values, headers = zip(*records, strict=True)
+        columns = RawColumns(values, keys if any(key is not None for key in keys) else None, headers, stamps)
+        appends.append(Append(topic.log_id(partition), encoder.seal(*columns.sealable()), topic))
+    return appends
