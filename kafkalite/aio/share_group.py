@@ -198,8 +198,8 @@ class ShareGroup(Generic[K, V]):
 
         Args:
             record: An in-flight record of this member.
-            delay: Seconds before the record is available again, at most one year. A reboot, or a leader change in a
-                replicated store, ends the delay early.
+            delay: Seconds before the record is available again, at most one year. The delay survives restarts, and
+                holds up no other record.
 
         Raises:
             ConfigError: An argument is not valid.
@@ -247,9 +247,10 @@ class ShareGroup(Generic[K, V]):
         """Return the state of the group's partitions, for debugging.
 
         Returns:
-            For each partition, a dict with "topic", "partition", "start offset", "end offset" and "spans". A span is
-            a range of records between these offsets: "first", "last", "state", "deliveries", and, if it is locked or
-            delayed, "owner" and "until" (milliseconds since the store's host booted).
+            For each partition, a dict with "topic", "partition", "start offset", "end offset", "spans" and "delayed".
+            A span is a range of records between these offsets: "first", "last", "state", "deliveries", and, if it is
+            locked, "owner" and "until" (milliseconds since the store's host booted). "delayed" counts the records that
+            are waiting for a retry, which the offsets and spans treat as finished.
 
         Raises:
             UnsupportedError: The store is an Apache Kafka cluster.

@@ -358,7 +358,7 @@ class Producer:
 
     @lifecycle.call
     def _open(self, buffer: _Buffer, batches: dict[int, PendingBatch], partition: int, log_id: int) -> PendingBatch:
-        """Open a new batch for a partition in one of a buffer's dictionaries, unless another thread has just done so."""
+        """Open a new batch for a partition in `batches`, unless another thread has just done so."""
         self._pace.wait_for_memory()
         with self._queue.lock:
             self._use()

@@ -180,7 +180,7 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
         elif as_json:
             for one in islice(found.scheduled(), limit):
                 times = {"deliver_at_ms": one.deliver_at_ms, "timestamp_ms": one.timestamp_ms}
-                headers = [{"name": header} | output.plain("value", value) for header, value in one.headers]
+                headers = [{"key": header} | output.plain("value", value) for header, value in one.headers]
                 content = output.plain("key", one.key) | output.plain("value", one.value) | {"headers": headers}
                 output.print_json({"topic": name, "partition": one.partition} | times | content)
         else:

@@ -236,5 +236,5 @@ def _described(state: PartitionState) -> dict[str, Any]:
     ]
     return {
         "topic": state.topic, "partition": state.partition,
-        "start offset": state.start_offset, "end offset": state.end_offset, "spans": spans,
+        "start offset": state.start_offset, "end offset": state.end_offset, "spans": spans, "delayed": state.delayed,
     }  # fmt: skip

@@ -162,10 +162,10 @@ def _rows(topic: TopicState, append: Append, number: int) -> Iterator[Row]:
         yield queue + SUFFIX.pack(due_ms, at), pack((None if follows_key else partition, stamp, key, value, pairs))
 
 
-def tombstones(keys: Sequence[bytes]) -> list[Append]:
-    """Return the appends that remove these rows."""
-    parts = (keys[first : first + MAX_BATCH_RECORDS] for first in range(0, len(keys), MAX_BATCH_RECORDS))
-    return [Append(DELAYED_LOG, internal.batch_of([(key, None) for key in part])) for part in parts]
+def appends_of(records: Sequence[internal.KeyedRecord]) -> list[Append]:
+    """Return the appends of any number of records to this log."""
+    firsts = range(0, len(records), MAX_BATCH_RECORDS)
+    return [Append(DELAYED_LOG, internal.batch_of(records[first : first + MAX_BATCH_RECORDS])) for first in firsts]
 
 
 def deliver(snapshot: Snapshot, queue: bytes, now_ms: int) -> list[Append]:
@@ -175,7 +175,7 @@ def deliver(snapshot: Snapshot, queue: bytes, now_ms: int) -> list[Append]:
     """
     topic = topic_of(snapshot, queue)
     rows = page(snapshot, queue, now_ms=MAX_DUE_MS if topic is None else now_ms)
-    appends = tombstones([key for key, _ in rows])
+    appends = appends_of([(key, None) for key, _ in rows])
     if topic is None:
         return appends
     encoder = TopicEncoder(topic, resolve_key(None), resolve(None), lambda state: state)

@@ -9,6 +9,7 @@ from typing import Final
 
 from kafkalite.formats.schemas.group_records import ShareGroupMetadata
 from kafkalite.formats.schemas.internal_records import ShareSnapshot, decode, group_prefix
+from kafkalite.local.share_groups import retries
 from kafkalite.local.share_groups.membership import assigned_topics, set_assigned_topics
 from kafkalite.local.share_groups.state import Progress, SharePartitionKey, ShareState
 from kafkalite.storage import internal
@@ -65,6 +66,7 @@ def forget_partitions(
         snapshot.set_share_locks(key, None)
     states = [(key, None) for key in keys if snapshot.state(SHARE_LOG, key) is not None]
     appends = _unassign(snapshot, group_id, {topic_id for topic_id, _ in partitions})
+    appends += [append for key in keys for append in retries.forget(snapshot, key)]
     return [Append(SHARE_LOG, internal.batch_of(states)), *appends] if states else appends
 
 
@@ -90,8 +92,8 @@ def _unassign(snapshot: Snapshot, group_id: str, removed: Collection[bytes]) -> 
 
 
 def _forget(snapshot: WritableSnapshot, prefix: bytes) -> list[Append]:
-    """Remove the locks and states of all partitions whose keys have this prefix."""
+    """Remove the locks, states and retries of all partitions whose keys have this prefix."""
     for key in snapshot.locked_share_partitions(prefix):
         snapshot.set_share_locks(key, None)
     states = [(key, None) for key, _ in snapshot.states(SHARE_LOG, prefix)]
-    return [Append(SHARE_LOG, internal.batch_of(states))] if states else []
+    return [Append(SHARE_LOG, internal.batch_of(states)), *retries.forget(snapshot, prefix)] if states else []

@@ -148,7 +148,7 @@ class LocalShareMember:
         survey = self._state.survey(keys, self._readable(ends))
         if survey.candidates:
             return True
-        if (ends is not None and not survey.unfinished) or deadline.passed():
+        if (ends is not None and survey.is_finished) or deadline.passed():
             return False
         log_ids = [key.log_id for key in keys]
         if ends is not None:
@@ -161,7 +161,9 @@ class LocalShareMember:
             if is_stopping():
                 return True
             now = self._state.survey(keys, self._readable(ends))
-            return bool(now.candidates) or (ends is not None and not now.unfinished) or self._has_new_partitions()
+            if now.candidates or (ends is not None and now.is_finished) or self._has_new_partitions():
+                return True
+            return now.recheck_ms is not None and now.recheck_ms < (survey.recheck_ms or MAX_OFFSET) - 1
 
         (sleep or self._engine.wakeup.wait)(log_ids, is_ready, Deadline(seconds))
         return True

@@ -33,7 +33,7 @@ from kafkalite.formats.schemas.group_records import (
 )
 from kafkalite.formats.schemas.internal_records import ShareSnapshot, StateBatch
 from kafkalite.local.read import log_reader
-from kafkalite.local.share_groups import membership
+from kafkalite.local.share_groups import membership, retries
 from kafkalite.local.share_groups.membership import EMBEDDED, Client
 from kafkalite.local.share_groups.state_machine import (
     MAX_OFFSET,
@@ -49,6 +49,7 @@ from kafkalite.local.share_groups.state_machine import (
     Lock,
     LogStart,
     Output,
+    Postponed,
     Refused,
     SharePartition,
     Span,
@@ -56,7 +57,7 @@ from kafkalite.local.share_groups.state_machine import (
     Tick,
 )
 from kafkalite.local.share_groups.state_machine import Snapshot as PartitionSnapshot
-from kafkalite.storage import group_config, internal
+from kafkalite.storage import delayed, group_config, internal
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, Decide
 from kafkalite.storage.engine import Engine
@@ -142,7 +143,7 @@ class Survey(NamedTuple):
 
     candidates: list[SharePartitionKey]
     recheck_ms: int | None
-    unfinished: int
+    is_finished: bool
 
 
 class Progress(NamedTuple):
@@ -187,6 +188,8 @@ class ShareState:
         self._has_dead_letter = has_dead_letter
         self._client = client
         self._known_window = -1, MAX_OFFSET
+        self._has_retried: set[bytes] = set()
+        """The share partitions in which the last acquisition resumed a retry, so that new records have their turn."""
         self._started: set[bytes] = set()
         """The share partitions that `start` has seen."""
 
@@ -225,31 +228,37 @@ class ShareState:
     # Inspecting
 
     def survey(self, keys: Sequence[SharePartitionKey], ends: Mapping[SharePartitionKey, int] | None = None) -> Survey:
-        """Find the partitions that have work before `ends`, and count the unfinished records. Takes no lock."""
+        """Find the partitions that have work before `ends`, and whether any record is unfinished. Takes no lock."""
         candidates: list[SharePartitionKey] = []
         deadlines: list[int] = []
-        now_ms = clock.boot_ms()
+        now_ms, wall_ms = clock.boot_ms(), clock.now_ms()
 
-        def scan(snapshot: Snapshot) -> int:
-            unfinished = 0
+        def scan(snapshot: Snapshot) -> bool:
+            is_finished = True
             for key in keys:
                 partition = self._load(snapshot, key).partition
                 end = _end(snapshot, key, ends)
-                unfinished += partition.unfinished(end)
+                retry = next(retries.waiting(snapshot, key.state_key), None)
+                is_finished = (
+                    is_finished and not partition.unfinished(end) and not (retry and _has_retry(snapshot, key, end))
+                )
+                is_due = retry is not None and retry.due_ms <= wall_ms and not partition.has_redelivery(end)
                 end = min(end, partition.start_offset + self._window(snapshot))
-                if partition.is_available(end, now_ms, self._dead(partition)):
+                if is_due or partition.is_available(end, now_ms, self._dead(partition)):
                     candidates.append(key)
                     if len(candidates) == MAX_CANDIDATES:
                         break
                 deadline = partition.next_deadline()
                 if deadline is not None:
                     deadlines.append(deadline)
+                if retry is not None and retry.due_ms > wall_ms:
+                    deadlines.append(now_ms + retry.due_ms - wall_ms)
                 if partition.owners() - {self.owner}:  # a process may exit before its locks expire
                     deadlines.append(now_ms + PROBE_MS)
-            return unfinished
+            return is_finished
 
-        unfinished = self._engine.read(scan)
-        return Survey(candidates, min(deadlines, default=None), unfinished)
+        is_finished = self._engine.read(scan)
+        return Survey(candidates, min(deadlines, default=None), is_finished)
 
     def ends(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """Return the high watermark of each share partition."""
@@ -264,7 +273,9 @@ class ShareState:
             for key in keys:
                 partition, end = self._load(snapshot, key).partition, _end(snapshot, key)
                 in_flight = partition.in_flight(now_ms, self._dead(partition))
-                found[key] = Progress(partition.start_offset, in_flight, partition.unfinished(end), end)
+                waiting, lowest = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
+                start = partition.start_offset if lowest is None else min(lowest, partition.start_offset)
+                found[key] = Progress(start, in_flight, partition.unfinished(end) + waiting, end)
 
         self._engine.read(scan)
         for key, one in found.items():
@@ -277,7 +288,9 @@ class ShareState:
         """Return the state of the partitions, as plain data."""
         return self._engine.read(
             lambda snapshot: [
-                {"topic": key.topic.name, "partition": key.partition} | self._load(snapshot, key).partition.describe()
+                {"topic": key.topic.name, "partition": key.partition}
+                | self._load(snapshot, key).partition.describe()
+                | {"delayed": retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))[0]}
                 for key in keys
             ]
         )
@@ -342,17 +355,36 @@ class ShareState:
         if gone:
             outputs += partition.step(Gone(gone), now_ms)
         appends = self._finish_archiving(snapshot, step, key, partition, outputs, now_ms)
+        changes = [retries.record_of(key.state_key, one) for one in outputs if isinstance(one, Postponed)]
         left = step.max_records - sum(one.acquired.last - one.acquired.first + 1 for one in step.taken)
         is_client = bool(self._client.host)
         shared = partition.max_shared_deliveries(is_client=is_client)
         is_alone = any(one.acquired.delivery_count > shared for one in step.taken)
         if left > 0 and key in step.candidates and not is_alone:
+            changes += [] if step.taken else self._resume(snapshot, key, partition, _end(snapshot, key, step.ends))
             end = min(_end(snapshot, key, step.ends), partition.start_offset + self._window(snapshot))
             bounds = partial(snapshot.batch_bounds, key.log_id)
             acquire = Acquire(self.owner, left, end, bool(step.taken), is_client, step.fills_batch, bounds)
             outputs += partition.step(acquire, now_ms)
         _collect(step, key, outputs)
-        return appends
+        return appends + delayed.appends_of(changes)
+
+    def _resume(
+        self, snapshot: Snapshot, key: SharePartitionKey, partition: SharePartition, end: int
+    ) -> list[internal.KeyedRecord]:
+        """Return the first due retry to the window, and remove its row. Retries take turns with new records."""
+        has_retried = key.state_key in self._has_retried
+        self._has_retried.discard(key.state_key)
+        retry = next(retries.waiting(snapshot, key.state_key), None)
+        if retry is None or retry.due_ms > clock.now_ms() or partition.has_redelivery(end):
+            return []
+        now_ms = clock.boot_ms()
+        if has_retried and partition.is_available(min(end, partition.start_offset + self._window(snapshot)), now_ms):
+            return []
+        self._has_retried.add(key.state_key)
+        partition.step(retry.records, 0)
+        partition.step(LogStart(snapshot.log_start_offset(key.log_id)), 0)
+        return [(retry.key, None)]
 
     def _finish_archiving(
         self,
@@ -486,7 +518,8 @@ class ShareState:
             self._save(key, loaded, changed, locked)
         for state_key, value in locked:
             snapshot.set_share_locks(state_key, value)
-        return [Append(SHARE_LOG, internal.batch_of(changed))] if changed else []
+        forgotten = [append for key in starts for append in retries.forget(snapshot, key.state_key)]
+        return [Append(SHARE_LOG, internal.batch_of(changed)), *forgotten] if changed else forgotten
 
 
 def _collect(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output]) -> None:
@@ -498,7 +531,7 @@ def _collect(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output])
                 step.refused.append((key, output))
             case Archived():
                 step.archived.append((key, output))
-            case Freed():
+            case Freed() | Postponed():  # waiting members must learn the due time
                 step.freed.add(key)
 
 
@@ -510,6 +543,12 @@ def _end(
     """Return the offset before which records may be acquired: the high watermark, or a lower one in `ends`."""
     end = snapshot.high_watermark(key.log_id)
     return end if ends is None else min(end, ends.get(key, 0))
+
+
+def _has_retry(snapshot: Snapshot, key: SharePartitionKey, end: int) -> bool:
+    """Return whether a record before `end` is waiting for a retry."""
+    start = snapshot.log_start_offset(key.log_id)
+    return any(start <= one.last and one.first < end for _, _, one in retries.waiting(snapshot, key.state_key))
 
 
 def _read(snapshot: Snapshot, key: bytes) -> ShareSnapshot | None:
@@ -563,7 +602,8 @@ def _locks_of(row: bytes | None) -> list[Lock]:
             if at > len(row) or first > last:
                 return []
             # a lock from another boot has expired: time 1 lets it time out, so that its delivery counts
-            locks.append(Lock(first, last, delivery_count, owner, until_ms if is_of_this_boot else 1))
+            if owner:  # earlier versions kept delays here
+                locks.append(Lock(first, last, delivery_count, owner, until_ms if is_of_this_boot else 1))
     except (struct.error, UnicodeDecodeError):
         return []
     return locks

@@ -8,7 +8,7 @@ member that acquired it, and acknowledged individually. So instead of one commit
     end offset              no record at or after it was ever acquired
 
     state          a record is                                    next state
-    AVAILABLE      free, possibly after a delay                   ACQUIRED, or ARCHIVING at the delivery limit
+    AVAILABLE      free                                           ACQUIRED, or ARCHIVING at the delivery limit
     ACQUIRED       locked for its owner until a deadline          depends on the acknowledgement; or AVAILABLE
     ACKNOWLEDGED   processed: finished
     ARCHIVING      discarded, not yet in the dead letter topic    ARCHIVED
@@ -18,6 +18,9 @@ member that acquired it, and acknowledged individually. So instead of one commit
 before. `locks` may be lost safely: the acquired records are then available again, and that delivery does not count.
 Each event carries its time, in ms on a clock that all users of the locks share. Every event first frees the records
 whose deadlines have passed, so a late acknowledgement is always refused.
+
+A record that is released with a delay leaves the window as if it were acknowledged, and the caller keeps it
+(`retries`). When it is due, `Resume` makes it available again, which may move the start offset back.
 
 The cost of an event depends on the number of spans, not of records, and the window has at most about `MAX_SPANS`. A
 record that was delivered before is acquired alone, so that it affects no other record if it kills its process again.
@@ -58,6 +61,9 @@ class Trigger(StrEnum):
     TIME_OUT = "time out"
     ABANDON = "abandon"
     """The owner left, or its process exited."""
+    POSTPONE = "postpone"
+    """The owner released the record with a delay."""
+    RESUME = "resume"
     EXHAUST = "exhaust"
     """The record reached the delivery limit."""
     ARCHIVE = "archive"
@@ -75,6 +81,8 @@ TRANSITIONS: Final[Mapping[tuple[State, AcknowledgeType | Trigger], State]] = {
     (State.ACQUIRED, AcknowledgeType.SKIP): State.ARCHIVED,
     (State.ACQUIRED, Trigger.TIME_OUT): State.AVAILABLE,
     (State.ACQUIRED, Trigger.ABANDON): State.AVAILABLE,
+    (State.ACQUIRED, Trigger.POSTPONE): State.ACKNOWLEDGED,
+    (State.ACKNOWLEDGED, Trigger.RESUME): State.AVAILABLE,
     (State.ARCHIVING, Trigger.ARCHIVE): State.ARCHIVED,
 }
 """The only changes of state. An owner's request that is not in this table is refused."""
@@ -85,7 +93,7 @@ DONE: Final = frozenset({State.ACKNOWLEDGED, State.ARCHIVED})
 class Span(NamedTuple):
     """Records `first` to `last` (inclusive), all in one state.
 
-    `until_ms` is when an acquired record's lock expires, or when a delayed record becomes available; 0 means now.
+    `until_ms` is when an acquired record's lock expires.
     """
 
     first: int
@@ -113,7 +121,7 @@ class Snapshot(NamedTuple):
 
 
 class Lock(NamedTuple):
-    """State that may be lost: an acquisition, or the delay of an available span. A delay has no owner."""
+    """State that may be lost: an acquisition."""
 
     first: int
     last: int
@@ -167,6 +175,15 @@ class Archive:
 
 
 @dataclass(frozen=True, slots=True)
+class Resume:
+    """The delay of these `Postponed` records is over."""
+
+    first: int
+    last: int
+    delivery_count: int
+
+
+@dataclass(frozen=True, slots=True)
 class LogStart:
     """The log start offset has advanced: all earlier records are finished."""
 
@@ -178,7 +195,7 @@ class Tick:
     """Time has passed. Only deadlines are checked, as before every event."""
 
 
-Event = Acquire | Acknowledge | Gone | Archive | LogStart | Tick
+Event = Acquire | Acknowledge | Gone | Archive | Resume | LogStart | Tick
 
 
 # Outputs
@@ -223,7 +240,17 @@ class Archived:
     delivery_count: int
 
 
-Output = Acquired | Refused | Freed | Archived
+@dataclass(frozen=True, slots=True)
+class Postponed:
+    """These records have left the window after `delivery_count` deliveries. They must be resumed after the delay."""
+
+    first: int
+    last: int
+    delivery_count: int
+    delay_ms: int
+
+
+Output = Acquired | Refused | Freed | Archived | Postponed
 
 
 class SharePartition:
@@ -251,11 +278,13 @@ class SharePartition:
             self.spans.append(Span(first, last, state, delivery_count))
         for lock in locks:
             self._extend(lock.last)
-            state = State.ACQUIRED if lock.owner else State.AVAILABLE
             for at, span in self._overlapping(lock.first, lock.last):
                 if span.state is State.AVAILABLE:
                     locked = span._replace(
-                        state=state, delivery_count=lock.delivery_count, owner=lock.owner, until_ms=lock.until_ms
+                        state=State.ACQUIRED,
+                        delivery_count=lock.delivery_count,
+                        owner=lock.owner,
+                        until_ms=lock.until_ms,
                     )
                     self._put(at, locked)
         self._normalize()
@@ -278,11 +307,11 @@ class SharePartition:
         )
 
     def locks(self) -> list[Lock]:
-        """Return the locks and delays, which may be lost."""
+        """Return the locks, which may be lost."""
         return [
             Lock(span.first, span.last, span.delivery_count, span.owner, span.until_ms)
             for span in self.spans
-            if span.state is State.ACQUIRED or span.until_ms
+            if span.state is State.ACQUIRED
         ]
 
     # Queries
@@ -301,10 +330,14 @@ class SharePartition:
             return True
         return any(
             span.state is State.ARCHIVING
-            or (span.state is State.AVAILABLE and span.until_ms <= now_ms and span.first < end_offset)
+            or (span.state is State.AVAILABLE and span.first < end_offset)
             or (span.state is State.ACQUIRED and (span.until_ms <= now_ms or span.owner in gone))
             for span in self.spans
         )
+
+    def has_redelivery(self, end_offset: int) -> bool:
+        """Return whether a record before `end_offset` is waiting for another delivery."""
+        return any(one.state is State.AVAILABLE and one.delivery_count and one.first < end_offset for one in self.spans)
 
     def unfinished(self, end_offset: int) -> int:
         """Count the unfinished records before `end_offset`."""
@@ -326,7 +359,7 @@ class SharePartition:
         )
 
     def next_deadline(self) -> int | None:
-        """Return when the next lock or delay expires, in ms, or None if there is none."""
+        """Return when the next lock expires, in ms, or None if there is none."""
         return min((span.until_ms for span in self.spans if span.until_ms), default=None)
 
     def describe(self) -> dict[str, Any]:
@@ -351,7 +384,7 @@ class SharePartition:
                 problems.append(f"{span} does not start at {expected}, or has no records")
             if (span.state is State.ACQUIRED) != bool(span.owner):
                 problems.append(f"{span} has an owner and is not acquired, or the reverse")
-            if (span.state is State.ACQUIRED and not span.until_ms) or (span.state > State.ACQUIRED and span.until_ms):
+            if (span.state is State.ACQUIRED) != bool(span.until_ms):
                 problems.append(f"{span} has an invalid deadline")
             if span.state is State.ACQUIRED and not span.delivery_count:
                 problems.append(f"{span} is acquired and was never delivered")
@@ -384,6 +417,8 @@ class SharePartition:
                 return self._gone(event)
             case Archive():
                 return self._archive(event)
+            case Resume():
+                return self._resume(event)
             case LogStart():
                 return self._log_start(event)
             case Tick():
@@ -393,11 +428,8 @@ class SharePartition:
         outputs: list[Output] = []
         for at, span in enumerate(self.spans):
             if span.until_ms and span.until_ms <= now_ms:
-                if span.state is State.ACQUIRED:
-                    self.spans[at] = _after(span, Trigger.TIME_OUT)
-                    outputs.append(Freed(span.first, span.last, Trigger.TIME_OUT))
-                else:
-                    self.spans[at] = span._replace(until_ms=0)
+                self.spans[at] = _after(span, Trigger.TIME_OUT)
+                outputs.append(Freed(span.first, span.last, Trigger.TIME_OUT))
         self._exhaust()
         return outputs
 
@@ -437,7 +469,7 @@ class SharePartition:
             alone = self._alone(span, event)
             if alone and (outputs or event.is_fresh):
                 break
-            if span.state is not State.AVAILABLE or span.until_ms:
+            if span.state is not State.AVAILABLE:
                 continue
             if 0 < left <= span.last - span.first + 1:
                 limit = span.first + left - 1
@@ -468,10 +500,7 @@ class SharePartition:
         outputs: list[Output] = []
         for one in event.acknowledgements:
             expected = one.first
-            owner, until_ms = (
-                NOBODY,
-                now_ms + one.delay_ms if one.delay_ms and one.type is AcknowledgeType.RELEASE else 0,
-            )
+            owner, until_ms = NOBODY, 0
             if one.type is AcknowledgeType.RENEW:
                 owner, until_ms = event.owner, now_ms + self.acquire_timeout_ms
             for at, span in self._overlapping(one.first, one.last):
@@ -480,6 +509,14 @@ class SharePartition:
                 expected = span.last + 1
                 if span.owner != event.owner or (span.state, one.type) not in TRANSITIONS:
                     outputs.append(Refused(span.first, span.last, one.type))
+                    continue
+                if (
+                    one.delay_ms
+                    and one.type is AcknowledgeType.RELEASE
+                    and span.delivery_count < self.max_delivery_count
+                ):
+                    self._put(at, _after(span, Trigger.POSTPONE))
+                    outputs.append(Postponed(span.first, span.last, span.delivery_count, one.delay_ms))
                     continue
                 changed = _after(span, one.type, owner, until_ms)
                 self._put(at, changed)
@@ -505,6 +542,15 @@ class SharePartition:
                     self._put(at, _after(span, Trigger.ARCHIVE))
                     outputs.append(Archived(span.first, span.last, span.delivery_count))
         return outputs
+
+    def _resume(self, event: Resume) -> list[Output]:
+        if event.first < self.start_offset:
+            self.spans.insert(0, Span(event.first, self.start_offset - 1, State.ACKNOWLEDGED))
+            self.start_offset = event.first
+        for at, span in self._overlapping(event.first, event.last):
+            if span.state is State.ACKNOWLEDGED:
+                self._put(at, _after(span, Trigger.RESUME)._replace(delivery_count=event.delivery_count))
+        return []
 
     def _log_start(self, event: LogStart) -> list[Output]:
         if event.offset > self.start_offset:
@@ -559,7 +605,7 @@ class SharePartition:
 
 
 def _is_fresh(span: Span) -> bool:
-    return span.state is State.AVAILABLE and not span.delivery_count and not span.until_ms
+    return span.state is State.AVAILABLE and not span.delivery_count
 
 
 def _after(span: Span, cause: AcknowledgeType | Trigger, owner: str = NOBODY, until_ms: int = 0) -> Span:

@@ -239,7 +239,7 @@ def _partition_state(state: Mapping[str, Any]) -> PartitionState:
     ]  # fmt: skip
     return PartitionState(
         topic=state["topic"], partition=state["partition"], start_offset=state["start offset"],
-        end_offset=state["end offset"], spans=spans,
+        end_offset=state["end offset"], spans=spans, delayed=state["delayed"],
     )  # fmt: skip
 
 

@@ -7,7 +7,9 @@ import pytest
 
 import kafkalite
 from kafkalite.cli import topic as module
+from kafkalite.system import clock
 from tests.default.cli.conftest import Run
+from tests.kit.manual_clock import ManualClock
 
 
 def test_create_makes_store_and_topics(run: Run, layout_path: Path) -> None:
@@ -155,3 +157,21 @@ def test_a_large_store_shows_offsets_and_says_so(run: Run, orders: Path, monkeyp
     exact = run("topic", "list", orders).stdout
     monkeypatch.setattr("kafkalite.cli.counts.MAX_BATCHES", 1)
     assert run("topic", "list", orders).stdout == exact.replace("RECORDS", "OFFSETS") != exact
+
+
+def test_scheduled_records_are_produced_listed_and_consumed(run: Run, orders: Path, manual_clock: ManualClock) -> None:
+    run("topic", "create", orders, "mails")
+    assert run("produce", orders, "mails", "--delay", "5m", "-k", "k", input="one\ntwo \x1b\n").exit_code == 0
+    assert run("produce", orders, "mails", "--delay", "soon", input="three\n").exit_code == 2
+    assert run("topic", "scheduled", orders, "mails", "--count").stdout == "2\n"
+    listed = run("topic", "scheduled", orders, "mails")
+    assert [line.split("  ")[-1] for line in listed.stdout.splitlines()] == ["VALUE", "one", "two \ufffd"]
+    assert "the first 1 of 2" in run("topic", "scheduled", orders, "mails", "-n", 1).stderr
+    due_ms = clock.now_ms() + 300_000
+    assert json.loads(run("topic", "scheduled", orders, "mails", "-n", 1, "--json").stdout) == {
+        "topic": "mails", "partition": 0, "deliver_at_ms": due_ms, "timestamp_ms": due_ms, "key": "k", "value": "one",
+        "headers": [],
+    }  # fmt: skip
+    assert run("consume", orders, "mails").stdout == ""
+    manual_clock.advance(300)
+    assert run("consume", orders, "mails").stdout == "one\ntwo \x1b\n"

@@ -108,6 +108,7 @@ class PartitionState(Struct):
     start_offset: Int64
     end_offset: Int64
     spans: Sequence[SpanState]
+    delayed: Int64
 
 
 class ShareResponse(Struct):

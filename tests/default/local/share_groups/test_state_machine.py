@@ -24,7 +24,9 @@ from kafkalite.local.share_groups.state_machine import (
     Lock,
     LogStart,
     Output,
+    Postponed,
     Refused,
+    Resume,
     SharePartition,
     Snapshot,
     State,
@@ -79,6 +81,9 @@ class Script:
                 event = Gone(frozenset(words))
             case "bury":
                 event = Archive([(int(a), int(b)) for a, b in (word.split("-") for word in words)])
+            case "resume":
+                first, last = map(int, words[0].split("-"))
+                event = Resume(first, last, int(options["after"]))
             case "log-start":
                 event = LogStart(int(words[0]))
             case "reload":
@@ -105,6 +110,8 @@ class Script:
                 return f"{name}, delivery {output.delivery_count}, until {output.until_ms}"
             case Archived():
                 return f"{name} after {output.delivery_count}"
+            case Postponed():
+                return f"{name} after {output.delivery_count}, for {output.delay_ms}"
             case Refused() | Freed():
                 return f"{name}: {output.cause}"
 
@@ -175,6 +182,8 @@ def test_every_row_of_the_table_is_reached() -> None:
             Trigger.TIME_OUT: (Tick(), 10),
             Trigger.ABANDON: (Gone(frozenset("a")), 5),
             Trigger.ARCHIVE: (Archive([(1, 1)]), 5),
+            Trigger.POSTPONE: (Acknowledge("a", [Acknowledgement(1, 1, AcknowledgeType.RELEASE, 100)]), 5),
+            Trigger.RESUME: (Resume(1, 1, 1), 5),
         }
         if acknowledge_type is Trigger.EXHAUST:
             partition.max_delivery_count = 1
@@ -227,11 +236,11 @@ def test_lower_limit_of_another_member_archives_what_was_delivered_as_often() ->
 def test_lock_counts_only_where_the_snapshot_has_an_available_record() -> None:
     partition = SharePartition()
     partition.restore(
-        Snapshot(2, (Batch(4, 5, State.ACKNOWLEDGED, 0),)), [Lock(0, 7, 1, "a", 10), Lock(9, 9, 2, "", 20)]
+        Snapshot(2, (Batch(4, 5, State.ACKNOWLEDGED, 0),)), [Lock(0, 7, 1, "a", 10), Lock(9, 9, 2, "b", 20)]
     )
     assert partition.check() == []
     assert [(span.first, span.last, span.state.name) for span in partition.spans] == [
-        (2, 3, "ACQUIRED"), (4, 5, "ACKNOWLEDGED"), (6, 7, "ACQUIRED"), (8, 8, "AVAILABLE"), (9, 9, "AVAILABLE"),
+        (2, 3, "ACQUIRED"), (4, 5, "ACKNOWLEDGED"), (6, 7, "ACQUIRED"), (8, 8, "AVAILABLE"), (9, 9, "ACQUIRED"),
     ]  # fmt: skip
     assert partition.next_deadline() == 10
 
@@ -299,6 +308,7 @@ class World:
         self.deliveries: Counter[int] = Counter()
         self.finished: dict[int, str] = {}
         self.counts: Counter[str] = Counter()
+        self.postponed: list[Postponed] = []
 
     def step(self, event: Event) -> list[Output]:
         """Load, step, save, as a store does; then hold the outputs against what is known."""
@@ -313,6 +323,8 @@ class World:
             self.counts[type(output).__name__] += 1
             if isinstance(output, Acquired) and isinstance(event, Acquire):
                 self.acquired(event.owner, output)
+            elif isinstance(output, Postponed):
+                self.postponed.append(output)
             elif isinstance(output, Archived):
                 for offset in range(output.first, output.last + 1):
                     self.finish(offset, "archived")
@@ -321,6 +333,7 @@ class World:
     def acquired(self, owner: str, output: Acquired) -> None:
         for offset in range(output.first, output.last + 1):
             assert offset not in self.finished, "done is done"
+            assert not any(one.first <= offset <= one.last for one in self.postponed), "a delay holds it back"
             holders = [name for name, hand in self.hands.items() if offset in hand]
             assert holders == [], f"{offset} is in the hands of {holders} as well as {owner}"
             self.deliveries[offset] += 1
@@ -376,6 +389,7 @@ class World:
                 self.step(Tick())
             case 10:
                 self.bury()
+                self.resume()
             case 11 if self.loses_locks and self.random.random() < 0.3:
                 self.lose()
 
@@ -383,6 +397,11 @@ class World:
         partition = SharePartition(max_delivery_count=self.most)
         partition.restore(self.snapshot, self.locks)
         self.step(Archive([(span.first, span.last) for span in partition.archiving()]))
+
+    def resume(self) -> None:
+        if self.postponed:
+            one = self.postponed.pop(self.random.randrange(len(self.postponed)))
+            self.step(Resume(one.first, one.last, one.delivery_count))
 
     def lose(self) -> None:
         self.locks = []
@@ -396,9 +415,10 @@ class World:
             self.now_ms += self.timeout_ms
             self.step(Tick())
             self.bury()
+            self.resume()
             self.step(Acquire("a", 50, self.end))
             self.say("a", sorted(self.hands["a"]), AcknowledgeType.ACCEPT)
-            if self.snapshot.start_offset >= self.end:
+            if self.snapshot.start_offset >= self.end and not self.postponed:
                 return
         raise AssertionError(f"not done: {self.snapshot}, {self.locks}")
 
