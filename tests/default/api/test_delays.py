@@ -106,7 +106,7 @@ def test_waiting_retries_do_not_hold_up_new_records(store: Store, manual_clock: 
         manual_clock.jump(400)
         jobs.append_many([-2, -3])
         assert [job.value for _ in range(5) for job in group.poll(1, timeout=0)] == [0, -2, 1, -3, 2]
-        assert other.poll(timeout=0) == []
+        assert [job.value for job in other.poll(timeout=0)] == [-2, -3]
 
 
 @pytest.mark.parametrize("removal", ["group", "topic", "seek", "records"])

@@ -19,6 +19,11 @@ import os, sys, kafkalite
 kafkalite.connect(sys.argv[1]).topic("jobs").append(b"job", delay=0.3)
 os._exit(0)
 """
+WAIT_READ_ONLY = """
+import sys, kafkalite
+with kafkalite.connect(sys.argv[1], read_only=True) as store:
+    next(store.topic("jobs").read(until=None))
+"""
 WORK = """
 import sys, time, kafkalite
 from pathlib import Path
@@ -48,8 +53,8 @@ def test_any_process_delivers_what_a_dead_one_has_scheduled(tmp_path: Path, role
             if role == "writer":
                 scheduler.succeed()
                 store.topic("other").append(b"x")
-                check = "import sys, kafkalite; next(kafkalite.connect(sys.argv[1], read_only=True).topic('jobs')"
-                procs.python(f"{check}.read(until=None))", path).succeed()
+                with procs.python(WAIT_READ_ONLY, path) as reader:
+                    reader.succeed()
             record = next(records)
         assert (record.value, record.timestamp_ms <= clock.now_ms()) == (b"job", True)
 
@@ -100,8 +105,8 @@ def test_no_job_is_early_or_lost_while_workers_are_killed(tmp_path: Path, seed: 
     late = sorted({number: started_us / 1000 - due_ms for number, due_ms, started_us in rows}.values())
     assert late[0] >= 0
     print(
-        f"{count} jobs, {len(files) - 3} kills, {len(rows) - count} repeated; late by {late[count // 2]:.1f} ms (median),"
-        f" {late[count * 99 // 100]:.1f} ms (99th percentile), {late[-1]:.1f} ms (maximum)"
+        f"{count} jobs, {len(files) - 3} kills, {len(rows) - count} repeated; late by {late[count // 2]:.1f} ms "
+        f"(median), {late[count * 99 // 100]:.1f} ms (99th percentile), {late[-1]:.1f} ms (maximum)"
     )
 
 
