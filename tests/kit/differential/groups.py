@@ -225,6 +225,8 @@ def each_request(
         member = enter(probe, topic)
         label, api, version, fields = list(requests(probe, topic, member))[number]
         probe.ask(label, api, version, **fields)
+        if (api, describe) == ("JoinGroup", "ConsumerGroupDescribe"):
+            probe.settle()  # Kafka replaces an empty consumer group after it has refused the member
         if "Describe" not in api and api != "OffsetFetch":
             after = f"after {api} v{versions(api)[-1] if version is None else version} {label}"
             if api.startswith("Offset"):

@@ -14,6 +14,8 @@ FAILED = re.compile(r"^FAILED \S+::(\w+)", re.MULTILINE)
 PASSED = re.compile(r"\b(\d+) passed\b")
 KAFKA_VERSION = "4.3.0"
 """Whose APIs the server has, as the client sees it."""
+SETTINGS = {"num.partitions": 4, "group.min.session.timeout.ms": 1000, "super.users": "User:ANONYMOUS"}
+"""As in the broker that the suite starts."""
 LEFT_OUT = {
     "__init__.py": "",
     "service.py": "class ExternalService:\n    def __init__(self, host, port): ...\nSpawnedService = None\n",
@@ -34,7 +36,7 @@ def test_its_own_suite(tmp_path: Path) -> None:
     suite = ["pytest", "-q", "--timeout=120", "-p", "no:kafkalite", "--ignore=test/integration/test_ssl_integration.py"]
     with (
         kafkalite.connect(tmp_path / "store.klite") as store,
-        kafkalite.serve(store, port=0, num_partitions=4, super_users="User:ANONYMOUS") as server,
+        kafkalite.serve(store, port=0, config=SETTINGS) as server,
     ):
         kafka = {
             "KAFKA_URI": f"kafka://{server.bootstrap}",
