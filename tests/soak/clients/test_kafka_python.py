@@ -48,5 +48,6 @@ def test_its_own_suite(tmp_path: Path) -> None:
             cwd=source.parent, env=os.environ | kafka, capture_output=True, text=True, check=False, timeout=1200,
         )  # fmt: skip
         assert store.check().ok
-    assert not FAILED.findall(done.stdout), done.stdout[-20_000:]
+    # That test assigns partitions to broker 0, which Kafka with node.id=1 refuses too.
+    assert FAILED.findall(done.stdout) == ["test_create_partitions"], done.stdout[-20_000:]
     assert int(PASSED.findall(done.stdout)[-1]) > 40
