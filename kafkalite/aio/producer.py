@@ -21,7 +21,7 @@ from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
 from kafkalite.api.commit_queue import RETRY_SECONDS
 from kafkalite.api.delivery import Delivery, PendingBatch
-from kafkalite.errors import ClosedError, KafkaTimeoutError, noted_on
+from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
 from kafkalite.model import Headers, Raw, RecordMetadata
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
@@ -394,7 +394,12 @@ class Producer:
                 self._use()
             taken, *others = [None if stream is None else list(islice(stream, STREAM_RECORDS)) for stream in streams]
             add = self._adding_many(handle, taken or [], others, partition)
-            deliveries.append(await self._added(add))
+            try:
+                deliveries.append(await self._added(add))
+            except SerializationError:  # raise it again, with the record's index in the whole iterable
+                encoder = (self._sync._handles[handle] if isinstance(handle, str) else handle)._encoder
+                encoder.columns(taken or [], others[0], first=len(deliveries) * STREAM_RECORDS)
+                raise
             if not taken:
                 break
             await asyncio.sleep(0)

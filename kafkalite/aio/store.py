@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
-from typing import Any, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from kafkalite import config as settings_table
 from kafkalite.aio.batching import BatchQueue
@@ -47,6 +47,9 @@ from kafkalite.storage.maintenance.check import Report
 from kafkalite.storage.maintenance.cleaner import CompactReport
 from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 from kafkalite.system import lifecycle
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -104,6 +107,7 @@ class Store:
         *,
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[bytes, Raw]: ...
@@ -112,9 +116,10 @@ class Store:
         self,
         name: str,
         *,
-        value: type[V] | Serde[V],
+        value: "type[V] | TypeForm[V] | Serde[V]",
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[bytes, V]: ...
@@ -123,9 +128,10 @@ class Store:
         self,
         name: str,
         *,
-        key: type[K] | Serde[K],
+        key: "type[K] | TypeForm[K] | Serde[K]",
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[K, Raw]: ...
@@ -134,10 +140,11 @@ class Store:
         self,
         name: str,
         *,
-        key: type[K] | Serde[K],
-        value: type[V] | Serde[V],
+        key: "type[K] | TypeForm[K] | Serde[K]",
+        value: "type[V] | TypeForm[V] | Serde[V]",
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[K, V]: ...
@@ -149,6 +156,7 @@ class Store:
         value: Any = None,
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Any,
     ) -> Topic[Any, Any]:
@@ -165,6 +173,8 @@ class Store:
                 one. While such a topic is empty, the first call that passes a number sets the count, so it does not
                 matter which process starts first (except on Apache Kafka).
             create: Whether to create the topic if it does not exist.
+            validate: Whether a write through this handle checks that each typed key and value reads back equal, and
+                raises `SerializationError` otherwise. `JSON`, `MSGPACK` and custom serdes are never checked.
             config: Settings by their dotted Kafka names, as an alternative to `**settings`.
             **settings: Topic settings, such as `retention_ms`, `cleanup_policy`, `max_message_bytes` and `key_index`.
                 See "Topic settings" in the settings reference.
@@ -177,13 +187,20 @@ class Store:
             TopicSettingsError: The topic exists, and `partitions` or a setting that you passed differs from it.
             InvalidTopicError: The name is invalid.
             InvalidPartitionsError: `partitions` is out of range.
-            ConfigError: A setting or type is invalid.
+            ConfigError: A setting or type is invalid, or the classes of a union cannot be told apart.
             UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
         self._context.use()
         found = await self._context.threads.call(
             lambda: self._sync.topic(
-                name, key=key, value=value, partitions=partitions, create=create, config=config, **settings
+                name,
+                key=key,
+                value=value,
+                partitions=partitions,
+                create=create,
+                validate=validate,
+                config=config,
+                **settings,
             )
         )
         return Topic(self, found)
@@ -560,8 +577,8 @@ class Store:
         group_id: str,
         topics: str | re.Pattern[str] | Sequence[str | re.Pattern[str]],
         *,
-        key: type[K] | Serde[K],
-        value: type[V] | Serde[V],
+        key: "type[K] | TypeForm[K] | Serde[K]",
+        value: "type[V] | TypeForm[V] | Serde[V]",
         on_assigned: Callback | None = None,
         on_revoked: Callback | None = None,
         on_lost: Callback | None = None,

@@ -10,6 +10,7 @@ The sender itself commits a full batch, which slows down a sender that is too fa
 lingering batches.
 """
 
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -456,12 +457,12 @@ class Producer:
             target.encoder.check_partition(partition)
         streams = [None if column is None else iter(column) for column in (values, keys, headers, timestamps_ms)]
         batches: list[PendingBatch] = []
-        while True:
+        for first in range(0, sys.maxsize, STREAM_RECORDS):
             taken = [None if stream is None else list(islice(stream, STREAM_RECORDS)) for stream in streams]
             if not taken[0]:
                 _refuse_longer(taken[1:])
                 break
-            batches += self._send_columns(handle._encoder, buffer, taken, partition)
+            batches += self._send_columns(handle._encoder, buffer, taken, partition, first)
             self._pace.on_full()
         return delivery_of(PendingGroup(batches))
 
@@ -477,11 +478,16 @@ class Producer:
 
     @lifecycle.call
     def _send_columns(
-        self, encoder: TopicEncoder[Any, Any], buffer: _Buffer, taken: Sequence[list[Any] | None], partition: int | None
+        self,
+        encoder: TopicEncoder[Any, Any],
+        buffer: _Buffer,
+        taken: Sequence[list[Any] | None],
+        partition: int | None,
+        first: int = 0,
     ) -> list[PendingBatch]:
         values, keys, headers, stamps = taken
         assert values is not None
-        columns = encoder.columns(values, keys, headers, stamps)
+        columns = encoder.columns(values, keys, headers, stamps, first=first)
         self._writer.validate(columns.stamps or (), columns.headers or (), False)
         log_ids = buffer.topic.log_ids
         expires = clock.monotonic() + self._delivery_timeout

@@ -47,6 +47,8 @@ from kafkalite.system.clock import check_timeout
 from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:  # imported when first used, with the groups: half of what this package's import would cost
+    from typing_extensions import TypeForm
+
     from kafkalite.api.consumer_group import Callback, ConsumerGroup
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
@@ -123,6 +125,7 @@ class Store:
         *,
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[bytes, Raw]: ...
@@ -131,9 +134,10 @@ class Store:
         self,
         name: str,
         *,
-        value: type[V] | Serde[V],
+        value: "type[V] | TypeForm[V] | Serde[V]",
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[bytes, V]: ...
@@ -142,9 +146,10 @@ class Store:
         self,
         name: str,
         *,
-        key: type[K] | Serde[K],
+        key: "type[K] | TypeForm[K] | Serde[K]",
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[K, Raw]: ...
@@ -153,10 +158,11 @@ class Store:
         self,
         name: str,
         *,
-        key: type[K] | Serde[K],
-        value: type[V] | Serde[V],
+        key: "type[K] | TypeForm[K] | Serde[K]",
+        value: "type[V] | TypeForm[V] | Serde[V]",
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[K, V]: ...
@@ -168,6 +174,7 @@ class Store:
         value: Any = None,
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Any,
     ) -> Topic[Any, Any]:
@@ -182,6 +189,8 @@ class Store:
                 one. While such a topic is empty, the first call that passes a number sets the count, so it does not
                 matter which process starts first (except on Apache Kafka).
             create: Whether to create the topic if it does not exist.
+            validate: Whether a write through this handle checks that each typed key and value reads back equal, and
+                raises `SerializationError` otherwise. `JSON`, `MSGPACK` and custom serdes are never checked.
             config: Settings by their dotted Kafka names, as an alternative to `**settings`.
             **settings: Topic settings, such as `retention_ms`, `cleanup_policy`, `max_message_bytes` and `key_index`.
                 See "Topic settings" in the settings reference.
@@ -194,13 +203,13 @@ class Store:
             TopicSettingsError: The topic exists, and `partitions` or a setting that you passed differs from it.
             InvalidTopicError: The name is invalid.
             InvalidPartitionsError: `partitions` is out of range.
-            ConfigError: A setting or type is invalid.
+            ConfigError: A setting or type is invalid, or the classes of a union cannot be told apart.
             UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
         self._handle.use()
         check_name(name)
         wanted = config_table.given("topic", settings, config)
-        key_serde, value_serde = resolve_key(key), resolve(value)
+        key_serde, value_serde = resolve_key(key, validate), resolve(value, validate)
         if partitions is not None:
             check_partitions(partitions)
         topics = self._backend.topics
@@ -606,8 +615,8 @@ class Store:
         group_id: str,
         topics: str | re.Pattern[str] | Sequence[str | re.Pattern[str]],
         *,
-        key: type[K] | Serde[K],
-        value: type[V] | Serde[V],
+        key: "type[K] | TypeForm[K] | Serde[K]",
+        value: "type[V] | TypeForm[V] | Serde[V]",
         on_assigned: "Callback | None" = None,
         on_revoked: "Callback | None" = None,
         on_lost: "Callback | None" = None,

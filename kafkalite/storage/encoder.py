@@ -24,7 +24,7 @@ from kafkalite.formats.records import compression, native
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORDS, SealedBatch
 from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.formats.serde import BatchSerde
+from kafkalite.formats.serde import BatchSerde, serialize_column
 from kafkalite.model import Headers
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.key_index import NO_RECORD, Expectation
@@ -343,12 +343,15 @@ class TopicEncoder(Generic[K, V]):
         timestamps_ms: Iterable[int] | None = None,
         *,
         validate: bool = True,
+        first: int = 0,
     ) -> "RawColumns":
-        """Serialize and check whole columns; raises the error of the first invalid record."""
+        """Serialize and check whole columns; raises the error of the first invalid record, counting from `first`."""
         given = values if isinstance(values, list | tuple) else list(values)
         count = len(given)
-        raw = self.value_serde.serialize_many(given)
-        raw_keys = None if keys is None else self.key_serde.serialize_many(_as_long(keys, count, "keys"))
+        raw = serialize_column(self.value_serde, given, "values", first)
+        raw_keys = (
+            None if keys is None else serialize_column(self.key_serde, _as_long(keys, count, "keys"), "keys", first)
+        )
         if validate and count and self.state.is_compacted and (raw_keys is None or None in raw_keys):
             self.refuse_missing_key()
         pairs = None if headers is None else [header_tuple(one) for one in _as_long(headers, count, "headers")]

@@ -82,7 +82,12 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "pandas": {"api.query_result": "the return type of `df`", "aio.query_result": "as `api.query_result`"},
     "polars": {"api.query_result": "the return type of `pl`", "aio.query_result": "as `api.query_result`"},
     "duckdb": {"sql": "runs the queries (extra `sql`)"},
-    "typing_extensions": {"formats.serde": "TypeForm, which only type checkers see"},
+    "typing_extensions": {
+        "formats.serde": "TypeForm, which only type checkers see",
+        "api.store": "as `formats.serde`",
+        "aio.store": "as `formats.serde`",
+    },
+    "pydantic": {"formats.serde.codecs": "converts the user's models, imported only for one of them"},
     "confluent_kafka": {"remote": "the client of Kafka clusters (extra `kafka`)"},
     "fastavro": {
         "registry.avro": "checks Avro schemas (extra `registry`)",

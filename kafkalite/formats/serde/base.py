@@ -14,11 +14,14 @@ Invariants:
 
 import reprlib
 from collections.abc import Sequence
-from typing import Any, Protocol, TypeVar, get_args
+from types import NoneType, UnionType
+from typing import Annotated, Any, Protocol, TypeVar, Union, get_args, get_origin
 
 from kafkalite.errors import DeserializationError, SerializationError
 
 T = TypeVar("T")
+
+NO_NAN = "JSON has no NaN and no infinity. Send None in a field that allows it, or use kafkalite.MSGPACK."
 
 
 class Made:
@@ -90,6 +93,19 @@ class BatchSerde(Serde[T], Protocol[T]):
         """Return the value of each element, in a new list."""
 
 
+def serialize_column(serde: BatchSerde[T], values: Sequence[T], name: str, first: int) -> list[bytes | None]:
+    """Serialize the argument `name` of a call, from its index `first` on. An error names the index of its record."""
+    try:
+        return serde.serialize_many(values)
+    except SerializationError:
+        for index, value in enumerate(values, first):
+            try:
+                serde.serialize(value)
+            except SerializationError as error:
+                raise SerializationError(f"{name}[{index}]: {error}") from error.__cause__
+        raise
+
+
 _SHORT = reprlib.Repr()
 _SHORT.maxstring = _SHORT.maxother = 60
 _SHORT.maxlevel = 3
@@ -110,7 +126,11 @@ def brief(value: object) -> str:
 
 
 def type_name(tp: Any) -> str:
-    """Return a type's name as users write it: `Order`, `list[int]`, `shop.Placed | shop.Paid`."""
+    """Return a type's name as users write it: `Order`, `list[int]`, `Placed | Paid`."""
+    if get_origin(tp) is Annotated:
+        return type_name(get_args(tp)[0])
+    if get_origin(tp) in (Union, UnionType):
+        return " | ".join("None" if part is NoneType else type_name(part) for part in get_args(tp))
     return tp.__name__ if isinstance(tp, type) and not get_args(tp) else str(tp)
 
 

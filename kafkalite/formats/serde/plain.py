@@ -1,8 +1,9 @@
-"""The serdes that need no library: bytes, str, int.
+"""The serdes that need no library: bytes, str, int, UUID.
 
     bytes   the bytes themselves; the default serde also carries null
     str     UTF-8, like Kafka's StringSerializer
     int     8 bytes, big-endian, signed, like Kafka's LongSerializer: -2**63 to 2**63 - 1
+    UUID    36 characters in lowercase, like Kafka's UUIDSerializer
 
 There is no serde for the 4 bytes of Kafka's IntegerSerializer: Python has one type of int, and ids and amounts exceed
 2**31. A bool is rejected, because it would be read back as an int.
@@ -15,9 +16,12 @@ import struct
 from collections.abc import Sequence
 from itertools import chain
 from types import NoneType
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kafkalite.formats.serde.base import Made, failed_read, failed_write, wrong_type
+
+if TYPE_CHECKING:
+    from uuid import UUID
 
 B = TypeVar("B", bytes, bytes | None)
 
@@ -159,3 +163,39 @@ class IntSerde(Made):
             return list(chain.from_iterable(map(_LONG.unpack, datas)))  # type: ignore[arg-type]  # null: TypeError
         except (TypeError, struct.error):
             return [self.deserialize(data) for data in datas]
+
+
+class UuidSerde(Made):
+    """The text of a UUID. The class is an argument, because importing `uuid` would slow down importing kafkalite."""
+
+    __slots__ = ("tp",)
+    is_identity = False
+
+    def __init__(self, tp: "type[UUID]") -> None:
+        self.tp = tp
+
+    def __repr__(self) -> str:
+        return "Serde[UUID]"
+
+    def serialize(self, value: "UUID", /) -> bytes:
+        """Format; raises `SerializationError` for other types, str included."""
+        if not isinstance(value, self.tp):
+            raise wrong_type(value, "UUID")
+        return self.tp.__str__(value).encode()
+
+    def deserialize(self, data: bytes | None, /) -> "UUID":
+        """Parse; raises `DeserializationError` for a null, and for other text."""
+        if data is None:
+            raise failed_read(None, "UUID", "")
+        try:
+            return self.tp(data.decode())
+        except ValueError as error:
+            raise failed_read(data, "UUID", error) from error
+
+    def serialize_many(self, values: "Sequence[UUID]", /) -> list[bytes | None]:
+        """Format each value."""
+        return list(map(self.serialize, values))
+
+    def deserialize_many(self, datas: Sequence[bytes | None], /) -> "list[UUID]":
+        """Parse each element."""
+        return list(map(self.deserialize, datas))

@@ -1,8 +1,9 @@
 """Turns what a user passes as `key=` or `value=` into the serde that the engine calls.
 
     nothing                              bytes and null as they are
-    bytes, str, int                      plain.py
-    dataclass, Struct, TypedDict         typed.py
+    bytes, str, int, UUID                plain.py
+    a class, a union of them, dict, list typed.py
+    X | None                             optional(X)
     JSON, MSGPACK, json(…), optional(…)  themselves
     any object with the two methods      a CustomSerde around it
 
@@ -10,14 +11,19 @@ Everything else raises `ConfigError`, which says what to use instead. A `BatchSe
 serdes of other modules (Avro, Protobuf) need no entry here.
 """
 
+import sys
 from collections.abc import Sequence
-from types import NoneType, UnionType
-from typing import Any, Generic, TypeVar, Union, cast, get_args, get_origin, overload
+from types import NoneType
+from typing import TYPE_CHECKING, Annotated, Any, Generic, TypeVar, Union, cast, get_args, get_origin, overload
 
 from kafkalite.errors import ConfigError, DeserializationError, KafkaliteError, SerializationError
 from kafkalite.formats.serde.base import BatchSerde, Made, Serde, brief, failed_read, failed_write, type_name
-from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde
-from kafkalite.formats.serde.typed import TypedSerde, is_typed_class, json
+from kafkalite.formats.serde.hints import bare, is_union
+from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde, UuidSerde
+from kafkalite.formats.serde.typed import TypedSerde, is_json_spec, json
+
+if TYPE_CHECKING:  # type checkers bundle typing_extensions
+    from typing_extensions import TypeForm
 
 T = TypeVar("T")
 
@@ -26,25 +32,40 @@ _BYTES: BytesSerde[bytes] = BytesSerde(is_identity=False)
 _PLAIN: dict[type, BatchSerde[Any]] = {bytes: _BYTES, str: StrSerde(), int: IntSerde()}
 _SINGLE = ("serialize", "deserialize")
 _USABLE = (
-    "valid types are bytes, str, int, a dataclass, a msgspec.Struct, a TypedDict, kafkalite.JSON, kafkalite.MSGPACK, "
-    "kafkalite.json(type), kafkalite.optional(type), or an object with serialize() and deserialize()."
+    "valid types are bytes, str, int, UUID, dict, list, a dataclass, a Pydantic 2 model, a msgspec.Struct, a "
+    "TypedDict, a union of such classes, kafkalite.JSON, kafkalite.MSGPACK, kafkalite.json(type), "
+    "kafkalite.optional(type), or an object with serialize() and deserialize()."
 )
 
 
 @overload
-def resolve(spec: None, /) -> BatchSerde[bytes | None]: ...
+def resolve(spec: None, /, validate: bool = True) -> BatchSerde[bytes | None]: ...
 @overload
-def resolve(spec: type[T] | Serde[T], /) -> BatchSerde[T]: ...
-def resolve(spec: Any, /) -> BatchSerde[Any]:
+def resolve(spec: type[T] | Serde[T], /, validate: bool = True) -> BatchSerde[T]: ...
+def resolve(spec: Any, /, validate: bool = True) -> BatchSerde[Any]:
     """Return the serde for a topic's `value=`; `None` (the default) means bytes and null.
 
     Raises `ConfigError` for anything but a supported type or a serde, and says what to use instead.
     """
+    if type(validate) is not bool:
+        raise ConfigError(f"validate={validate!r} is not valid: pass True or False")
+    return _resolved(spec) if validate else _adapted(_resolved(spec), is_key=False, validate=False)
+
+
+def _resolved(spec: Any) -> BatchSerde[Any]:
     if spec is None:
         return _DEFAULT
-    if isinstance(spec, type) and spec in _PLAIN:
-        return _PLAIN[spec]
-    if is_typed_class(spec):
+    tp = bare(spec)
+    if isinstance(tp, type) and tp in _PLAIN:
+        return _PLAIN[tp]
+    if "uuid" in sys.modules and tp is sys.modules["uuid"].UUID:
+        return UuidSerde(tp)
+    if is_union(tp) and NoneType in get_args(tp):
+        rest: Any = Union[tuple(part for part in get_args(tp) if part is not NoneType)]  # noqa: UP007
+        if tp is not spec and is_union(rest) and get_origin(spec) is Annotated:  # keep a discriminator
+            rest = Annotated[(rest, *get_args(spec)[1:])]
+        return _resolved(optional(rest))
+    if is_json_spec(spec):
         return cast("BatchSerde[Any]", json(spec))
     if not isinstance(spec, type) and _has(spec, *_SINGLE):
         is_ours = _has(spec, "serialize_many", "deserialize_many") and hasattr(spec, "is_identity")
@@ -52,21 +73,30 @@ def resolve(spec: Any, /) -> BatchSerde[Any]:
     raise _unusable(spec)
 
 
-def resolve_key(spec: type[T] | Serde[T] | None, /) -> BatchSerde[Any]:
+def resolve_key(spec: type[T] | Serde[T] | None, /, validate: bool = True) -> BatchSerde[Any]:
     """Return the serde for a topic's `key=`: like `resolve`, but null always means that there is no key.
 
     Equal keys have equal bytes, whatever the order of their entries: `{"a": 1, "b": 2}` and `{"b": 2, "a": 1}` are one
     key.
     """
-    serde: Any = resolve(cast("Any", spec))
+    return _resolved(optional(_adapted(_resolved(spec), is_key=True, validate=validate)))
+
+
+def _adapted(serde: BatchSerde[Any], *, is_key: bool, validate: bool) -> BatchSerde[Any]:
+    """Return a typed serde that is sorted for keys, or does not validate. Other serdes are returned unchanged."""
     if isinstance(serde, OptionalSerde):
-        serde = serde.inner
-    if isinstance(serde, TypedSerde):
-        serde = TypedSerde(serde.tp, serde.format, is_sorted=True)
-    return resolve(optional(serde))
+        return OptionalSerde(_adapted(serde.inner, is_key=is_key, validate=validate))
+    if not isinstance(serde, TypedSerde):
+        return serde
+    adapted: TypedSerde[Any] = TypedSerde(
+        serde.tp, serde.format, serde.is_sorted or is_key, serde.validates and validate
+    )
+    if serde.tp is not Any:
+        adapted.codec()  # not every type can be a key
+    return adapted
 
 
-def optional(inner: type[T] | Serde[T], /) -> Serde[T | None]:
+def optional(inner: "type[T] | TypeForm[T] | Serde[T]", /) -> Serde[T | None]:
     """Create a serde that also accepts `None`, which is stored as Kafka's null (a tombstone, if it is the value).
 
     Args:
@@ -78,7 +108,7 @@ def optional(inner: type[T] | Serde[T], /) -> Serde[T | None]:
     Raises:
         ConfigError: `inner` is neither a supported type nor a serde.
     """
-    serde: Any = resolve(inner)
+    serde: Any = _resolved(inner)
     if isinstance(serde, BytesSerde):
         return cast("Serde[T | None]", _DEFAULT)
     if isinstance(serde, OptionalSerde):
@@ -199,10 +229,6 @@ def _fix(spec: Any) -> str:
         return f"call it with a type: kafkalite.{spec.__name__}(Order)."
     if isinstance(spec, type) and _has(spec, *_SINGLE):
         return f"pass an instance: {spec.__name__}()."
-    if get_origin(spec) in (Union, UnionType) and NoneType in get_args(spec):
-        rest = [type_name(part) for part in get_args(spec) if part is not NoneType]
-        inner = rest[0] if len(rest) == 1 else f"kafkalite.json({' | '.join(rest)})"
-        return f"use kafkalite.optional({inner})."
     missing = [name for name in _SINGLE if not _has(spec, name)]
     if len(missing) == 1:
         return f"it has no method {missing[0]}(). {_USABLE}"

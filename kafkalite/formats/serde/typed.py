@@ -1,14 +1,15 @@
-"""The serdes based on msgspec: dataclass, Struct, TypedDict, `json(tp)`, `JSON`, `MSGPACK`.
+"""The serdes for JSON and MessagePack: classes, their unions, `dict`, `list`, `json(tp)`, `JSON`, `MSGPACK`.
 
-Values are written as JSON (or MessagePack) and validated when they are read. Importing msgspec takes some milliseconds,
-so this module imports it when a serde is first used; `JSON` and `MSGPACK` are created without it.
+Importing msgspec takes some milliseconds, so this module imports it when a serde is first used; `JSON` and `MSGPACK`
+are created without it.
 
 Guarantees of a write:
-- The value has the declared class: no `Placed` gets into a topic of `Order`s. Reading validates its fields.
-- A value of a subclass (also a bool for an int) is written only if the result can be read as the declared type. It is
-  read as that type, without what the subclass adds.
+- The value has the declared class: no `Placed` gets into a topic of `Order`s.
+- With `validates`, the bytes are read back, and the result equals the value. Equal keys have equal bytes.
+- Without it, a value of a subclass (also a bool for an int) is written only if the result can be read as the declared
+  type. It is read as that type, without what the subclass adds.
 - JSON has no NaN and no infinity, so they are rejected. msgspec would write null for them, which a reader could not
-  distinguish from None. MessagePack has them.
+  distinguish from None. MessagePack has them. In a Pydantic model, only validation finds them.
 - `None` alone is Kafka's null. It is never written as a JSON null, and a JSON null is never read as `None`.
 """
 
@@ -16,23 +17,22 @@ import math
 import re
 import typing
 from collections.abc import Callable, Sequence
-from types import NoneType, UnionType
-from typing import (
-    TYPE_CHECKING,
-    Annotated,
-    Any,
-    Generic,
-    Literal,
-    NamedTuple,
-    NewType,
-    TypeVar,
-    Union,
-    get_args,
-    get_origin,
-)
+from functools import partial
+from operator import eq
+from types import NoneType
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, get_args, get_origin
 
 from kafkalite.errors import ConfigError
-from kafkalite.formats.serde.base import Made, Serde, failed_read, failed_write, type_name, wrong_type
+from kafkalite.formats.serde.base import NO_NAN, Made, Serde, failed_read, failed_write, type_name, wrong_type
+from kafkalite.formats.serde.hints import (
+    bare,
+    class_of,
+    is_typed_class,
+    is_typed_dict,
+    is_union,
+    members,
+    needs_pydantic,
+)
 
 if TYPE_CHECKING:  # type checkers bundle typing_extensions
     from typing_extensions import TypeForm
@@ -47,8 +47,8 @@ _NOT_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]", re.DOTALL)
 """A NaN or an infinity in MessagePack: the mark of a float64, then an exponent of ones."""
 
 
-class Codec(NamedTuple):
-    """The functions that msgspec made for one type, and the classes of its values."""
+class Converter(NamedTuple):
+    """What a serde creates on first use: the functions for its type, and the classes of its values."""
 
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
@@ -56,30 +56,36 @@ class Codec(NamedTuple):
     """The classes that values have; `None` where the class does not matter, as for Any."""
     refused: frozenset[type]
     """The classes that are refused, where `classes` is `None`."""
+    check_value: Callable[[Any, bytes], None]
+    check_key: Callable[[Any, bytes], None]
+    explain: Callable[[Exception], str]
+    finds_nan: bool
+    """Whether msgspec can search the values for NaN."""
 
 
 class TypedSerde(Made, Generic[T]):
-    """JSON or MessagePack of a type that msgspec knows. With `Any` nothing is validated.
+    """JSON or MessagePack of a type. With `Any` nothing is validated.
 
     With `is_sorted`, equal values have equal bytes, whatever the order of their dicts and sets. Keys need this, because
     a record is found by the bytes of its key. Values keep their order, which costs less.
     """
 
-    __slots__ = ("_codecs", "format", "is_sorted", "tp")
+    __slots__ = ("_codecs", "format", "is_sorted", "tp", "validates")
     is_identity = False
 
-    def __init__(self, tp: Any, format: Format = "json", is_sorted: bool = False) -> None:  # noqa: A002  (its name)
+    def __init__(self, tp: Any, format: Format = "json", is_sorted: bool = False, validates: bool = True) -> None:  # noqa: A002
         self.tp = tp
         self.format = format
         self.is_sorted = is_sorted
+        self.validates = validates and tp is not Any and tp is not object
         # Empty until first used: codecs neither pickle nor compare, and making one imports msgspec.
-        self._codecs: list[Codec] = []
+        self._codecs: list[Converter] = []
 
     def _fields(self) -> tuple[Any, ...]:
-        return self.tp, self.format, self.is_sorted
+        return self.tp, self.format, self.is_sorted, self.validates
 
     def __repr__(self) -> str:
-        return f"Serde[{self.name}]" if is_typed_class(self.tp) else self.name
+        return f"Serde[{self.name}]" if is_json_spec(self.tp) else self.name
 
     def __reduce__(self) -> tuple[Any, ...]:
         return TypedSerde, self._fields()
@@ -89,27 +95,43 @@ class TypedSerde(Made, Generic[T]):
         """What a user writes as `key=` or `value=` for this serde."""
         if self.tp is Any:
             return "kafkalite.JSON" if self.format == "json" else "kafkalite.MSGPACK"
-        return type_name(self.tp) if is_typed_class(self.tp) else f"kafkalite.json({type_name(self.tp)})"
+        return type_name(self.tp) if is_json_spec(self.tp) else f"kafkalite.json({type_name(self.tp)})"
 
-    def codec(self) -> Codec:
-        """Return what msgspec made for the type, on first use; raises `ConfigError` if that fails."""
+    def codec(self) -> Converter:
+        """Return the functions for the type, created on first use; raises `ConfigError` if that fails."""
         if not self._codecs:  # two threads at once may make two: either works
             self._codecs.append(_make_codec(self))
         return self._codecs[0]
 
     def serialize(self, value: T, /) -> bytes:
-        """Encode; raises `SerializationError` for another type, for None, and for a NaN in JSON."""
+        """Encode; raises `SerializationError` for another type, None, a NaN in JSON, or a failed validation."""
         codec = self.codec()
         is_exact = self._check_class(codec, value)
         try:
             data = codec.encode(value)
-            if b"null" in data and self.format == "json":
-                _refuse_nulls([value], [data])
+            if b"null" in data and self.format == "json" and not self.validates:
+                _refuse_nulls(codec, [value], [data])
         except Exception as error:  # what a value's own hooks raise, and RecursionError, too
             raise failed_write(value, self.name, error) from error
-        if not is_exact:
+        if self.validates:
+            self._validate(codec, value, data)
+        elif not is_exact:
             self._check_reads_back(codec, value, data)
         return data
+
+    def _validate(self, codec: Converter, value: T, data: bytes) -> None:
+        try:
+            is_equal = data != b"null" and bool(codec.decode(data) == value)
+        except Exception:  # noqa: BLE001  (`check_value` reports it)
+            is_equal = False
+        try:
+            if not is_equal:
+                codec.check_value(value, data)
+                _refuse_nulls(codec, [], [data])
+            if self.is_sorted:
+                codec.check_key(value, data)
+        except Exception as error:
+            raise failed_write(value, self.name, str(error)) from error
 
     def deserialize(self, data: bytes | None, /) -> T:
         """Decode and validate; raises `DeserializationError` for a null, and for values of another type."""
@@ -119,7 +141,7 @@ class TypedSerde(Made, Generic[T]):
         try:
             value: T = codec.decode(data)
         except Exception as error:  # __post_init__ may raise anything
-            raise failed_read(data, self.name, error) from error
+            raise failed_read(data, self.name, codec.explain(error)) from error
         if value is None:
             raise failed_read(
                 data, self.name, "a JSON or MessagePack null is not a valid value; None represents only a null record"
@@ -133,13 +155,22 @@ class TypedSerde(Made, Generic[T]):
         if kinds <= codec.classes if codec.classes is not None else kinds.isdisjoint(codec.refused):
             try:
                 datas = list(map(codec.encode, values))
-                if self.format == "json" and b"null" in b"".join(datas):
-                    _refuse_nulls(values, datas)
+                if self._accepts(codec, values, datas):
+                    return typing.cast("list[bytes | None]", datas)
             except Exception:  # noqa: BLE001, S110  (one by one finds the invalid value, and raises its error)
                 pass
-            else:
-                return typing.cast("list[bytes | None]", datas)
         return [self.serialize(value) for value in values]
+
+    def _accepts(self, codec: Converter, values: Sequence[T], datas: list[bytes]) -> bool:
+        """Check a whole batch. If this raises or returns false, the values must be checked one at a time."""
+        if not self.validates:
+            if self.format == "json" and b"null" in b"".join(datas):
+                _refuse_nulls(codec, values, datas)
+            return True
+        if self.is_sorted:
+            for value, data in zip(values, datas, strict=True):
+                codec.check_key(value, data)
+        return b"null" not in datas and all(map(eq, map(codec.decode, datas), values))
 
     def deserialize_many(self, datas: Sequence[bytes | None], /) -> list[T]:
         """Decode and validate each element."""
@@ -152,7 +183,7 @@ class TypedSerde(Made, Generic[T]):
             return [self.deserialize(data) for data in datas]
         return values
 
-    def _check_class(self, codec: Codec, value: T) -> bool:
+    def _check_class(self, codec: Converter, value: T) -> bool:
         """Return whether the value's class is a declared one. Raise if it is not even a subclass of one."""
         if codec.classes is None:
             if type(value) in codec.refused:
@@ -164,7 +195,7 @@ class TypedSerde(Made, Generic[T]):
             raise wrong_type(value, self.name)
         return False
 
-    def _check_reads_back(self, codec: Codec, value: T, data: bytes) -> None:
+    def _check_reads_back(self, codec: Converter, value: T, data: bytes) -> None:
         """Raise if the bytes of a subclass's value cannot be read as the declared type."""
         try:
             codec.decode(data)
@@ -177,9 +208,10 @@ class TypedSerde(Made, Generic[T]):
 
 
 def json(tp: "TypeForm[T]", /) -> Serde[T]:
-    """Create a JSON serde for any type that msgspec supports, such as `json(Placed | Paid)` or `json(list[int])`.
+    """Create a JSON serde for any type that msgspec or Pydantic supports, such as `json(int)` or `json(set[str])`.
 
-    Values are validated when they are read. Type checkers that support TypeForm (PEP 747), such as mypy and pyright,
+    Classes, their unions, `dict` and `list` can be passed as `key=` or `value=` without it. Values are validated when
+    they are written and when they are read. Type checkers that support TypeForm (PEP 747), such as mypy and pyright,
     infer the type.
 
     Args:
@@ -189,7 +221,7 @@ def json(tp: "TypeForm[T]", /) -> Serde[T]:
         A serde to pass as `key=` or `value=`.
 
     Raises:
-        ConfigError: msgspec does not support `tp`, or `tp` includes `None`. Use `kafkalite.optional` for nulls.
+        ConfigError: `tp` is not supported, or includes `None`. Use `kafkalite.optional` for nulls.
     """
     serde: TypedSerde[T] = TypedSerde(tp)
     if tp is not Any:
@@ -207,52 +239,35 @@ keys.
 """
 
 
-def is_typed_class(tp: Any) -> bool:
-    """Return whether `tp` itself may be passed as `key=` or `value=`: a dataclass, a Struct, a TypedDict.
-
-    Looks for typical attributes of the three, so that neither msgspec nor dataclasses has to be imported.
-    """
-    base = get_origin(tp) or tp  # Box[int] is a Box
-    if not isinstance(base, type):
-        return False
-    return any(hasattr(base, mark) for mark in ("__dataclass_fields__", "__struct_fields__")) or _is_typed_dict(base)
+def is_json_spec(tp: Any) -> bool:
+    """Return whether `tp` itself may be passed as `key=` or `value=`, instead of `json(tp)`."""
+    return class_of(tp) in (dict, list) or all(map(is_typed_class, members(tp)))
 
 
-def _is_typed_dict(tp: Any) -> bool:
-    # typing.is_typeddict does not know those of typing_extensions.
-    return isinstance(tp, type) and dict in tp.__mro__ and hasattr(tp, "__required_keys__")
+def _make_codec(serde: TypedSerde[Any]) -> Converter:
+    from kafkalite.formats.serde import codecs, validation  # noqa: PLC0415  (they import msgspec, see above)
 
-
-def _make_codec(serde: TypedSerde[Any]) -> Codec:
-    import msgspec  # noqa: PLC0415  (imported on first use, see above)
-
-    module = msgspec.json if serde.format == "json" else msgspec.msgpack
-    try:
-        encoder = module.Encoder(order="deterministic" if serde.is_sorted else None)
-        decoder = module.Decoder(serde.tp)
-        classes = _classes(serde.tp)
-        is_foreign = _is_foreign(serde.tp)
-    except Exception as error:  # a forward reference may fail in any way
-        raise ConfigError(
-            f"{serde.name} cannot be a topic's type: {error} ({type(error).__name__}). Use types that msgspec "
-            "supports, defined at the top level of a module; the classes of a union must derive from msgspec.Struct "
-            "with tag=True. Or pass an object with serialize() and deserialize()."
-        ) from error
+    classes = _classes(serde.tp)
     if classes is not None and NoneType in classes:
         raise ConfigError(f"{serde.name} includes None: remove it, and wrap the rest in kafkalite.optional().")
-    if is_foreign:
+    try:
+        codec = codecs.make_codec(serde.tp, serde.format == "json", serde.is_sorted)
+    except Exception as error:  # a forward reference may fail in any way
         raise ConfigError(
-            f"{serde.name} cannot be a topic's type: msgspec does not support {type_name(serde.tp)}. Pass a "
-            "dataclass, or an object with serialize() and deserialize()."
-        )
-    return Codec(encoder.encode, decoder.decode, classes, _NOT_JSON if serde.format == "json" else _NULL)
-
-
-def _is_foreign(tp: Any) -> bool:
-    """Return whether msgspec treats `tp` as a class that only hooks can convert."""
-    from msgspec.inspect import CustomType, type_info  # noqa: PLC0415  (as in _make_codec)
-
-    return tp is not object and isinstance(type_info(tp), CustomType)
+            f"{serde.name} cannot be a topic's type: {error} ({type(error).__name__}). Use types that msgspec or "
+            "Pydantic supports, defined at the top level of a module, or pass an object with serialize() and "
+            "deserialize()."
+        ) from error
+    return Converter(
+        codec.encode,
+        codec.decode,
+        classes,
+        _NOT_JSON if serde.format == "json" else _NULL,
+        partial(validation.check_value, codec),
+        partial(validation.check_key, codec),
+        codecs.explain,
+        finds_nan=not all(map(needs_pydantic, members(serde.tp))),
+    )
 
 
 _CLASSES: dict[Any, frozenset[type] | None] = {
@@ -267,9 +282,9 @@ def _classes(tp: Any) -> frozenset[type] | None:
     """Return the classes that values of `tp` have, or None where the class does not matter."""
     from inspect import isabstract  # noqa: PLC0415  (like msgspec: slow to import, and rarely needed)
 
-    tp = _bare(tp)
+    tp = bare(tp)
     origin = get_origin(tp)
-    if origin in (Union, UnionType):
+    if is_union(tp):
         parts = [_classes(part) for part in get_args(tp)]
         known = [part for part in parts if part is not None]
         return frozenset().union(*known) if len(known) == len(parts) else None
@@ -278,35 +293,20 @@ def _classes(tp: Any) -> frozenset[type] | None:
     base = origin or tp
     if base in _CLASSES:
         return _CLASSES[base]
-    if _is_typed_dict(base):
+    if is_typed_dict(base):
         return frozenset((dict,))
     if not isinstance(base, type) or isabstract(base):
         return None
     return frozenset((base,))
 
 
-def _bare(tp: Any) -> Any:
-    """Remove names and annotations around a type."""
-    alias: Any = getattr(typing, "TypeAliasType", ())  # `type X = ...`, from Python 3.12 on
-    while True:
-        if get_origin(tp) is Annotated:
-            tp = get_args(tp)[0]
-        elif isinstance(tp, NewType):
-            tp = tp.__supertype__
-        elif isinstance(tp, alias):
-            tp = tp.__value__
-        else:
-            return tp
-
-
-def _refuse_nulls(values: Sequence[Any], datas: Sequence[bytes]) -> None:
+def _refuse_nulls(codec: Converter, values: Sequence[Any], datas: Sequence[bytes]) -> None:
     """Raise `ValueError` if a null in these JSON texts was a number, or is a whole text."""
     import msgspec  # noqa: PLC0415  (as in _make_codec)
 
-    if _may_hold_not_finite(values) and _holds_not_finite(msgspec.to_builtins(list(values), enc_hook=str)):
-        raise ValueError(
-            "JSON has no NaN and no infinity. Send None in a field that allows it, or use kafkalite.MSGPACK."
-        )
+    may_have_nan = codec.finds_nan and _may_hold_not_finite(values)
+    if may_have_nan and _holds_not_finite(msgspec.to_builtins(list(values), enc_hook=str)):
+        raise ValueError(NO_NAN)
     if b"null" in datas:
         raise ValueError("its JSON is null, which is reserved for Kafka's null: send None, with kafkalite.optional().")
 

@@ -9,6 +9,8 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import inspect
 
+from kafkalite.formats.serde import hints
+from kafkalite.formats.serde.codecs import json_fields, tagged_union
 from kafkalite.formats.tables import kinds
 from kafkalite.formats.tables.kinds import MAX_DIGITS, NESTED, NESTED_DECIMALS, UNKNOWN, Kind, join
 from kafkalite.formats.tables.registered import Schema
@@ -85,9 +87,25 @@ def _joined(parts: Iterable[Kind]) -> Kind:
 
 
 def of_type(tp: Any) -> Description:
-    """Describe a type that msgspec supports."""
+    """Describe the type of a serde."""
+    if tagged_union(tp) is not None or hints.needs_pydantic(tp):
+        return _described(NESTED, _class_fields(tp))
     info = inspect.type_info(tp)
     return _described(_type_kind(info), _type_fields(info))
+
+
+def _class_fields(tp: Any) -> Iterator[tuple[str, Kind]]:
+    """Yield the fields of a Pydantic model, or of a union that msgspec cannot describe."""
+    union = tagged_union(tp)
+    if union is not None and not all(member.is_declared for member in union.members):
+        yield union.field, kinds.TEXT
+    for part in hints.members(tp):
+        for name, info in (json_fields(part) or {}).items():
+            kind = _type_kind(info)
+            yield (
+                name,
+                kinds.TEXT if kind is kinds.BLOB and hints.needs_pydantic(part) else kind,
+            )  # Pydantic writes UTF-8
 
 
 def _type_fields(info: inspect.Type) -> Iterator[tuple[str, Kind]]:

@@ -11,7 +11,9 @@ from msgspec import Raw
 
 from kafkalite.errors import DeserializationError, UnsupportedError
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde
+from kafkalite.formats.serde.codecs import json_fields
+from kafkalite.formats.serde.hints import class_of, members, needs_pydantic
+from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde, UuidSerde
 from kafkalite.formats.serde.spec import OptionalSerde
 from kafkalite.formats.serde.typed import TypedSerde
 from kafkalite.formats.tables.registered import HEADER_SIZE, Schema, Schemas, UnreadableError, is_registered
@@ -42,8 +44,8 @@ class Loader:
         self._serde = serde = serde.inner if isinstance(serde, OptionalSerde) else serde
         self._schemas = schemas
         self._key_of = key_of
-        self.tp: Any = serde.tp if isinstance(serde, TypedSerde) else int if isinstance(serde, IntSerde) else Any
-        plain: dict[type, Format] = {BytesSerde: "bytes", StrSerde: "str", IntSerde: "int"}
+        self.tp: Any = _declared_type(serde)
+        plain: dict[type, Format] = {BytesSerde: "bytes", StrSerde: "str", UuidSerde: "str", IntSerde: "int"}
         self.format: Format = serde.format if isinstance(serde, TypedSerde) else plain.get(type(serde), "custom")
 
     def load(
@@ -80,6 +82,14 @@ class Loader:
             return _from_json(data)
         value = self._serde.deserialize(data)
         return _lists(msgspec.to_builtins(value, builtin_types=_NATIVE, enc_hook=str, str_keys=True))
+
+
+def _declared_type(serde: BatchSerde[Any]) -> Any:
+    """Return the type that determines the columns, or `Any` if the data determine them."""
+    if not isinstance(serde, TypedSerde | UuidSerde):
+        return int if isinstance(serde, IntSerde) else Any
+    has_no_fields = needs_pydantic(serde.tp) and None in map(json_fields, members(serde.tp))
+    return Any if has_no_fields or class_of(serde.tp) is dict else serde.tp
 
 
 def _lists(value: Any) -> Any:

@@ -6,9 +6,11 @@ Every `assert_type` holds, and every line marked error is rejected: `warn_unused
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Any, TypedDict, assert_type
+from typing import Annotated, Any, TypedDict, assert_type
+from uuid import UUID
 
 import msgspec
+import pydantic
 
 import kafkalite
 from kafkalite import Delivery, Record, RecordBatch, RecordMetadata, Serde, Topic
@@ -26,6 +28,14 @@ class Placed(msgspec.Struct, tag=True):
 
 class Paid(msgspec.Struct, tag=True):
     id: int
+
+
+class Refund(pydantic.BaseModel):
+    id: int
+
+
+Event = Order | Refund
+Declared = Annotated[Order | Refund, pydantic.Field(discriminator="kind")]
 
 
 class Line(TypedDict):
@@ -62,6 +72,14 @@ with kafkalite.connect("shop.klite", durability="interval", flush_interval_ms=50
     assert_type(events, Topic[str, Placed | Paid])
     assert_type([record.value for record in events.read()], list[Placed | Paid])
     assert_type(kafkalite.optional(kafkalite.json(dict[str, int])), Serde[dict[str, int] | None])
+    assert_type(store.topic("refunds", key=UUID, value=Refund, validate=False), Topic[UUID, Refund])
+    assert_type(store.topic("counts", key=list[str], value=dict[str, int]), Topic[list[str], dict[str, int]])
+    assert_type(store.topic("events", value=Order | Refund), Topic[bytes, Order | Refund])
+    assert_type(store.topic("events", key=str, value=Event), Topic[str, Order | Refund])
+    assert_type(store.topic("events", value=Declared), Topic[bytes, Order | Refund])
+    assert_type(store.topic("table", value=Refund | None), Topic[bytes, Refund | None])
+    assert_type(store.topic("table", value=kafkalite.optional(Event)), Topic[bytes, Order | Refund | None])
+    store.topic("events", value=Event).append(Paid(1))  # type: ignore[arg-type]  # error
     serde: Serde[str] = Reversed()
     store.topic("dotted", config={"retention.ms": 5})
     store.topic("typo", retenton_ms=5)  # type: ignore[call-overload]  # error

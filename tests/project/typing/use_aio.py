@@ -26,6 +26,8 @@ async def main() -> None:
         assert_type(orders, aio.Topic[bytes, Order])
         assert_type(await store.topic("orders", key=str, value=Order), aio.Topic[str, Order])
         assert_type(await store.topic("keyed", key=str), aio.Topic[str, bytes | None])
+        assert_type(await store.topic("lists", value=list[Order], validate=False), aio.Topic[bytes, list[Order]])
+        assert_type(await store.topic("table", key=str, value=Order | None), aio.Topic[str, Order | None])
         assert_type(await store.topics(), list[str])
         await store.topic("typo", retenton_ms=5)  # type: ignore[call-overload]  # error
 

@@ -52,7 +52,8 @@ def test_repr_is_what_a_user_writes():
         "kafkalite.MSGPACK",
     ]  # fmt: skip
     assert repr(optional(str)) == "kafkalite.optional(Serde[str])"
-    assert repr(json(list[int])) == "kafkalite.json(list[int])"
+    assert repr(json(set[int])) == "kafkalite.json(set[int])"
+    assert repr(json(list[int])) == "Serde[list[int]]"
 
 
 def test_typed_dict_of_typing_extensions():
@@ -66,14 +67,11 @@ def test_typed_dict_of_typing_extensions():
 @pytest.mark.parametrize(
     ("spec", "words"),
     [
-        (list, ["list", "use kafkalite.json(list)"]),
-        (list[int], ["list[int]", "use kafkalite.json(list[int])"]),
-        (dict, ["use kafkalite.json(dict)"]),
+        (set[int], ["set[int]", "use kafkalite.json(set[int])"]),
         (float, ["use kafkalite.json(float)"]),
         (bool, ["use kafkalite.json(bool)"]),
-        (Placed | Paid, ["Placed | ", "use kafkalite.json("]),
-        (Order | None, ["use kafkalite.optional(Order)"]),
-        (Placed | Paid | None, ["use kafkalite.optional(kafkalite.json(Placed | Paid))"]),
+        (int | str, ["use kafkalite.json(int | str)"]),
+        (float | None, ["use kafkalite.json(float)"]),
         (bytearray, ["use bytes"]),
         (memoryview, ["use bytes"]),
         (b"x", ["b'x'", "valid types are"]),

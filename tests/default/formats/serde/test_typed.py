@@ -1,6 +1,7 @@
 """JSON and MessagePack by msgspec."""
 
 import collections
+import itertools
 import math
 from collections.abc import Sequence
 from datetime import UTC, date, datetime
@@ -133,8 +134,8 @@ def test_bytes_are_plain_json_that_other_clients_read():
         (resolve(Carrier), [("code", "AA")], ["list", "Carrier is expected"]),
         (resolve(Carrier), None, ["kafkalite.optional(Carrier)"]),
         (json(Placed | Paid), Order(1, 1.0), ["Order", "Placed | ", "is expected"]),
-        (json(Placed | Paid), None, ["kafkalite.optional(kafkalite.json("]),
-        (json(list[int]), {1: 2}, ["dict", "kafkalite.json(list[int])"]),
+        (json(Placed | Paid), None, ["kafkalite.optional(Placed | Paid)"]),
+        (json(list[int]), {1: 2}, ["dict", "list[int] is expected"]),
         (json(int), True, ["True", "cannot be read back as that type"]),
         (json(float), math.inf, ["infinity"]),
         (json(date), datetime(2024, 1, 1, tzinfo=UTC), ["datetime", "cannot be read back as that type"]),
@@ -154,9 +155,9 @@ def test_bytes_are_plain_json_that_other_clients_read():
     ],
 )
 def test_wrong_value_is_refused_alone_and_in_a_batch(serde, value, words):
-    for send in (lambda: serde.serialize(value), lambda: resolve(serde).serialize_many([value, value])):
+    for checked, is_batch in itertools.product((resolve(serde), resolve(serde, False)), (False, True)):
         with pytest.raises(SerializationError) as caught:
-            send()
+            checked.serialize_many([value, value]) if is_batch else checked.serialize(value)
         said = str(caught.value)
         assert all(word.lower() in said.lower() for word in words), said  # msgspec spells utf-8 in several ways
         assert len(str(caught.value)) < 500
@@ -188,15 +189,15 @@ def test_msgpack_carries_nan():
     assert math.isnan(MSGPACK.deserialize(MSGPACK.serialize(math.nan)))
 
 
-def test_subclass_is_written_whole_and_read_as_the_declared_class():
-    serde = resolve(Order)
+def test_without_validation_a_subclass_is_written_whole_and_read_as_the_declared_class():
+    serde = resolve(Order, False)
     for data in (
         serde.serialize(GiftOrder(1, 2.0, card="hi")),
         serde.serialize_many([GiftOrder(1, 2.0, card="hi")])[0],
     ):
         assert b'"card":"hi"' in data
         assert serde.deserialize(data) == Order(1, 2.0)
-    assert resolve(Plain).deserialize(resolve(Plain).serialize(StrictPlain(1))) == Plain(1)
+    assert resolve(Plain).deserialize(resolve(Plain, False).serialize(StrictPlain(1))) == Plain(1)
     ordered = collections.OrderedDict(code="AA")
     assert resolve(Carrier).deserialize(resolve(Carrier).serialize(ordered)) == {"code": "AA"}
 
@@ -244,7 +245,8 @@ def test_wrong_bytes_are_refused_alone_and_in_a_batch(serde, data, words):
         (Annotated[int | None, "x"], ["includes None"]),
         (shapes.Foreign, ["Foreign", "serialize() and deserialize()"]),
         ("Order", ["Order", "not supported"]),
-        (Order | Even, ["Order", "more than one dataclass", "tag=True"]),
+        (list[Order | Even], ["Order", "more than one dataclass"]),
+        (Order | Even | int, ["int is not written as a JSON object"]),
         (list["Missing"], ["Missing"]),  # noqa: F821
         (5, ["5"]),
     ],

@@ -20,3 +20,14 @@ def test_msgspec_is_imported_when_a_typed_serde_is_first_used():
         "is_in()\n"
     )
     assert out == ["False", "True"]
+
+
+def test_pydantic_is_imported_only_by_the_user():
+    out = run(
+        "import sys, kafkalite\n"
+        "from tests.default.formats.serde.shapes import Even, Order\n"
+        "with kafkalite.connect(':memory:') as store:\n"
+        "    store.topic('t', key=dict, value=Order | Even).append(Even(2), key={'a': 1})\n"
+        "print('pydantic' in sys.modules)\n"
+    )
+    assert out == ["False"]

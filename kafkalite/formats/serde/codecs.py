@@ -1,0 +1,279 @@
+"""Creates the functions that convert one type to and from bytes.
+
+    a union of classes                         `_union_codec`, over a codec for each class
+    a Pydantic model, or a container of them   Pydantic
+    anything else                              msgspec, which passes models in fields to Pydantic
+
+This module is imported when a typed serde is first used. It imports Pydantic only for a type that comes from Pydantic.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from enum import Enum
+from functools import lru_cache, partial
+from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
+
+import msgspec
+from msgspec import inspect
+
+from kafkalite.formats.serde.base import type_name
+from kafkalite.formats.serde.hints import (
+    bare,
+    class_of,
+    is_model,
+    is_typed_class,
+    is_typed_dict,
+    members,
+    needs_pydantic,
+    unwrap,
+)
+
+TYPE_FIELD: Final = "type"
+MIN_PYDANTIC: Final = (2, 11)
+"""The first release that can read a field by its name and by its alias, whatever the model's configuration."""
+
+
+class Codec(NamedTuple):
+    """The functions for one type."""
+
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+
+
+def make_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
+    """Create the codec of a type. If that is impossible, the error says why."""
+    if (union := tagged_union(tp)) is not None:
+        return _union_codec(union, is_sorted)
+    if needs_pydantic(tp):
+        return _model_codec(tp, is_sorted) if is_model(tp) else _pydantic_codec(tp, is_sorted)
+    order: Literal["deterministic"] | None = "deterministic" if is_sorted else None
+    if tp is Any or tp is object:
+        module = msgspec.json if is_json else msgspec.msgpack
+        return Codec(module.Encoder(order=order).encode, module.Decoder().decode)
+    decoder = msgspec.json.Decoder(tp, dec_hook=_decode_field)
+    if isinstance(inspect.type_info(tp), inspect.CustomType):
+        raise TypeError(f"msgspec does not support {type_name(tp)}")
+    return Codec(msgspec.json.Encoder(order=order, enc_hook=partial(_encode_field, is_sorted)).encode, decoder.decode)
+
+
+# Pydantic
+
+
+def _pydantic_codec(tp: Any, is_sorted: bool) -> Codec:
+    adapter = _adapter(tp)
+    # `round_trip` omits computed fields. Instead of warnings about wrong types, validation reports errors.
+    dump = partial(adapter.serializer.to_json, by_alias=_uses_aliases(adapter), round_trip=True, warnings=False)
+    load = partial(adapter.validator.validate_json, by_alias=True, by_name=True)
+    if not is_sorted:
+        return Codec(dump, load)
+    if any(node.get("type") in ("set", "frozenset") for node in _nodes(adapter.core_schema)):
+        raise TypeError("Pydantic writes a set in arbitrary order, so equal keys would differ: use a sorted tuple")
+    return Codec(lambda value: msgspec.json.encode(msgspec.json.decode(dump(value)), order="deterministic"), load)
+
+
+_model_codec = lru_cache(maxsize=1024)(_pydantic_codec)
+
+
+def _adapter(tp: Any) -> Any:
+    import pydantic  # noqa: PLC0415  (the user's type has imported it)
+
+    if tuple(map(int, pydantic.VERSION.split(".")[:2])) < MIN_PYDANTIC:
+        raise TypeError(f"Pydantic {pydantic.VERSION} is too old: install 2.11 or later")
+    adapter = pydantic.TypeAdapter(tp)
+    adapter.rebuild()  # raises for an undefined forward reference
+    return adapter
+
+
+def _nodes(schema: Any) -> Iterator[Mapping[str, Any]]:
+    """Yield all parts of a Pydantic core schema."""
+    if isinstance(schema, dict):
+        yield schema
+        schema = list(schema.values())
+    if isinstance(schema, list | tuple):
+        for part in schema:
+            yield from _nodes(part)
+
+
+def _uses_aliases(adapter: Any) -> bool:
+    """Return whether fields are written by alias. That requires that every such alias can also be read."""
+    for node in _nodes(adapter.core_schema):
+        written, read = node.get("serialization_alias"), node.get("validation_alias")
+        if isinstance(written, str) and written != read and not (isinstance(read, list) and [written] in read):
+            return False
+    return True
+
+
+def _encode_field(is_sorted: bool, value: Any) -> msgspec.Raw:
+    if not is_model(type(value)):
+        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+    return msgspec.Raw(_model_codec(value.__class__, is_sorted).encode(value))
+
+
+def _decode_field(tp: Any, value: Any) -> Any:
+    if not is_model(tp):
+        return value  # msgspec checks its class
+    try:
+        return _model_codec(tp, False).decode(msgspec.json.encode(value))  # strict models accept dates only in JSON
+    except ValueError as error:
+        raise ValueError(explain(error)) from error
+
+
+def explain(error: Exception) -> str:
+    """Describe an error in one line. Pydantic's own text has several, and includes the input."""
+    if not type(error).__module__.startswith("pydantic_core") or not hasattr(error, "errors"):
+        return f"{error} ({type(error).__name__})"
+    first, *others = error.errors()
+    path = "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in first["loc"])
+    return f"{first['msg']} - at `${path}`" + (f", and {len(others)} more" if others else "")
+
+
+# Fields
+
+
+def json_fields(tp: Any) -> dict[str, Any] | None:
+    """Return the fields of a class by their names in JSON, or `None` if its values are not JSON objects.
+
+    Each field has msgspec's description of its type. The tag of a Struct is a field with one literal value.
+    """
+    cls = class_of(tp)
+    if is_model(cls):
+        if getattr(cls, "__pydantic_root_model__", False):
+            return None
+        uses_aliases = _uses_aliases(_adapter(tp))
+        return {
+            (uses_aliases and field.serialization_alias) or name: _described(field.annotation)
+            for name, field in cls.__pydantic_fields__.items()
+        }
+    info: Any = inspect.type_info(tp) if is_typed_class(tp) else None
+    if info is None or getattr(info, "array_like", False):
+        return None
+    tag = {info.tag_field: inspect.LiteralType((info.tag,))} if getattr(info, "tag_field", None) else {}
+    return tag | {field.encode_name: field.type for field in info.fields}
+
+
+def _described(annotation: Any) -> inspect.Type:
+    if get_origin(bare(annotation)) is Literal:
+        values = get_args(bare(annotation))
+        return inspect.LiteralType(tuple(one.value if isinstance(one, Enum) else one for one in values))
+    try:
+        return inspect.type_info(annotation)
+    except (TypeError, NameError):  # Pydantic supports more types than msgspec
+        return inspect.AnyType()
+
+
+# Unions
+
+
+class Member(NamedTuple):
+    """One class of a union."""
+
+    tp: Any
+    tags: tuple[Any, ...]
+    """The values of the discriminator that select it."""
+    is_declared: bool
+    """Whether the class writes the discriminator itself."""
+
+
+class TaggedUnion(NamedTuple):
+    """A union of classes, and the field that tells them apart."""
+
+    field: str
+    members: list[Member]
+
+
+def tagged_union(tp: Any) -> TaggedUnion | None:
+    """Find the discriminator of a union of classes. Raises `TypeError` if they cannot be told apart.
+
+    Returns `None` for other types, and for unions that msgspec or Pydantic tell apart as the user has declared.
+    """
+    parts = members(tp)
+    configs = [getattr(class_of(part), "__struct_config__", None) for part in parts]
+    untagged = [config is None or config.tag is None for config in configs]
+    objects = [is_typed_class(part) and not (config and config.array_like) for part, config in zip(parts, configs)]  # noqa: B905
+    if sum(objects) < 2 or not any(map(min, objects, untagged)):
+        return None
+    if any(getattr(one, "discriminator", None) for one in unwrap(tp)[1]):
+        return None
+    described = []
+    for part in parts:
+        if (fields := json_fields(part)) is None:
+            raise TypeError(f"{type_name(part)} is not written as a JSON object, so it cannot have a `type` field")
+        described.append(fields)
+    for name in sorted(described[0], key=lambda name: (name != TYPE_FIELD, name)):
+        found = [Member(part, _tags(fields.get(name)), True) for part, fields in zip(parts, described, strict=True)]
+        if all(member.tags for member in found) and _clash(found) is None:
+            return TaggedUnion(name, found)
+    found = list(map(_named_member, parts, described))
+    if (clash := _clash(found)) is not None:
+        raise TypeError(f"{clash}: rename one, or give each class a Literal field with its own value")
+    return TaggedUnion(TYPE_FIELD, found)
+
+
+def _tags(info: Any) -> tuple[Any, ...]:
+    info = info.type if isinstance(info, inspect.Metadata) else info
+    is_tag = isinstance(info, inspect.LiteralType) and {type(one) for one in info.values} <= {str, int}
+    return tuple(info.values) if is_tag else ()
+
+
+def _named_member(tp: Any, fields: Mapping[str, Any]) -> Member:
+    if tags := _tags(fields.get(TYPE_FIELD)):
+        return Member(tp, tags, True)
+    if TYPE_FIELD in fields:
+        raise TypeError(
+            f"{type_name(tp)} has its own field `type`, where the class name would be stored: make it a Literal, "
+            "rename it, or give each class another Literal field with its own value"
+        )
+    if is_typed_dict(class_of(tp)):
+        raise TypeError(f"a {type_name(tp)} is a plain dict at run time: give it a Literal field named `type`")
+    return Member(tp, (class_of(tp).__name__,), False)
+
+
+def _clash(found: list[Member]) -> str | None:
+    """Describe two members that have the same tag or the same class."""
+    for index, one in enumerate(found):
+        for other in found[:index]:
+            if class_of(one.tp) is class_of(other.tp):
+                return f"{other.tp} and {one.tp} are the same class at run time"
+            if shared := set(one.tags) & set(other.tags):
+                return f"{other.tp} and {one.tp} would both have the type {shared.pop()!r}"
+    return None
+
+
+def _union_codec(union: TaggedUnion, is_sorted: bool) -> Codec:
+    """Write `{"type":"Paid",` before the fields of a class that has no discriminator, and remove it for reading."""
+    field = union.field
+    by_tag: dict[Any, tuple[Codec, bytes]] = {}
+    by_class: dict[type, tuple[Codec, bytes]] = {}
+    for member in union.members:
+        prefix = b"" if member.is_declared else msgspec.json.encode({field: member.tags[0]})[:-1] + b","
+        by_class[class_of(member.tp)] = entry = make_codec(member.tp, True, is_sorted), prefix
+        by_tag |= dict.fromkeys(member.tags, entry)
+    peek: Any = msgspec.json.Decoder(msgspec.defstruct("Tagged", [("tag", str | int)], rename={"tag": field})).decode
+    split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+    def tagged(tag: Any) -> tuple[Codec, bytes]:
+        if tag not in by_tag:
+            raise ValueError(f"Invalid value {tag!r}, expected one of {list(by_tag)} - at `$.{field}`")
+        return by_tag[tag]
+
+    def inherited(value: Any) -> tuple[Codec, bytes]:
+        base = next((cls for cls in type(value).__mro__ if cls in by_class), None)
+        return tagged(value.get(field)) if base is None else by_class[base]
+
+    def encode(value: Any) -> bytes:
+        codec, prefix = by_class.get(type(value)) or inherited(value)
+        data = codec.encode(value)
+        if not data.startswith(b"{"):
+            raise ValueError(f"it is not written as a JSON object, so it cannot have a `{field}` field")
+        if not prefix:
+            return data
+        return prefix[:-1] + b"}" if data == b"{}" else prefix + data[1:]
+
+    def decode(data: bytes) -> Any:
+        codec, prefix = tagged(peek(data).tag)
+        if not prefix:
+            return codec.decode(data)
+        if data.startswith(prefix):
+            return codec.decode(b"{" + data[len(prefix) :])
+        return codec.decode(msgspec.json.encode({name: raw for name, raw in split(data).items() if name != field}))
+
+    return Codec(encode, decode)
