@@ -397,7 +397,7 @@ class Producer:
             try:
                 deliveries.append(await self._added(add))
             except SerializationError:  # raise it again, with the record's index in the whole iterable
-                encoder = (self._sync._handles[handle] if isinstance(handle, str) else handle)._encoder
+                encoder: Any = (self._sync._handles[handle] if isinstance(handle, str) else handle)._encoder
                 encoder.columns(taken or [], others[0], first=len(deliveries) * STREAM_RECORDS)
                 raise
             if not taken:

@@ -100,6 +100,7 @@ class Store:
 
     # Topics
 
+    # Unions need overloads of their own: mypy recognizes a TypeForm only if it is a parameter's whole type.
     @overload
     async def topic(
         self,
@@ -116,7 +117,7 @@ class Store:
         self,
         name: str,
         *,
-        value: "type[V] | TypeForm[V] | Serde[V]",
+        value: type[V] | Serde[V],
         partitions: int | None = None,
         create: bool = True,
         validate: bool = True,
@@ -128,7 +129,19 @@ class Store:
         self,
         name: str,
         *,
-        key: "type[K] | TypeForm[K] | Serde[K]",
+        value: "TypeForm[V]",
+        partitions: int | None = None,
+        create: bool = True,
+        validate: bool = True,
+        config: ConfigMapping | None = None,
+        **settings: Unpack[TopicSettings],
+    ) -> Topic[bytes, V]: ...
+    @overload
+    async def topic(
+        self,
+        name: str,
+        *,
+        key: type[K] | Serde[K],
         partitions: int | None = None,
         create: bool = True,
         validate: bool = True,
@@ -140,8 +153,21 @@ class Store:
         self,
         name: str,
         *,
-        key: "type[K] | TypeForm[K] | Serde[K]",
-        value: "type[V] | TypeForm[V] | Serde[V]",
+        key: type[K] | Serde[K],
+        value: type[V] | Serde[V],
+        partitions: int | None = None,
+        create: bool = True,
+        validate: bool = True,
+        config: ConfigMapping | None = None,
+        **settings: Unpack[TopicSettings],
+    ) -> Topic[K, V]: ...
+    @overload
+    async def topic(
+        self,
+        name: str,
+        *,
+        key: type[K] | Serde[K],
+        value: "TypeForm[V]",
         partitions: int | None = None,
         create: bool = True,
         validate: bool = True,
@@ -577,8 +603,22 @@ class Store:
         group_id: str,
         topics: str | re.Pattern[str] | Sequence[str | re.Pattern[str]],
         *,
-        key: "type[K] | TypeForm[K] | Serde[K]",
-        value: "type[V] | TypeForm[V] | Serde[V]",
+        key: type[K] | Serde[K],
+        value: type[V] | Serde[V],
+        on_assigned: Callback | None = None,
+        on_revoked: Callback | None = None,
+        on_lost: Callback | None = None,
+        config: ConfigMapping | None = None,
+        **settings: Unpack[GroupSettings],
+    ) -> ConsumerGroup[K, V]: ...
+    @overload
+    def consumer_group(
+        self,
+        group_id: str,
+        topics: str | re.Pattern[str] | Sequence[str | re.Pattern[str]],
+        *,
+        key: type[K] | Serde[K],
+        value: "TypeForm[V]",
         on_assigned: Callback | None = None,
         on_revoked: Callback | None = None,
         on_lost: Callback | None = None,

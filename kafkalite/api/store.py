@@ -118,6 +118,7 @@ class Store:
 
     # Topics
 
+    # Unions need overloads of their own: mypy recognizes a TypeForm only if it is a parameter's whole type.
     @overload
     def topic(
         self,
@@ -134,7 +135,7 @@ class Store:
         self,
         name: str,
         *,
-        value: "type[V] | TypeForm[V] | Serde[V]",
+        value: type[V] | Serde[V],
         partitions: int | None = None,
         create: bool = True,
         validate: bool = True,
@@ -146,7 +147,19 @@ class Store:
         self,
         name: str,
         *,
-        key: "type[K] | TypeForm[K] | Serde[K]",
+        value: "TypeForm[V]",
+        partitions: int | None = None,
+        create: bool = True,
+        validate: bool = True,
+        config: ConfigMapping | None = None,
+        **settings: Unpack[TopicSettings],
+    ) -> Topic[bytes, V]: ...
+    @overload
+    def topic(
+        self,
+        name: str,
+        *,
+        key: type[K] | Serde[K],
         partitions: int | None = None,
         create: bool = True,
         validate: bool = True,
@@ -158,8 +171,21 @@ class Store:
         self,
         name: str,
         *,
-        key: "type[K] | TypeForm[K] | Serde[K]",
-        value: "type[V] | TypeForm[V] | Serde[V]",
+        key: type[K] | Serde[K],
+        value: type[V] | Serde[V],
+        partitions: int | None = None,
+        create: bool = True,
+        validate: bool = True,
+        config: ConfigMapping | None = None,
+        **settings: Unpack[TopicSettings],
+    ) -> Topic[K, V]: ...
+    @overload
+    def topic(
+        self,
+        name: str,
+        *,
+        key: type[K] | Serde[K],
+        value: "TypeForm[V]",
         partitions: int | None = None,
         create: bool = True,
         validate: bool = True,
@@ -615,8 +641,22 @@ class Store:
         group_id: str,
         topics: str | re.Pattern[str] | Sequence[str | re.Pattern[str]],
         *,
-        key: "type[K] | TypeForm[K] | Serde[K]",
-        value: "type[V] | TypeForm[V] | Serde[V]",
+        key: type[K] | Serde[K],
+        value: type[V] | Serde[V],
+        on_assigned: "Callback | None" = None,
+        on_revoked: "Callback | None" = None,
+        on_lost: "Callback | None" = None,
+        config: ConfigMapping | None = None,
+        **settings: Unpack[GroupSettings],
+    ) -> "ConsumerGroup[K, V]": ...
+    @overload
+    def consumer_group(
+        self,
+        group_id: str,
+        topics: str | re.Pattern[str] | Sequence[str | re.Pattern[str]],
+        *,
+        key: type[K] | Serde[K],
+        value: "TypeForm[V]",
         on_assigned: "Callback | None" = None,
         on_revoked: "Callback | None" = None,
         on_lost: "Callback | None" = None,

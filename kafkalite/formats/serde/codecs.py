@@ -41,10 +41,18 @@ class Codec(NamedTuple):
 
 def make_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
     """Create the codec of a type. If that is impossible, the error says why."""
+    try:
+        hash(tp)
+    except TypeError:  # the metadata of an annotation can be anything
+        return _new_codec(tp, is_json, is_sorted)
+    return _cached_codec(tp, is_json, is_sorted)
+
+
+def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
     if (union := tagged_union(tp)) is not None:
         return _union_codec(union, is_sorted)
     if needs_pydantic(tp):
-        return _model_codec(tp, is_sorted) if is_model(tp) else _pydantic_codec(tp, is_sorted)
+        return _pydantic_codec(tp, is_sorted)
     order: Literal["deterministic"] | None = "deterministic" if is_sorted else None
     if tp is Any or tp is object:
         module = msgspec.json if is_json else msgspec.msgpack
@@ -52,7 +60,22 @@ def make_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
     decoder = msgspec.json.Decoder(tp, dec_hook=_decode_field)
     if isinstance(inspect.type_info(tp), inspect.CustomType):
         raise TypeError(f"msgspec does not support {type_name(tp)}")
-    return Codec(msgspec.json.Encoder(order=order, enc_hook=partial(_encode_field, is_sorted)).encode, decoder.decode)
+    hook = partial(_encode_field, is_sorted)
+    encode = msgspec.json.Encoder(order=order, enc_hook=hook).encode
+
+    def encode_sorted(value: Any) -> bytes:
+        try:
+            return encode(value)
+        except TypeError:  # msgspec sorts only dicts whose keys are strings
+            plain = msgspec.to_builtins(
+                value, str_keys=True, order=order, enc_hook=lambda model: msgspec.json.decode(hook(model))
+            )
+            return encode(plain)
+
+    return Codec(encode_sorted if is_sorted else encode, decoder.decode)
+
+
+_cached_codec = lru_cache(maxsize=1024)(_new_codec)
 
 
 # Pydantic
@@ -68,9 +91,6 @@ def _pydantic_codec(tp: Any, is_sorted: bool) -> Codec:
     if any(node.get("type") in ("set", "frozenset") for node in _nodes(adapter.core_schema)):
         raise TypeError("Pydantic writes a set in arbitrary order, so equal keys would differ: use a sorted tuple")
     return Codec(lambda value: msgspec.json.encode(msgspec.json.decode(dump(value)), order="deterministic"), load)
-
-
-_model_codec = lru_cache(maxsize=1024)(_pydantic_codec)
 
 
 def _adapter(tp: Any) -> Any:
@@ -105,14 +125,14 @@ def _uses_aliases(adapter: Any) -> bool:
 def _encode_field(is_sorted: bool, value: Any) -> msgspec.Raw:
     if not is_model(type(value)):
         raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
-    return msgspec.Raw(_model_codec(value.__class__, is_sorted).encode(value))
+    return msgspec.Raw(make_codec(type(value), True, is_sorted).encode(value))
 
 
 def _decode_field(tp: Any, value: Any) -> Any:
     if not is_model(tp):
         return value  # msgspec checks its class
     try:
-        return _model_codec(tp, False).decode(msgspec.json.encode(value))  # strict models accept dates only in JSON
+        return make_codec(tp, True, False).decode(msgspec.json.encode(value))  # strict models accept dates only in JSON
     except ValueError as error:
         raise ValueError(explain(error)) from error
 
@@ -143,7 +163,7 @@ def json_fields(tp: Any) -> dict[str, Any] | None:
             (uses_aliases and field.serialization_alias) or name: _described(field.annotation)
             for name, field in cls.__pydantic_fields__.items()
         }
-    info: Any = inspect.type_info(tp) if is_typed_class(tp) else None
+    info: Any = inspect.type_info(bare(tp)) if is_typed_class(tp) else None
     if info is None or getattr(info, "array_like", False):
         return None
     tag = {info.tag_field: inspect.LiteralType((info.tag,))} if getattr(info, "tag_field", None) else {}

@@ -40,8 +40,7 @@ def is_union(tp: Any) -> bool:
 
 def members(tp: Any) -> list[Any]:
     """Return the members of a union, including those of nested unions. Any other type is its own only member."""
-    tp = bare(tp)
-    return [member for part in get_args(tp) for member in members(part)] if is_union(tp) else [tp]
+    return [member for part in get_args(bare(tp)) for member in members(part)] if is_union(bare(tp)) else [tp]
 
 
 def is_typed_class(tp: Any) -> bool:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Generic, TypeVar, Union, cast,
 
 from kafkalite.errors import ConfigError, DeserializationError, KafkaliteError, SerializationError
 from kafkalite.formats.serde.base import BatchSerde, Made, Serde, brief, failed_read, failed_write, type_name
-from kafkalite.formats.serde.hints import bare, is_union
+from kafkalite.formats.serde.hints import is_union, unwrap
 from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde, UuidSerde
 from kafkalite.formats.serde.typed import TypedSerde, is_json_spec, json
 
@@ -55,16 +55,14 @@ def resolve(spec: Any, /, validate: bool = True) -> BatchSerde[Any]:
 def _resolved(spec: Any) -> BatchSerde[Any]:
     if spec is None:
         return _DEFAULT
-    tp = bare(spec)
-    if isinstance(tp, type) and tp in _PLAIN:
+    tp, metadata = unwrap(spec)  # metadata may be constraints, which plain serdes would ignore
+    if not metadata and isinstance(tp, type) and tp in _PLAIN:
         return _PLAIN[tp]
-    if "uuid" in sys.modules and tp is sys.modules["uuid"].UUID:
+    if not metadata and "uuid" in sys.modules and tp is sys.modules["uuid"].UUID:
         return UuidSerde(tp)
     if is_union(tp) and NoneType in get_args(tp):
         rest: Any = Union[tuple(part for part in get_args(tp) if part is not NoneType)]  # noqa: UP007
-        if tp is not spec and is_union(rest) and get_origin(spec) is Annotated:  # keep a discriminator
-            rest = Annotated[(rest, *get_args(spec)[1:])]
-        return _resolved(optional(rest))
+        return _resolved(optional(cast("Any", Annotated[(rest, *metadata)]) if metadata else rest))
     if is_json_spec(spec):
         return cast("BatchSerde[Any]", json(spec))
     if not isinstance(spec, type) and _has(spec, *_SINGLE):
@@ -96,7 +94,11 @@ def _adapted(serde: BatchSerde[Any], *, is_key: bool, validate: bool) -> BatchSe
     return adapted
 
 
-def optional(inner: "type[T] | TypeForm[T] | Serde[T]", /) -> Serde[T | None]:
+@overload
+def optional(inner: type[T] | Serde[T], /) -> Serde[T | None]: ...
+@overload
+def optional(inner: "TypeForm[T]", /) -> Serde[T | None]: ...
+def optional(inner: Any, /) -> Serde[Any]:
     """Create a serde that also accepts `None`, which is stored as Kafka's null (a tombstone, if it is the value).
 
     Args:
@@ -110,7 +112,7 @@ def optional(inner: "type[T] | TypeForm[T] | Serde[T]", /) -> Serde[T | None]:
     """
     serde: Any = _resolved(inner)
     if isinstance(serde, BytesSerde):
-        return cast("Serde[T | None]", _DEFAULT)
+        return _DEFAULT
     if isinstance(serde, OptionalSerde):
         return serde
     return OptionalSerde(serde)

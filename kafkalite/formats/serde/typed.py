@@ -109,29 +109,20 @@ class TypedSerde(Made, Generic[T]):
         is_exact = self._check_class(codec, value)
         try:
             data = codec.encode(value)
-            if b"null" in data and self.format == "json" and not self.validates:
-                _refuse_nulls(codec, [value], [data])
         except Exception as error:  # what a value's own hooks raise, and RecursionError, too
             raise failed_write(value, self.name, error) from error
-        if self.validates:
-            self._validate(codec, value, data)
-        elif not is_exact:
-            self._check_reads_back(codec, value, data)
-        return data
-
-    def _validate(self, codec: Converter, value: T, data: bytes) -> None:
         try:
-            is_equal = data != b"null" and bool(codec.decode(data) == value)
-        except Exception:  # noqa: BLE001  (`check_value` reports it)
-            is_equal = False
-        try:
-            if not is_equal:
+            if self.validates:
                 codec.check_value(value, data)
-                _refuse_nulls(codec, [], [data])
-            if self.is_sorted:
+            if b"null" in data and self.format == "json":
+                _refuse_nulls(codec, [value], [data])
+            if self.validates and self.is_sorted:
                 codec.check_key(value, data)
         except Exception as error:
             raise failed_write(value, self.name, str(error)) from error
+        if not is_exact and not self.validates:
+            self._check_reads_back(codec, value, data)
+        return data
 
     def deserialize(self, data: bytes | None, /) -> T:
         """Decode and validate; raises `DeserializationError` for a null, and for values of another type."""
@@ -163,14 +154,14 @@ class TypedSerde(Made, Generic[T]):
 
     def _accepts(self, codec: Converter, values: Sequence[T], datas: list[bytes]) -> bool:
         """Check a whole batch. If this raises or returns false, the values must be checked one at a time."""
+        if self.format == "json" and b"null" in b"".join(datas):
+            _refuse_nulls(codec, values, datas)
         if not self.validates:
-            if self.format == "json" and b"null" in b"".join(datas):
-                _refuse_nulls(codec, values, datas)
             return True
         if self.is_sorted:
             for value, data in zip(values, datas, strict=True):
                 codec.check_key(value, data)
-        return b"null" not in datas and all(map(eq, map(codec.decode, datas), values))
+        return all(map(eq, map(codec.decode, datas), values))
 
     def deserialize_many(self, datas: Sequence[bytes | None], /) -> list[T]:
         """Decode and validate each element."""

@@ -28,6 +28,8 @@ def check_value(codec: Codec, value: Any, data: bytes) -> None:
     except Exception as error:
         _check_finite(value, "$")
         raise ValueError(f"it cannot be read back as that type: {explain(error)}") from error
+    if _is_equal(value, read):
+        return
     for path, one, other in _differences(value, read, "$"):
         _check_finite(one, path)
         raise ValueError(
@@ -48,13 +50,17 @@ def _shown(value: Any) -> str:
     return "missing" if value is _MISSING else f"{type(value).__name__} {brief(value)}"
 
 
+def _is_equal(one: Any, other: Any) -> bool:
+    try:
+        return bool(one == other or (one != one and other != other))  # noqa: PLR0124  (NaN)
+    except (TypeError, ValueError, ArithmeticError):  # such as an array, whose comparison has no truth value
+        return False
+
+
 def _differences(one: Any, other: Any, path: str) -> Iterator[tuple[str, Any, Any]]:
     """Yield the innermost parts that differ. A NaN equals a NaN, and classes without `==` are compared by fields."""
-    try:
-        if one == other or (one != one and other != other):  # noqa: PLR0124
-            return
-    except (TypeError, ValueError, ArithmeticError):  # such as an array, whose comparison has no truth value
-        pass
+    if _is_equal(one, other):
+        return
     parts, other_parts = _parts(one), _parts(other)
     if parts is None or other_parts is None or type(one) is not type(other):
         yield path, one, other

@@ -483,7 +483,7 @@ def test_serdes_belong_to_the_handle_and_are_not_compared(store: Store) -> None:
     assert [record.value for record in store.topic("t", value=int).read()] == [int.from_bytes(b"12345678")]
 
 
-@pytest.mark.parametrize("serde", [float, list, object, 5, "str", None | int])
+@pytest.mark.parametrize("serde", [float, set, object, 5, "str", None | float])
 def test_what_is_no_serde_is_refused_and_creates_no_topic(store: Store, serde: Any) -> None:
     for side in ("key", "value"):
         with pytest.raises(ConfigError):

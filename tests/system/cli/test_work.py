@@ -162,3 +162,17 @@ def read_terminal(leader: int) -> bytes:
         return os.read(leader, 65536)
     except OSError:
         return b""
+
+
+def test_workers_read_a_union_with_a_pydantic_model(directory: Path, path: Path) -> None:
+    (directory / "events.py").write_text(
+        "import handlers, pydantic\n"
+        "class Gift(pydantic.BaseModel, extra='forbid'):\n"
+        "    item: str\n"
+        "Event = handlers.Order | Gift\n"
+    )
+    with kafkalite.connect(path) as store:
+        store.topic("orders", value=dict).append_many({"type": name, "item": "tea"} for name in ("Gift", "Order"))
+    with started(directory, path, "handlers:handle", "--value", "events:Event", "--burst") as process:
+        _, log = process.communicate(timeout=PATIENCE_S)
+    assert (process.returncode, re.findall(r"handling (.*)", log)) == (0, ["item='tea'", "Order(item='tea')"])

@@ -117,10 +117,11 @@ def test_values_that_never_compare_equal_are_compared_by_fields():
 def test_type_that_cannot_be_read_is_refused_before_the_topic_is_created(open_store):
     store = open_store(":memory:")
     for spec, words in [
-        (Order | make_dataclass("Order", ["id"]), "both have the type 'Order'"),
+        (Order | make_dataclass("Order", [("id", int)]), "both have the type 'Order'"),
         (m.Typed | Order, "Typed has its own field `type`"),
         (Carrier | Order, "Carrier is a plain dict"),
         (m.Counts | Order, "Counts is not written as a JSON object"),
+        (pydantic.PositiveInt, r"use kafkalite.json\("),
         (Box[int] | Box[str], "the same class"),
         (pydantic.create_model("Early", later=("Undefined", ...)), "Undefined"),
     ]:
@@ -139,6 +140,8 @@ def test_of_equal_keys_all_that_are_accepted_have_the_same_bytes():
         (dict, [{"a": 1, "b": {"x": 1, "y": 2}}, {"b": {"y": 2, "x": 1}, "a": 1}], []),
         (dict, [{"a": [1]}], [{"a": [1.0]}, {"a": [True]}]),
         (dict[int, str], [{1: "a", 2: "b"}, {2: "b", 1: "a"}], []),
+        (dict[int, m.Counts], [{1: m.Counts({}), 2: m.Counts({})}, {2: m.Counts({}), 1: m.Counts({})}], []),
+        (dict[int, set[int]], [{1: {0, 8}}, {1: {8, 0}}], []),
         (m.Counts, [m.Counts({"a": 1, "b": 2}), m.Counts({"b": 2, "a": 1})], []),
         (m.Open | Order, [m.Open(a=1, b=2), m.Open(b=2, a=1)], [m.Open(a=True, b=2)]),
         (m.Key, [m.Key(True, 0.0, 1)], [m.Key(True, -0.0, 1), m.Key(True, 0, 1), m.Key(True, 0.0, True)]),
