@@ -98,7 +98,7 @@ def _adapted(serde: BatchSerde[Any], *, is_key: bool, validate: bool) -> BatchSe
 def optional(inner: type[T] | Serde[T], /) -> Serde[T | None]: ...
 @overload
 def optional(inner: "TypeForm[T]", /) -> Serde[T | None]: ...
-def optional(inner: Any, /) -> Serde[Any]:
+def optional(inner: "type[T] | TypeForm[T] | Serde[T]", /) -> Serde[T | None]:
     """Create a serde that also accepts `None`, which is stored as Kafka's null (a tombstone, if it is the value).
 
     Args:
@@ -112,7 +112,7 @@ def optional(inner: Any, /) -> Serde[Any]:
     """
     serde: Any = _resolved(inner)
     if isinstance(serde, BytesSerde):
-        return _DEFAULT
+        return cast("Serde[T | None]", _DEFAULT)
     if isinstance(serde, OptionalSerde):
         return serde
     return OptionalSerde(serde)
