@@ -22,7 +22,7 @@ from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
 from kafkalite.api.commit_queue import RETRY_SECONDS
 from kafkalite.api.delivery import Delivery, PendingBatch
-from kafkalite.errors import ClosedError, KafkaTimeoutError, noted_on
+from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
 from kafkalite.model import Headers, Raw, RecordMetadata
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
@@ -421,7 +421,12 @@ class Producer:
                 self._sync.send_many, handle, taken or [], keys=some_keys, partition=partition, timestamps_ms=stamps,
                 headers=pairs, delay=delay, deliver_at=deliver_at,
             )  # fmt: skip
-            deliveries.append(await self._added(add))
+            try:
+                deliveries.append(await self._added(add))
+            except SerializationError:  # raise it again, with the record's index in the whole iterable
+                encoder: Any = (self._sync._handles[handle] if isinstance(handle, str) else handle)._encoder
+                encoder.columns(taken or [], some_keys, first=len(deliveries) * STREAM_RECORDS)
+                raise
             if not taken:
                 break
             await asyncio.sleep(0)

@@ -10,6 +10,7 @@ The sender itself commits a full batch, which slows down a sender that is too fa
 lingering batches.
 """
 
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -284,14 +285,12 @@ class Producer:
             except UnknownPartitionError:
                 target.encoder.check_partition(partition)
         while True:
-            chosen = partition
-            if chosen is None:
+            if (chosen := partition) is None:
                 chosen = target.buffer.sticky if key is None else target.partitions[key]
             batch = batches.get(chosen)
             if batch is None:
                 try:
-                    log_ids = self._log_ids(target)
-                    if log_ids is None:
+                    if (log_ids := self._log_ids(target)) is None:
                         continue
                     batch = self._open(target.buffer, batches, chosen, log_ids[chosen])
                 except UnknownTopicError:
@@ -487,12 +486,12 @@ class Producer:
         due_ms = due_time(delay, deliver_at, self._writer)
         streams = [None if column is None else iter(column) for column in (values, keys, headers, timestamps_ms)]
         batches: list[PendingBatch] = []
-        while True:
+        for first in range(0, sys.maxsize, STREAM_RECORDS):
             taken = [None if stream is None else list(islice(stream, STREAM_RECORDS)) for stream in streams]
             if not taken[0]:
                 _refuse_longer(taken[1:])
                 break
-            batches += self._send_columns(handle._encoder, buffer, taken, partition, due_ms)
+            batches += self._send_columns(handle._encoder, buffer, taken, partition, due_ms, first)
             self._pace.on_full()
         return delivery_of(PendingGroup(batches))
 
@@ -514,10 +513,11 @@ class Producer:
         taken: Sequence[list[Any] | None],
         partition: int | None,
         due_ms: int | None,
+        first: int,
     ) -> list[PendingBatch]:
         values, keys, headers, stamps = taken
         assert values is not None
-        columns = encoder.columns(values, keys, headers, stamps, due_ms)
+        columns = encoder.columns(values, keys, headers, stamps, due_ms, first=first)
         self._writer.validate(columns.stamps or (), columns.headers or (), False)
         log_ids = buffer.topic.log_ids
         expires = clock.monotonic() + self._delivery_timeout

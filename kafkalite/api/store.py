@@ -47,6 +47,8 @@ from kafkalite.system.clock import check_timeout
 from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:  # imported when first used, with the groups: half of what this package's import would cost
+    from typing_extensions import TypeForm
+
     from kafkalite.api.consumer_group import Callback, ConsumerGroup
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
@@ -116,6 +118,7 @@ class Store:
 
     # Topics
 
+    # Unions need overloads of their own: mypy recognizes a TypeForm only if it is a parameter's whole type.
     @overload
     def topic(
         self,
@@ -123,6 +126,7 @@ class Store:
         *,
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[bytes, Raw]: ...
@@ -134,6 +138,19 @@ class Store:
         value: type[V] | Serde[V],
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
+        config: ConfigMapping | None = None,
+        **settings: Unpack[TopicSettings],
+    ) -> Topic[bytes, V]: ...
+    @overload
+    def topic(
+        self,
+        name: str,
+        *,
+        value: "TypeForm[V]",
+        partitions: int | None = None,
+        create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[bytes, V]: ...
@@ -145,6 +162,7 @@ class Store:
         key: type[K] | Serde[K],
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[K, Raw]: ...
@@ -157,6 +175,20 @@ class Store:
         value: type[V] | Serde[V],
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
+        config: ConfigMapping | None = None,
+        **settings: Unpack[TopicSettings],
+    ) -> Topic[K, V]: ...
+    @overload
+    def topic(
+        self,
+        name: str,
+        *,
+        key: type[K] | Serde[K],
+        value: "TypeForm[V]",
+        partitions: int | None = None,
+        create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Unpack[TopicSettings],
     ) -> Topic[K, V]: ...
@@ -168,6 +200,7 @@ class Store:
         value: Any = None,
         partitions: int | None = None,
         create: bool = True,
+        validate: bool = True,
         config: ConfigMapping | None = None,
         **settings: Any,
     ) -> Topic[Any, Any]:
@@ -182,6 +215,8 @@ class Store:
                 one. While such a topic is empty, the first call that passes a number sets the count, so it does not
                 matter which process starts first (except on Apache Kafka).
             create: Whether to create the topic if it does not exist.
+            validate: Whether a write through this handle checks that each typed key and value reads back equal, and
+                raises `SerializationError` otherwise. `JSON`, `MSGPACK` and custom serdes are never checked.
             config: Settings by their dotted Kafka names, as an alternative to `**settings`.
             **settings: Topic settings, such as `retention_ms`, `cleanup_policy`, `max_message_bytes` and `key_index`.
                 See "Topic settings" in the settings reference.
@@ -194,13 +229,13 @@ class Store:
             TopicSettingsError: The topic exists, and `partitions` or a setting that you passed differs from it.
             InvalidTopicError: The name is invalid.
             InvalidPartitionsError: `partitions` is out of range.
-            ConfigError: A setting or type is invalid.
+            ConfigError: A setting or type is invalid, or the classes of a union cannot be told apart.
             UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
         self._handle.use()
         check_name(name)
         wanted = config_table.given("topic", settings, config)
-        key_serde, value_serde = resolve_key(key), resolve(value)
+        key_serde, value_serde = resolve_key(key, validate), resolve(value, validate)
         if partitions is not None:
             check_partitions(partitions)
         topics = self._backend.topics
@@ -608,6 +643,20 @@ class Store:
         *,
         key: type[K] | Serde[K],
         value: type[V] | Serde[V],
+        on_assigned: "Callback | None" = None,
+        on_revoked: "Callback | None" = None,
+        on_lost: "Callback | None" = None,
+        config: ConfigMapping | None = None,
+        **settings: Unpack[GroupSettings],
+    ) -> "ConsumerGroup[K, V]": ...
+    @overload
+    def consumer_group(
+        self,
+        group_id: str,
+        topics: str | re.Pattern[str] | Sequence[str | re.Pattern[str]],
+        *,
+        key: type[K] | Serde[K],
+        value: "TypeForm[V]",
         on_assigned: "Callback | None" = None,
         on_revoked: "Callback | None" = None,
         on_lost: "Callback | None" = None,
