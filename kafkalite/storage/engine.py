@@ -42,7 +42,7 @@ from kafkalite.storage.index import Positions
 from kafkalite.storage.leadership import Follows
 from kafkalite.storage.place import Place, resolve
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
-from kafkalite.system import background, disk, lifecycle
+from kafkalite.system import background, disk, greenlets, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import FIRST_BYTE, SERVER, is_free_within
 from kafkalite.system.member_file import MemberFiles
@@ -60,7 +60,7 @@ LEFTOVERS_TIMEOUT: Final = 1.0
 RETRY_SECONDS: Final = 1.0
 
 _engines: dict[tuple[int, int], "Engine"] = {}
-_registry = threading.RLock()
+_registry = greenlets.late_lock()
 
 
 class Engine:
@@ -92,6 +92,7 @@ class Engine:
         self._armed = opened.page.armed
         self._checkpoints = background.BackgroundThread("kafkalite-checkpoint")
         self._taking_checkpoint = threading.RLock()
+        lifecycle.register_lock(self._taking_checkpoint)
         self._is_ready = not opened.is_read_only
         if not opened.is_read_only:
             self.committer = Committer(self.index, self.journal, self.locks, opened.page)
@@ -366,7 +367,7 @@ class Engine:
         if not self.is_open:
             raise ClosedError(f"the store {self.place.path} is closed: open it again with kafkalite.connect()")
         if self._needs_reopening:
-            with _registry:
+            with _registry():
                 if self._needs_reopening:
                     self._refuse_moved()
                     opened = opening.open_store(self.place, create=False, read_only=self.is_read_only)
@@ -578,7 +579,7 @@ class Engine:
             self._leave()
 
     def _leave(self) -> None:
-        with _registry:
+        with _registry():
             self.users -= 1
             if self.users > 0 or not self.is_open:
                 return
@@ -665,7 +666,7 @@ def open_engine(
     """
     place = resolve(target)
     wanted = dict(settings) | ({"durability": durability} if durability is not None else {})
-    with _registry:
+    with _registry():
         engine = _known(place)
         if engine is None:
             opened = opening.open_store(place, create=create, read_only=read_only, settings=wanted)
@@ -704,7 +705,7 @@ def _compare_settings(engine: Engine, wanted: Mapping[str, Any]) -> None:
 
 
 def _before_fork() -> None:
-    lifecycle.hold_for_fork(_registry)
+    lifecycle.hold_for_fork(_registry())
     for engine in _open_engines():
         engine.before_fork()
 

@@ -5,21 +5,23 @@ cleaner. A task runs once, after a delay, and its errors are logged. The thread 
 task. Delivery callbacks run in their producer's own thread, so that a slow one delays no commit.
 
 `after` takes no lock, so a signal handler or a finalizer may call it while interrupting another call. Two concurrent
-callers may start two threads; the second runs nothing until the first has exited.
+callers may start two threads; the second runs nothing until the first has exited. Under gevent the thread is a
+`greenlets.Worker`.
 """
 
 import contextlib
 import heapq
 import itertools
-import queue
 import threading
+from _queue import Empty, SimpleQueue  # gevent replaces the class in `queue` with one that is not thread-safe
 from collections.abc import Callable
 from typing import Final
 
 from kafkalite.log import log
-from kafkalite.system import clock
+from kafkalite.system import clock, greenlets
 
 IDLE_SECONDS: Final = 5.0
+HANDOVER_SECONDS: Final = 0.001
 MAX_WAIT_SECONDS: Final = 3600.0
 """Longer delays are split into several waits, because the system rejects very long timeouts."""
 
@@ -32,9 +34,9 @@ class BackgroundThread:
 
     def __init__(self, name: str = "kafkalite-background") -> None:
         self._name = name
-        self._submitted: queue.SimpleQueue[_Task] = queue.SimpleQueue()
+        self._submitted: SimpleQueue[_Task] = SimpleQueue()
         self._numbers = itertools.count()
-        self._thread: threading.Thread | None = None
+        self._thread: threading.Thread | greenlets.Worker | greenlets.NativeThread | None = None
         self._starting: threading.Thread | None = None
         self._running = threading.Lock()
         self._running_ident = 0
@@ -44,7 +46,21 @@ class BackgroundThread:
         self._submitted.put((clock.monotonic() + seconds, next(self._numbers), task))
         thread = self._thread
         if thread is not None and thread.is_alive():
-            return
+            if isinstance(thread, greenlets.Worker):
+                thread.wake()
+        elif greenlets.is_active():
+            self._thread = greenlets.Worker(self._run)
+        elif greenlets.is_patched():
+            self._thread = greenlets.NativeThread(self._run)
+        else:
+            self._start(thread)
+
+    @property
+    def is_native(self) -> bool:
+        """Whether a thread of the operating system runs the tasks at present."""
+        return self._thread is not None and not isinstance(self._thread, greenlets.Worker)
+
+    def _start(self, thread: object) -> None:
         if thread is self._starting and thread in threading.enumerate():  # launched, and `start` waits for it
             return
         try:
@@ -64,11 +80,13 @@ class BackgroundThread:
         self.after(0, done.set)
         return done.wait(timeout)
 
-    def _run(self) -> None:
+    def _run(self, worker: greenlets.Worker | None = None) -> None:
         tasks: list[_Task] = []
+        while worker is not None and self._running.locked():
+            worker.wait(HANDOVER_SECONDS)
         with self._running:  # a second thread waits here until the first one ends, which keeps the order
             self._running_ident = threading.get_ident()
-            while self._wait_for_task(tasks):
+            while self._wait_for_task(tasks, worker):
                 task = heapq.heappop(tasks)[2]
                 try:
                     task()
@@ -78,13 +96,13 @@ class BackgroundThread:
                 del task  # it may be the last reference to a producer
             self._running_ident = 0
 
-    def _wait_for_task(self, tasks: list[_Task]) -> bool:
+    def _wait_for_task(self, tasks: list[_Task], worker: greenlets.Worker | None) -> bool:
         """Return True when the first task is due, False after `IDLE_SECONDS` without a task."""
         while True:
             remaining = max(0.0, tasks[0][0] - clock.monotonic()) if tasks else IDLE_SECONDS
             try:
-                heapq.heappush(tasks, self._submitted.get(timeout=min(remaining, MAX_WAIT_SECONDS)))
-            except queue.Empty:
+                heapq.heappush(tasks, self._next(min(remaining, MAX_WAIT_SECONDS), worker))
+            except Empty:
                 if remaining > MAX_WAIT_SECONDS:
                     continue
                 if tasks:
@@ -93,12 +111,23 @@ class BackgroundThread:
                 if self._submitted.empty():
                     return False
 
+    def _next(self, seconds: float, worker: greenlets.Worker | None) -> _Task:
+        """Return the next submitted task; raises `Empty` after `seconds`."""
+        if worker is None:
+            return self._submitted.get(timeout=seconds)
+        deadline = clock.Deadline(seconds)
+        while self._submitted.empty() and worker.wait(deadline.left()) and not deadline.passed():
+            pass
+        return self._submitted.get_nowait()
+
 
 _background = BackgroundThread()
 
 
 def after(seconds: float, task: Callable[[], object]) -> None:
     """Run `task` once in this process's background thread, `seconds` from now."""
+    if _background.is_native and greenlets.is_active():  # it finishes its tasks, which are older than gevent's locks
+        _replace()
     _background.after(seconds, task)
 
 
@@ -109,5 +138,10 @@ def finish(timeout: float) -> None:
 
 def forget() -> None:
     """Start without a thread and tasks in a forked child, which does not run the parent's."""
-    global _background  # noqa: PLW0603  (one for a process, and this is a new process)
+    greenlets.forget()
+    _replace()
+
+
+def _replace() -> None:
+    global _background  # noqa: PLW0603  (one for a process)
     _background = BackgroundThread()

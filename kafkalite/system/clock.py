@@ -10,13 +10,23 @@ from collections.abc import Callable
 from typing import Final
 
 from kafkalite.errors import ConfigError
+from kafkalite.system import greenlets
 
 monotonic = time.monotonic
-sleep = time.sleep
 thread_cpu_seconds = time.thread_time
 wall_ns = time.time_ns
 _clock_ns = time.clock_gettime_ns
 _BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+holds_native_lock: Callable[[], bool] = bool
+"""Set by `lifecycle`, which knows the locks."""
+
+
+def sleep(seconds: float) -> None:
+    """Sleep. Under gevent other greenlets run meanwhile, unless they could enter a lock that the caller holds."""
+    if greenlets.is_patched("time") and holds_native_lock():
+        greenlets.original("time", "sleep")(seconds)
+    else:
+        time.sleep(seconds)
 
 
 def now_ms() -> int:

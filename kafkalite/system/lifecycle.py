@@ -31,12 +31,11 @@ import threading
 import warnings
 import weakref
 from collections.abc import Callable
-from threading import get_ident
 from types import CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
 from kafkalite.errors import InterruptedCallError
-from kafkalite.system import background, disk
+from kafkalite.system import background, clock, disk
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type)
@@ -106,7 +105,7 @@ def call(method: F, *, is_resumable: bool = False) -> F:
 
     @functools.wraps(method)
     def guard(self: object, /, *args: Any, **kwargs: Any) -> Any:
-        if get_ident() != main.ident:
+        if threading.get_ident() != main.ident:
             return method(self, *args, **kwargs)
         outer = main.call
         if outer is not None and _refuse_handler(sys._getframe(1)) == "kafkalite":
@@ -138,8 +137,8 @@ def closing(method: F) -> F:
 
     @functools.wraps(method)
     def close(self: object) -> None:
-        current = main.call if get_ident() == main.ident else None
-        if not _holds_lock() and (current is None or _caller(sys._getframe(1)) != "handler"):
+        current = main.call if threading.get_ident() == main.ident else None
+        if not _held_locks() and (current is None or _caller(sys._getframe(1)) != "handler"):
             close_now(self)
         elif current is None:  # outside a call, for example during a fork
             background.after(0, functools.partial(close_now, self))
@@ -153,7 +152,7 @@ def closing(method: F) -> F:
 
 def refuse_handler() -> None:
     """Raise `InterruptedCallError` in a handler that interrupts a call. For methods too hot to be a `call`."""
-    if main.call is not None and get_ident() == main.ident:
+    if main.call is not None and threading.get_ident() == main.ident:
         _refuse_handler(sys._getframe(1))
 
 
@@ -164,7 +163,7 @@ def before_waiting(wake: Action | None = None) -> None:
         wake: Ends the sleep, and takes no lock. A short sleep needs none.
     """
     current = main.call
-    if current is not None and current[1] and get_ident() == main.ident:
+    if current is not None and current[1] and threading.get_ident() == main.ident:
         main.wake = wake
         if current[0]:
             raise _Woken
@@ -189,9 +188,12 @@ def interrupted_call() -> InterruptedCallError:
     )
 
 
-def _holds_lock() -> bool:
+def _held_locks() -> list[threading.RLock]:
     references = list(_locks.values())  # atomic; `dict.copy` is not, if the garbage collector removes an entry
-    return any((lock := reference()) is not None and is_own(lock) for reference in references)
+    return [lock for reference in references if (lock := reference()) is not None and is_own(lock)]
+
+
+clock.holds_native_lock = lambda: any(type(lock).__module__ == "_thread" for lock in _held_locks())
 
 
 def _close_deferred(close: Action) -> None:
@@ -263,12 +265,8 @@ class _Markable(Protocol):
     is_held: bool
 
 
-class _HeldForFork(threading.local):
-    def __init__(self) -> None:
-        self.locks: list[tuple[threading.RLock, _Markable | None]] = []
-
-
-_held: Final = _HeldForFork()
+_held: Final[dict[int, list[tuple[threading.RLock, _Markable | None]]]] = {}
+"""By forking thread. A `threading.local` would be shared by greenlets, if gevent patches after the import."""
 _before_fork: Final[list[Action]] = []
 _in_child: Final[list[Action]] = []
 _resets: Final[dict[int, tuple["weakref.ref[object]", Callable[[object], object]]]] = {}
@@ -289,10 +287,11 @@ def reset_in_child(reset: Action) -> None:
 
 def hold_for_fork(lock: threading.RLock, owner: _Markable | None = None) -> None:
     """Hold a lock until the fork is over, and set `owner.is_held` meanwhile. Call it from a `before` function."""
+    held = _held.setdefault(threading.get_ident(), [])
     if not is_own(lock):
-        _held.locks.append((lock, owner))
+        held.append((lock, owner))
         lock.acquire()
-    if owner is not None and (lock, owner) in _held.locks:
+    if owner is not None and (lock, owner) in held:
         owner.is_held = True
 
 
@@ -302,18 +301,18 @@ def _prepare_fork() -> None:
 
 
 def _release_held() -> None:
-    for lock, owner in reversed(_held.locks):
+    for lock, owner in reversed(_held.get(threading.get_ident(), [])):
         if is_own(lock):
             if owner is not None:
                 owner.is_held = False
             lock.release()
-    _held.locks.clear()
+    _held.pop(threading.get_ident(), None)
 
 
 def _start_child() -> None:
     global forks  # noqa: PLW0603  (one for a process, and this is a new process)
     forks += 1
-    main.ident, main.call, main.wake = get_ident(), None, None
+    main.ident, main.call, main.wake = threading.get_ident(), None, None
     background.forget()
     for in_child in _in_child:
         in_child()

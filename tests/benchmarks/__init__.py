@@ -2,5 +2,6 @@
 
 - `peers`: SQLite, LMDB, persist-queue, Redis Streams and the bare machine, each as its documentation would have it used
 - `experiments`: what is measured, and how
+- `appends`: the single append beside SQLite, from 1 and from 16 processes, and the time until the first one
 - `report`: the table, as text, as Markdown and as JSON
 """

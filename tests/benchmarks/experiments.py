@@ -179,11 +179,13 @@ def read(peer: type[Peer], directory: Path, effort: Effort) -> Sequence[float]:
         return tuple(count / statistics.median(latencies(one, effort.seconds)) / 1e6 for one in (by_record, by_batch))
 
 
-def append_from_processes(peer: type[Peer], directory: Path, effort: Effort) -> Sequence[float]:
+def append_from_processes(
+    peer: type[Peer], directory: Path, effort: Effort, processes: int = PROCESSES
+) -> Sequence[float]:
     """The sum of the processes' rates in one common window."""
     context = multiprocessing.get_context("fork")
     answers: Any = context.Queue()
-    barrier = context.Barrier(PROCESSES)
+    barrier = context.Barrier(processes)
 
     def work() -> None:
         with peer.opened(directory, durable=True) as log:
@@ -195,7 +197,7 @@ def append_from_processes(peer: type[Peer], directory: Path, effort: Effort) -> 
     with peer.running(directory, durable=True):
         with peer.opened(directory, durable=True):
             pass
-        children = [context.Process(target=work) for _ in range(PROCESSES)]
+        children = [context.Process(target=work) for _ in range(processes)]
         for child in children:
             child.start()
         try:

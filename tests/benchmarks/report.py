@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from tests.benchmarks.experiments import Effort, Row
-from tests.benchmarks.peers import PEERS, Kafkalite, Peer
+from tests.benchmarks.peers import PEERS, Kafkalite, Machine, Peer
 
 HOW_TO_READ = (
     "How to read it: the first column is kafkalite's measurement. The other columns are ratios between kafkalite and "
@@ -39,11 +39,12 @@ class Report(Protocol):
 class Outcome:
     """Samples by row and peer, in the order of the rounds."""
 
-    def __init__(self, effort: Effort) -> None:
+    def __init__(self, effort: Effort, peers: Sequence[type[Peer]] = PEERS) -> None:
+        self.peers = peers
         self.effort = effort
         self.load = os.getloadavg()[0]
         self.rows: dict[Row, Samples] = {}
-        self.missing = {peer: reason for peer in PEERS if (reason := peer.missing())}
+        self.missing = {peer: reason for peer in peers if (reason := peer.missing())}
 
     def add(self, peer: type[Peer], rows: Sequence[Row], figures: Sequence[float]) -> None:
         for row, figure in zip(rows, figures, strict=True):
@@ -57,7 +58,9 @@ class Outcome:
     def notes(self) -> Iterator[str]:
         """What a reader has to know about these figures."""
         yield HOW_TO_READ
-        versions = ", ".join(f"{peer.name} {peer.version()}" for peer in PEERS[:-1] if peer not in self.missing)
+        versions = ", ".join(
+            f"{peer.name} {peer.version()}" for peer in self.peers if peer not in (Machine, *self.missing)
+        )
         yield (
             f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
             f"{platform.system()} {platform.release()}, Python {platform.python_version()}; {versions}. "
@@ -68,7 +71,7 @@ class Outcome:
 
     def table(self) -> list[list[str]]:
         """Headings, then a line for each row."""
-        peers = [peer for peer in PEERS if peer not in self.missing]
+        peers = [peer for peer in self.peers if peer not in self.missing]
         lines = [["", *(peer.name for peer in peers)]]
         for row, samples in self.rows.items():
             own = f"{number(statistics.median(samples[Kafkalite]))} {row.unit}"

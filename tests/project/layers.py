@@ -55,6 +55,8 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.records": "the native payload is msgpack of columns",
         "storage": "rows of the index, records of the internal logs",
     },
+    "gevent": {"system.greenlets": "imported only if the application has patched the process"},
+    "greenlet": {"system.greenlets": "as `gevent`"},
     "xxhash": {"formats.records": "the checksum of native batches"},
     "zstandard": {"formats.records": "compression of batches"},
     "crc32c": {"formats.records": "the checksum of Kafka's v2 batches (extra `wire`)"},

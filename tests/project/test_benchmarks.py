@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.benchmarks import replicas, report
+from tests.benchmarks import appends, replicas, report
 from tests.benchmarks.__main__ import main
 from tests.benchmarks.experiments import EXPERIMENTS, QUICK, Experiment, Row, latencies
 from tests.benchmarks.peers import Kafkalite, Redis, Sqlite
@@ -49,6 +49,13 @@ def test_every_experiment_measures_all_its_peers(
     for row in rows.values():
         assert set(row["samples"]) == {peer.name for peer in experiment.peers if not peer.missing()}
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.matrix
+def test_the_single_append_is_compared_with_sqlite(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    assert appends.main(["--quick", "--directory", str(tmp_path)]) == 0
+    shown = capsys.readouterr().out
+    assert [row.name for one in appends.EXPERIMENTS for row in one.rows if row.name not in shown] == []
 
 
 def test_a_ratio_above_one_is_in_favour_of_kafkalite_for_rates_and_for_costs(outcome: report.Outcome) -> None:

@@ -4,7 +4,6 @@ A store handle claims an id with a new epoch, and records the claim in `__transa
 rules). Each commit under that id appends such a record too. This happens under WRITE, where an older epoch is refused.
 """
 
-import threading
 from typing import Final
 
 from kafkalite.local.transactions.state_machine import NO_PRODUCER, Claim, TransactionalId, Whole
@@ -12,7 +11,7 @@ from kafkalite.local.transactions.transaction_log import read, step
 from kafkalite.storage.commit import Append, new_producer_id
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import clock, greenlets, lifecycle
 
 TIMEOUT_MS: Final = 60_000
 """Recorded with a claim, as Kafka's producers do. An embedded transaction is one commit and cannot time out."""
@@ -25,19 +24,19 @@ class Identity:
         self.name = name
         self._engine = engine
         self._forks = -1
-        self._lock = threading.Lock()
+        self._lock = greenlets.late_lock()
         self.producer_id = self.epoch = -1
         lifecycle.reset_in_child(self._reset_in_child)
 
     def _reset_in_child(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = greenlets.late_lock()
 
     def claim(self, timeout: float) -> None:
         """Claim the id, unless this handle has claimed it already.
 
         Raises `StoreBusyError` when the store is not free within `timeout` seconds.
         """
-        with self._lock:
+        with self._lock():
             if self._forks == lifecycle.forks:
                 return
             found: list[TransactionalId] = []

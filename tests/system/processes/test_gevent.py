@@ -1,0 +1,28 @@
+"""kafkalite under gevent, whenever the application patches. The scenarios are in `gevent_app.py`."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+APP = Path(__file__).with_name("gevent_app.py")
+PATCHED_LAST = "import connect patch"
+STARTS = (
+    "patch import connect",
+    "import patch connect",
+    "import connect fork patch",  # gunicorn --preload -k gevent
+    "patch import connect fork",  # the same, with an application that patches in its first line
+    "import connect patch fork",
+    PATCHED_LAST,
+)
+SCENARIOS = ("writers", "lock_wait", "waits", "heartbeats", "handles", "native_threads", "forks")
+# A store that is already open keeps its native locks, and blocks while it waits for another process.
+CASES = [(start, one) for start in STARTS for one in SCENARIOS if (start, one) != (PATCHED_LAST, "lock_wait")]
+
+
+@pytest.mark.parametrize(("start", "scenario"), CASES)
+def test_greenlets_run_while_kafkalite_waits(tmp_path: Path, start: str, scenario: str) -> None:
+    command = [sys.executable, str(APP), str(tmp_path), start, scenario]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
