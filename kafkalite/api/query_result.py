@@ -6,7 +6,6 @@ from functools import lru_cache
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, overload
 
-from kafkalite.api.export import replacing, write_csv
 from kafkalite.errors import UnsupportedError
 from kafkalite.model import RowChange
 
@@ -195,6 +194,7 @@ class QueryResult(Iterator[Row]):
             UnsupportedError: The query has EMIT CHANGES, or a column cannot be written exactly, such as an INTERVAL.
             OSError: The file cannot be written.
         """
+        from kafkalite.api.export import replacing  # noqa: PLC0415  (slow to import)
         from kafkalite.api.parquet import write_parquet  # noqa: PLC0415  (it needs the extra)
 
         self._check_exportable()
@@ -219,6 +219,8 @@ class QueryResult(Iterator[Row]):
             UnsupportedError: The query has EMIT CHANGES.
             OSError: The file cannot be written.
         """
+        from kafkalite.api.export import replacing, write_csv  # noqa: PLC0415  (slow to import)
+
         self._check_exportable()
         with replacing(path) as file:
             rows = self._source.rows()

@@ -14,7 +14,6 @@ A row has no effect when its record was removed, when its record is a tombstone,
 
 import contextlib
 from collections.abc import Callable, Collection, Mapping, Sequence
-from hashlib import blake2b
 from struct import Struct
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -49,6 +48,8 @@ _pack = ROW.pack
 def row_key(log_id: int, key: bytes) -> bytes:
     """Return the key of the row that belongs to a record's key."""
     if len(key) > MAX_KEY_BYTES:
+        from hashlib import blake2b  # noqa: PLC0415  (it loads OpenSSL)
+
         key = key[: MAX_KEY_BYTES + 1 - DIGEST_SIZE] + blake2b(key, digest_size=DIGEST_SIZE).digest()
     return index.LOG_KEY.pack(index.KEYS[0], log_id) + key
 

@@ -22,7 +22,6 @@ Member files are volatile. They survive if all processes are killed, but not a c
 
 import contextlib
 from collections.abc import Container, Mapping
-from hashlib import blake2b
 from pathlib import Path
 from typing import Final
 
@@ -228,6 +227,8 @@ def file_name(member_id: str) -> str:
     name = member_id.rpartition("-")[2]
     if len(name) == _NAME_LENGTH and not name.strip("0123456789abcdef"):
         return name
+    from hashlib import blake2b  # noqa: PLC0415  (it loads OpenSSL)
+
     return _name_from(blake2b(member_id.encode(), digest_size=8).digest())
 
 

@@ -97,17 +97,21 @@ class SharedPage:
 
     def set_flush_due(self, due_ns: int) -> None:
         """Record when the flush that is starting is expected to finish."""
-        with contextlib.suppress(ValueError):  # already closed
+        try:
             self._flush[_DUE] = due_ns
+        except ValueError:  # already closed; `contextlib.suppress` would add three calls to every flush
+            return
 
     def set_flushed(self, end: int, took_us: int) -> None:
         """Record that everything before `end` was flushed. The caller holds FLUSH."""
         flush = self._flush
-        with contextlib.suppress(ValueError):
+        try:
             self._set_end(flush[_COUNT], end)
             flush[_TOOK] += took_us
             flush[_COUNT] += 1
             flush[_DUE] = 0
+        except ValueError:
+            return
 
     def _set_end(self, turn: int, end: int) -> None:
         at = _ENDS + (turn & 1) * 2

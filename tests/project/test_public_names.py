@@ -118,6 +118,7 @@ with kafkalite.connect(sys.argv[1]) as store:
     topic.append(b"1")
     assert [record.value for record in topic.read()] == [b"1"]
 dear = {"dataclasses", "inspect", "logging", "traceback", "shutil", "socket", "zstandard", "asyncio", "msgspec"}
+dear |= {"hashlib", "secrets", "json", "decimal"}
 assert not dear & set(sys.modules), dear & set(sys.modules)
 assert "Stats" in dir(kafkalite)
 """
