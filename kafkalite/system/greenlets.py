@@ -78,6 +78,10 @@ class Worker:
     def is_alive(self) -> bool:
         return self in _running and not self._is_inherited
 
+    def abandon(self) -> None:
+        """Never resume the greenlet."""
+        self._is_inherited = True
+
     def wake(self) -> None:
         """End the current or the next `wait`. Safe in any thread, and in a signal handler."""
         with contextlib.suppress(ValueError):  # the watcher is closed
@@ -104,4 +108,4 @@ class NativeThread:
 def forget() -> None:
     """Never resume the parent's workers in a forked child. They would repeat its commits and release its locks."""
     for worker in _running:
-        worker._is_inherited = True  # noqa: SLF001
+        worker.abandon()
