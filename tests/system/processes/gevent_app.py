@@ -21,10 +21,10 @@ PATIENCE = 20
 MAX_STALL = 2.0
 """Seconds. Every wait that must not stall other greenlets is longer, or ends only if they run."""
 HOLDER = """
-import sys
+import sys, time
 from kafkalite.storage.engine import open_engine
 engine = open_engine(sys.argv[1], create=False, read_only=False, durability=None, settings={})
-engine.locks.write.holding(20, lambda: (print(flush=True), sys.stdin.read(1) and __import__("time").sleep(0.3)))
+getattr(engine.locks, sys.argv[2]).holding(20, lambda: (print(flush=True), sys.stdin.read(1) and time.sleep(0.3)))
 engine.close()
 """
 PATH = f"{sys.argv[1]}/store.klite"
@@ -36,10 +36,10 @@ def together(calls: list[Callable[[], Any]]) -> list[Any]:
 
 
 @contextlib.contextmanager
-def locked_by_another_process(*, briefly: bool = False) -> Iterator[None]:
-    """Hold WRITE until the end of the block, or `briefly` for 0.3 s."""
+def locked_by_another_process(lock: str = "write", *, briefly: bool = False) -> Iterator[None]:
+    """Hold a lock until the end of the block, or `briefly` for 0.3 s."""
     pipe = subprocess.PIPE
-    with subprocess.Popen([sys.executable, "-c", HOLDER, PATH], stdin=pipe, stdout=pipe) as holder:
+    with subprocess.Popen([sys.executable, "-c", HOLDER, PATH, lock], stdin=pipe, stdout=pipe) as holder:
         assert holder.stdin
         assert holder.stdout
         assert holder.stdout.readline()
@@ -128,12 +128,29 @@ def handles(store: Any) -> None:
         assert sorted(record.value for record in other.topic("numbers", value=int).read()) == list(range(GREENLETS))
 
 
+def reopens(store: Any) -> None:
+    """One greenlet opens the store while another one, which closes it, waits for a lock."""
+    import kafkalite
+
+    def append() -> int:
+        with kafkalite.connect(PATH) as again:
+            return again.topic("jobs").append(b"").offset
+
+    store.topic("jobs").append(b"")
+    with locked_by_another_process("recover", briefly=True):
+        assert together([store.close, append]) == [None, 1]
+
+
 def native_threads(store: Any) -> None:
     """A thread of gevent's pool has no running event loop, but its records are committed in the background too."""
     topic = store.topic("jobs", value=int)
+    called: list[object] = []
     with store.producer() as producer:
         delivery = gevent.get_hub().threadpool.apply(producer.send, (topic, 1))
         while not delivery.done():
+            gevent.sleep(0.01)
+        gevent.get_hub().threadpool.apply(delivery.add_done_callback, (called.append,))  # starts the callbacks' thread
+        while not called:
             gevent.sleep(0.01)
 
 
