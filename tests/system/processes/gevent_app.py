@@ -129,16 +129,17 @@ def handles(store: Any) -> None:
 
 
 def reopens(store: Any) -> None:
-    """One greenlet opens the store while another one, which closes it, waits for a lock."""
+    """Greenlets that open a store at once, and wait for another process, share one engine."""
     import kafkalite
 
     def append() -> int:
         with kafkalite.connect(PATH) as again:
+            gevent.sleep(0.1)
             return again.topic("jobs").append(b"").offset
 
-    store.topic("jobs").append(b"")
+    store.close()
     with locked_by_another_process("recover", briefly=True):
-        assert together([store.close, append]) == [None, 1]
+        assert sorted(together([append] * GREENLETS)) == list(range(GREENLETS))
 
 
 def native_threads(store: Any) -> None:
