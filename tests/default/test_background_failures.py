@@ -62,8 +62,8 @@ def test_a_task_of_the_library(
 def test_the_deadlines_of_a_server(open_store: Open, caplog: pytest.LogCaptureFixture, failing: int) -> None:
     pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
     with serve(open_store(":memory:"), port=0) as server, pytest.MonkeyPatch.context() as patch:
-        broker = server._broker
-        owners, ticked = [broker.transactions, *broker.coordinator.groups], set[int]()
+        broker, groups = server._broker, server._broker.coordinator
+        owners, ticked = [broker.transactions, groups.migration, groups.groups.consumer], set[int]()
         for number, owner in enumerate(owners):
             patch.setattr(owner, "tick", lambda n=number: [1 // 0] if n == failing else ticked.add(n) or [])  # type: ignore[func-returns-value]
         until(lambda: len(ticked) == 2 and "failure 2" in caplog.text)
