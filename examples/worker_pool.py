@@ -41,7 +41,7 @@ def main() -> None:
             pictures.append_many(range(PICTURES))
 
             group = store.consumer_group("resizers", pictures)
-            group.run(resize, workers=3, retries=1, dead_letter=failed, until="end")
+            group.run(resize, workers=3, retries=1, backoff=0.1, dead_letter=failed, until="end")
 
             done = {record.value for record in store.topic("resized", value=int).read()}
             print("resized:", len(done), "without the two:", done.isdisjoint({BROKEN, FATAL}))

@@ -91,6 +91,7 @@ from kafkalite.model import (
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
+    from kafkalite.api.retries import Backoff, DoNotRetry, RetryAfter
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
     from kafkalite.server.controlled import ControlledServer
@@ -109,6 +110,7 @@ __version__ = "0.1.0"
 __all__ = [
     "Acl",
     "AuthenticationError",
+    "Backoff",
     "BackupReport",
     "CompactReport",
     "ClosedError",
@@ -121,6 +123,7 @@ __all__ = [
     "Delivery",
     "DeliveryError",
     "DeserializationError",
+    "DoNotRetry",
     "FencedMemberError",
     "ForkedError",
     "GroupInfo",
@@ -160,6 +163,7 @@ __all__ = [
     "RecordTooLargeError",
     "RepairReport",
     "Report",
+    "RetryAfter",
     "SequenceError",
     "Serde",
     "Server",
@@ -203,15 +207,18 @@ __all__ = [
 ]
 
 _LAZY = {
+    "Backoff": "kafkalite.api.retries",
     "BackupReport": "kafkalite.storage.maintenance.backup",
     "CompactReport": "kafkalite.storage.maintenance.cleaner",
     "ConsumerGroup": "kafkalite.api.consumer_group",
     "ControlledServer": "kafkalite.server.controlled",
     "CopiedTopic": "kafkalite.storage.maintenance.copy_topics",
+    "DoNotRetry": "kafkalite.api.retries",
     "PartitionStats": "kafkalite.storage.maintenance.stats",
     "RepairReport": "kafkalite.storage.maintenance.repair",
     "VacuumReport": "kafkalite.storage.maintenance.vacuum",
     "Report": "kafkalite.storage.maintenance.check",
+    "RetryAfter": "kafkalite.api.retries",
     "Server": "kafkalite.server.server",
     "ShareGroup": "kafkalite.api.share_group",
     "Stats": "kafkalite.storage.maintenance.stats",

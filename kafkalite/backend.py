@@ -391,7 +391,7 @@ class Exchange:
     ) -> None:
         self.acknowledgements = acknowledgements
         self.max_records = max_records
-        """More than 0 only if the caller holds no unacknowledged record."""
+        """On Apache Kafka, more than 0 only if the caller holds no unacknowledged record."""
         self.ends = ends
         self.is_last = is_last
         """Whether to leave the group afterward, even after an error. That releases all of the member's records."""

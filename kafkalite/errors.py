@@ -303,7 +303,7 @@ class GroupNotEmptyError(KafkaliteError):
 
 
 class WorkerError(KafkaliteError, RuntimeError):
-    """A worker pool stopped: a record failed permanently and `on_error` is "raise", or no worker can start.
+    """A worker pool stopped: a record failed permanently and `on_error` is "raise", or its workers cannot run.
 
     Attributes:
         record: The (topic, partition, offset) of the failed record, or `None`.

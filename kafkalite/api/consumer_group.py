@@ -26,6 +26,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from kafkalite.api.batches import RecordBatch, Runs, decode_batch
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.in_flight import Ending, InFlight, InFlightBatch
+from kafkalite.api.retries import Backoff
 from kafkalite.api.subscription import CHOICES, check_topics
 from kafkalite.api.topic import Topic
 from kafkalite.backend import Commit, Fetched, Member, MemberConfig, MemberOffsets, Subscription
@@ -372,7 +373,7 @@ class ConsumerGroup(Generic[K, V]):
         self._in_flight = InFlightBatch(partition, fetched)
         if policy == "dead_letter":
             try:
-                self._send_dead_letter(fetched.columns.offsets[0], f"cannot be decoded: {text}", 0)
+                self._send_dead_letter(partition, fetched, f"cannot be decoded: {text}", 0)
             except RecordTooLargeError as too_large:
                 policy, text = "raise", f"{text}; it does not fit the dead letter topic: {too_large}"
             except BaseException as failure:
@@ -388,19 +389,17 @@ class ConsumerGroup(Generic[K, V]):
         log().warning("group %r: %s; %s", self.group_id, text, _ACTIONS[policy])
         self._settle(confirms=True)
 
-    def _send_dead_letter(self, offset: int, why: str, tries: int) -> None:
-        """Append an in-flight record to the dead letter topic, and commit its offset in the same transaction."""
-        member, run, topics = self._entered(), self._in_flight, self._backend.topics
-        assert run is not None
-        source, number, columns = run.fetched[:3]
+    def _send_dead_letter(self, partition: Hashable, fetched: Fetched, why: str, tries: int) -> None:
+        """Append the first of these records to the dead letter topic, and commit its offset in the same transaction."""
+        member, topics = self._entered(), self._backend.topics
+        source, number, columns = fetched[:3]
         target = TopicEncoder(
             topics.get(self.settings["dead_letter"]), resolve_key(None), resolve(None), topics.current
         )
-        index = bisect_left(columns.offsets, offset)
         commit = Commit(
-            [dead_letter_append(target, (source.topic.name, number), columns, index, self.group_id, tries, why)]
+            [dead_letter_append(target, (source.topic.name, number), columns, 0, self.group_id, tries, why)]
         )
-        commit.member_offsets = MemberOffsets(member, {run.partition: offset + 1})
+        commit.member_offsets = MemberOffsets(member, {partition: columns.offsets[0] + 1})
         self._store._handle.writer.commit_transaction(commit, DEFAULT_TIMEOUT)
         member.record_commit(commit.member_offsets.offsets)
 
@@ -649,10 +648,13 @@ class ConsumerGroup(Generic[K, V]):
 
     def run(
         self,
-        handler: Callable[[Record[K, V]], object],
+        handler: Callable[[Record[K, V]], object] | Callable[[Record[K, V], Any], object],
         *,
         workers: int = 1,
-        retries: int = 3,
+        concurrency: int = 1,
+        lifespan: Callable[[], object] | None = None,
+        retries: int = 4,
+        backoff: Backoff | float | None = None,
         job_timeout: float | None = None,
         on_error: Literal["raise", "skip", "dead_letter"] | None = None,
         dead_letter: "str | Topic[Any, Any] | None" = None,
@@ -668,21 +670,30 @@ class ConsumerGroup(Generic[K, V]):
         deserialized. If neither `on_error` nor `dead_letter` is passed, the group's settings apply.
 
         Args:
-            handler: A module-level function that takes a record. Returning confirms the record.
+            handler: A module-level function, plain or `async def`, that takes a record. Returning confirms the record.
             workers: The number of processes to spawn.
-            retries: How many times to retry a record after the handler raises, with increasing delays.
-            job_timeout: Seconds that the handler may run before its worker is killed, which is logged and counts as a
-                failed attempt. `None` means no limit.
+            concurrency: How many calls of an async handler each worker runs at a time, 1 to 1000. They are for
+                different partitions, so each partition stays in order.
+            lifespan: Each worker's startup and shutdown: a module-level generator function that yields once, or a
+                function that returns a context manager. It may be asynchronous if the handler is. What it yields,
+                unless that is `None`, is the handler's second argument.
+            retries: How many times to retry a record after the handler raises. Only its own partition waits.
+            backoff: The delays between attempts: a `Backoff`, or seconds for a fixed delay. `None` means `Backoff()`:
+                about 1 s, 5 s, 25 s and 125 s. A handler overrides it by raising `RetryAfter` or `DoNotRetry`.
+            job_timeout: Seconds that one call of the handler may take, or `None` for no limit. Exceeding it is a failed
+                attempt. An async handler is canceled; the worker is killed if it blocks, or has not ended 5 s later.
             on_error: What to do with a permanently failed record: "raise" stops the pool, "skip" logs the record, and
                 "dead_letter" sends it to the dead letter topic in the same commit as its offset.
             dead_letter: The dead letter topic or its name. Implies `on_error="dead_letter"`.
-            until: "end" returns after the records that existed at the start. `None` keeps running.
+            until: "end" returns after the records that existed at the start. `None` keeps running, and first waits for
+                topics that do not exist yet.
 
         Raises:
-            WorkerError: A record failed permanently and `on_error` is "raise", or no worker could start.
+            WorkerError: A record failed permanently and `on_error` is "raise", no worker could start, the lifespan
+                raised an exception, or the handler returned an awaitable.
             ConfigError: An argument is invalid, the handler is not importable, or `enable_auto_commit` is false.
             ConcurrentUseError: This member is already in use.
-            UnknownTopicError: A topic does not exist.
+            UnknownTopicError: The dead letter topic does not exist; or another one does not, and `until` is "end".
         """
         from kafkalite.api.workers import pool  # noqa: PLC0415  (multiprocessing is slow to import)
 
@@ -690,7 +701,10 @@ class ConsumerGroup(Generic[K, V]):
             self,
             handler,
             workers=workers,
+            concurrency=concurrency,
+            lifespan=lifespan,
             retries=retries,
+            backoff=backoff,
             job_timeout=job_timeout,
             on_error=on_error,
             dead_letter=dead_letter,

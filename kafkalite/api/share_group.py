@@ -11,6 +11,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.api.acquisitions import Acquisitions, Unacknowledged
 from kafkalite.api.handle import Owner
+from kafkalite.api.retries import Backoff
 from kafkalite.api.topic import Topic
 from kafkalite.backend import (
     MAX_ACQUIRE_TIMEOUT_MS,
@@ -321,9 +322,12 @@ class ShareGroup(Generic[K, V]):
 
     def run(
         self,
-        handler: Callable[[ShareRecord[K, V]], object],
+        handler: Callable[[ShareRecord[K, V]], object] | Callable[[ShareRecord[K, V], Any], object],
         *,
         workers: int = 1,
+        concurrency: int = 1,
+        lifespan: Callable[[], object] | None = None,
+        backoff: Backoff | float | None = None,
         job_timeout: float | None = None,
         until: Literal["end"] | None = None,
     ) -> None:
@@ -333,27 +337,42 @@ class ShareGroup(Generic[K, V]):
         in-flight records, and a second one kills them. Workers that crash are replaced. The pool renews a record's
         lock for as long as its handler runs.
 
-        A record whose handler raises is delivered again, to any worker, after 0.1 s. The delay doubles each time, up
-        to 10 s. A record whose worker is killed is delivered again too. After `max_delivery_count` deliveries, or if
-        it cannot be deserialized, a record is logged and archived, and copied to the dead letter topic if there is one.
+        A record whose handler raises is delivered again, to any worker, after a delay. A record whose worker is killed
+        is delivered again at once. After `max_delivery_count` deliveries, or if it cannot be deserialized, a record is
+        logged and archived, and copied to the dead letter topic if there is one.
 
         Args:
-            handler: A function that takes a record, and accepts it by returning. Workers import it, so define it at
-                the top level of a module.
+            handler: A function, plain or `async def`, that takes a record, and accepts it by returning. Workers import
+                it, so define it at the top level of a module.
             workers: The number of processes, 1 to 256.
-            job_timeout: Seconds that one call of the handler may take. After that, the worker is killed, which counts
-                as a failed delivery. `None` means no limit.
+            concurrency: How many calls of an async handler each worker runs at a time, 1 to 1000.
+            lifespan: Each worker's startup and shutdown: a module-level generator function that yields once, or a
+                function that returns a context manager. It may be asynchronous if the handler is. What it yields,
+                unless that is `None`, is the handler's second argument.
+            backoff: The delays between attempts: a `Backoff`, or seconds for a fixed delay. `None` means `Backoff()`:
+                about 1 s, 5 s, 25 s and 125 s. A handler overrides it by raising `RetryAfter` or `DoNotRetry`.
+            job_timeout: Seconds that one call of the handler may take, or `None` for no limit. Exceeding it is a failed
+                attempt. An async handler is canceled; the worker is killed if it blocks, or has not ended 5 s later.
             until: With "end", return when all existing records are finished. With `None`, wait for new records.
 
         Raises:
             ConfigError: An argument is not valid, or workers cannot import the handler.
             ConcurrentUseError: The group is used in a `with` block.
-            WorkerError: Workers cannot start.
+            WorkerError: Workers cannot start, the lifespan raised an exception, or the handler returned an awaitable.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
         from kafkalite.api.workers import pool  # noqa: PLC0415  (multiprocessing is slow to import)
 
-        pool.run_share_group(self, handler, workers=workers, job_timeout=job_timeout, until=until)
+        pool.run_share_group(
+            self,
+            handler,
+            workers=workers,
+            concurrency=concurrency,
+            lifespan=lifespan,
+            backoff=backoff,
+            job_timeout=job_timeout,
+            until=until,
+        )
 
     # Inspecting
 

@@ -26,7 +26,9 @@ from rich.table import Table
 from rich.text import Text
 
 import kafkalite
+from kafkalite.api.retries import backoff_of
 from kafkalite.api.workers import pool
+from kafkalite.api.workers.arguments import MAX_CONCURRENCY, MAX_WORKERS
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
@@ -34,7 +36,23 @@ from kafkalite.cli.group import complete_group
 from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_or_url_argument
 
 FORMAT: Final = "[%(asctime)s] [PID %(process)d] [%(name)s] [%(levelname)s] %(message)s"
+BACKOFF: Final = "initial=1,factor=5,maximum=600,jitter=0.2"
 TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSON, "msgpack": kafkalite.MSGPACK}
+
+
+def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkalite.Backoff | None:
+    """Parse --backoff: seconds, or the fields of a `Backoff`."""
+    if text is None:
+        return None
+    try:
+        if "=" not in text:
+            return backoff_of(float(text))
+        pairs = (part.partition("=") for part in text.split(","))
+        return kafkalite.Backoff(**{name.strip(): float(number) for name, _, number in pairs})
+    except kafkalite.ConfigError as error:
+        raise click.BadParameter(str(error)) from error
+    except (TypeError, ValueError) as error:
+        raise click.BadParameter(f"{text!r} is not valid: pass seconds, or some of {BACKOFF}") from error
 
 
 @click.command(
@@ -44,6 +62,7 @@ TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSO
         "kafkalite work shop.klite billing:bill -g billing -t orders --retries 5 --dead-letter orders.failed",
         "kafkalite work shop.klite billing:bill -g billing -t orders --value billing:Order --burst",
         "kafkalite work shop.klite mails:send --share -g senders -t mails --workers 8",
+        "kafkalite work shop.klite hooks:post --share -g hooks -t events --concurrency 50 --lifespan hooks:client",
     ),
 )
 @store_or_url_argument
@@ -60,16 +79,29 @@ TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSO
     help="The group is a share group, a job queue: workers share partitions, without ordering.",
 )  # fmt: skip
 @click.option(
-    "-w", "--workers", "--processes", "-p", "workers", type=click.IntRange(1, pool.MAX_WORKERS), default=1,
+    "-w", "--workers", "--processes", "-p", "workers", type=click.IntRange(1, MAX_WORKERS), default=1,
     show_default=True, metavar="N", help="Worker processes.",
 )  # fmt: skip
 @click.option(
-    "--retries", type=click.IntRange(min=0), default=3, show_default=True, metavar="N",
-    help="How many times to retry a failed record, with backoff.",
+    "--concurrency", type=click.IntRange(1, MAX_CONCURRENCY), default=1, show_default=True, metavar="N",
+    help="Calls of an async function that each worker runs at a time. Without --share, at most one per partition.",
+)  # fmt: skip
+@click.option(
+    "--lifespan", metavar="MODULE:FUNCTION",
+    help="Each worker's startup and shutdown: a generator function, or one that returns a context manager. What it "
+    "yields is the second argument of the function.",
+)  # fmt: skip
+@click.option(
+    "--retries", type=click.IntRange(min=0), default=4, show_default=True, metavar="N",
+    help="How many times to retry a failed record.",
+)  # fmt: skip
+@click.option(
+    "--backoff", callback=_backoff, metavar="DELAYS",
+    help=f"The delays between attempts: seconds for a fixed delay, or some of the defaults {BACKOFF}.",
 )  # fmt: skip
 @click.option(
     "--job-timeout", type=click.FloatRange(min=0, min_open=True), metavar="SECONDS",
-    help="Kill a worker whose function takes longer for one record; the attempt then fails. [default: no limit]",
+    help="Fail an attempt that takes longer: cancel an async function, or else kill its worker. [default: no limit]",
 )  # fmt: skip
 @click.option(
     "--on-error", type=click.Choice(["raise", "skip", "dead_letter"]),
@@ -100,9 +132,8 @@ def work(
     group: str,
     topics: Sequence[str],
     is_share_group: bool,
-    workers: int,
+    lifespan: str | None,
     retries: int,
-    job_timeout: float | None,
     on_error: Literal["raise", "skip", "dead_letter"] | None,
     dead_letter: str | None,
     burst: bool,
@@ -111,43 +142,42 @@ def work(
     path: str,
     verbose: bool,
     settings: dict[str, str],
+    **options: Any,
 ) -> None:
     """Pass the records of topics to a Python function, in worker processes that share the partitions.
 
     The function takes a record; when it returns, the record is finished. After SIGTERM or Ctrl-C, workers finish their
     in-flight records. -c sets consumer settings, such as -c auto.offset.reset=latest. With --share, the only setting is
     -c acquire.timeout.ms=30000, after which the records of a stopped pool are redelivered.
+
+    Without --burst, the command waits for topics that do not exist yet. The dead letter topic must exist.
     """
     found = load_handler(handler, path)
     level = logging.DEBUG if verbose else logging.INFO
+    options["lifespan"] = None if lifespan is None else load_handler(lifespan, path)
+    options |= {"until": "end" if burst else None, "begin": partial(logging.basicConfig, format=FORMAT, level=level)}
+    types = {"key": _load_type(key, path), "value": _load_type(value, path)}
+    if is_share_group and on_error is not None:
+        raise click.UsageError(
+            "--on-error cannot be used with --share: pass --dead-letter, or failed records are skipped"
+        )
+    limits = _share_settings(settings) if is_share_group else {}
     started = monotonic()
-    with open_store(store, write=True) as opened:
-        types = {"key": _load_type(key, path), "value": _load_type(value, path)}
-        handles = [opened.topic(get_topic(opened, name).name, create=False, **types) for name in topics]
+    with open_store(store, write=True) as opened, _shown(opened, group, level) as watch:
         if dead_letter is not None:
             get_topic(opened, dead_letter)
-        run: Callable[..., pool.Status]
+        if not burst and not pool.wait_for_topics(topics, partial(opened.topic, create=False)):
+            return
+        handles = [opened.topic(get_topic(opened, name).name, create=False, **types) for name in topics]
         if is_share_group:
-            if on_error is not None:
-                raise click.UsageError(
-                    "--on-error cannot be used with --share: pass --dead-letter, or failed records are skipped"
-                )
             queue = opened.share_group(
-                group, handles, max_delivery_count=retries + 1, dead_letter=dead_letter, **_share_settings(settings)
+                group, handles, max_delivery_count=retries + 1, dead_letter=dead_letter, **limits
             )
-            run = partial(pool.run_share_group, queue)
+            status = pool.run_share_group(queue, found, watch=watch, **options)
         else:
             members = opened.consumer_group(group, handles, config=settings)
-            run = partial(pool.run, members, retries=retries, on_error=on_error, dead_letter=dead_letter)
-        begin = partial(logging.basicConfig, format=FORMAT, level=level)
-        with _shown(opened, group, level) as watch:
-            status = run(
-                found,
-                workers=workers,
-                job_timeout=job_timeout,
-                until="end" if burst else None,
-                begin=begin,
-                watch=watch,
+            status = pool.run(
+                members, found, retries=retries, on_error=on_error, dead_letter=dead_letter, watch=watch, **options
             )
     output.note(_summary(status, monotonic() - started))
 

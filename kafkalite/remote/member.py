@@ -7,7 +7,7 @@ the rest.
 """
 
 from bisect import bisect_left
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from itertools import groupby
@@ -210,11 +210,13 @@ class KafkaMember:
         except Exception as error:  # noqa: BLE001  (as above)
             self._error = error
         self.has_forfeited |= not self.uncommitted(self.positions).keys().isdisjoint(keys)
+        self.paused.difference_update(keys)
+        if not self._is_leaving:
+            self._apply_pauses()  # otherwise a partition could still be paused when it comes back
         for key in keys:
             for table in (self.owned, self.positions, self._sought, self._committed, self._ends, self._delivered):
                 table.pop(key, None)
             self._latest_starts.pop(key, None)
-        self.paused.difference_update(keys)
         self._runs = deque(run for run in self._runs if _key_of_run(run) not in keys)
         self._unstarted = [one for one in self._unstarted if (one.topic, one.partition) not in keys]
 
@@ -295,18 +297,26 @@ class KafkaMember:
 
     def _skip_control_records(self) -> None:
         """Advance the positions of fully read partitions past records that are never delivered."""
-        waiting = {_key_of_run(run) for run in self._runs}
+        waiting = {_key_of_run(run) for run in self._runs} | self.paused  # a paused one may have a record in flight
         for key, end in self._ends.items():
             if key not in waiting and self.positions.get(key, end) < end:
                 self.positions[key] = end
 
     def _apply_pauses(self) -> None:
-        """Apply the paused partitions to the library."""
-        if self.paused != self._applied_pauses:
-            self._consumer.pause([TopicPartition(*key) for key in self.paused - self._applied_pauses])
-            resumed = (self._applied_pauses - self.paused) & self.owned.keys()
-            self._consumer.resume([TopicPartition(*key) for key in resumed])
-            self._applied_pauses = set(self.paused)
+        """Pause partitions in the library once `max_poll_records` of them are queued here.
+
+        Pausing sooner would slow down a brief pause: the library drops what it has fetched, and is slow to resume.
+        """
+        if not self.paused and not self._applied_pauses:
+            return
+        queued: Counter[PartitionKey] = Counter()
+        for run in self._runs:
+            queued[_key_of_run(run)] += len(run.columns.offsets)
+        full = {key for key in self.paused if key in self._applied_pauses or queued[key] >= self._max_poll_records}
+        if full != self._applied_pauses:
+            self._consumer.pause([TopicPartition(*key) for key in full - self._applied_pauses])
+            self._consumer.resume([TopicPartition(*key) for key in (self._applied_pauses - full) & self.owned.keys()])
+            self._applied_pauses = full
 
     def ready(self, ends: Mapping[PartitionKey, int] | None) -> PartitionKey | None:
         """Return the next partition with fetched records before its end in `ends`, or None."""

@@ -136,7 +136,8 @@ def test_a_worker_pool_handles_each_record_and_keeps_dead_letters(store: kafkali
     )
     store.topic("bills", partitions=2, value=kafkalite.JSON).append_many(range(6))
     failed = store.topic("failed")
-    options = "billing:bill --group g --topic bills --value json --workers 2 --retries 1 --dead-letter failed --burst"
+    options = "billing:bill --group g --topic bills --value json --workers 2 --dead-letter failed --burst"
+    options += " --retries 1 --backoff 0.01"
     work = [sys.executable, "-m", "kafkalite", "work", str(store.path), *options.split()]
     with procs.Child(work, cwd=tmp_path) as pool:
         assert sorted(pool.succeed()) == ["0", "1", "2", "3", "5"]

@@ -61,6 +61,7 @@ SECTIONS = (
     ("Producing", ("Producer", "Delivery", "RecordMetadata")),
     ("Transactions", ("Transaction",)),
     ("Consumer groups and share groups", ("ConsumerGroup", "ShareGroup", "ShareRecord")),
+    ("Retries in worker pools", ("Backoff", "RetryAfter", "DoNotRetry")),
     ("Records", ("Record", "RecordBatch", "TopicPartition")),
     ("SQL", ("QueryResult",)),
     ("Serialization", ("JSON", "MSGPACK", "json", "optional", "Serde")),

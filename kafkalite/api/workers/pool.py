@@ -8,70 +8,81 @@ that delay with each crash, up to 10 s. A worker that ran for a long time resets
     second SIGTERM or Ctrl-C                   workers are killed; their in-flight records are delivered again
     no attempts left, and on_error="raise"     workers finish, and `run` raises a `WorkerError` that names the record
     a worker fails to start three times        the same
+    a worker's lifespan raises                 the same, at once
     the supervisor is killed                   workers see their pipes close, finish and leave
 
-**A record that kills its worker** cannot be counted by that worker. So each worker publishes its in-flight record in
-memory that it shares with the supervisor, which counts a kill for that record when the worker dies. There is one count
-per partition, because only a partition's first unconfirmed record can be in flight. Counts last as long as the
-supervisor. A worker that was killed externally counts too, since the supervisor cannot tell the difference.
+**A record that kills its worker** cannot be counted by that worker. So each worker publishes its in-flight records in
+memory that it shares with the supervisor, which counts a kill for each of them when the worker dies. Such a record runs
+alone from then on, so only the one that is at fault reaches the limit. A worker that was killed externally counts too,
+since the supervisor cannot tell the difference.
 
-A worker requests the count before the first record of a new partition. A dead worker's partition may be reassigned
-before the supervisor notices the death. So if another worker's memory still has the record, the supervisor first waits
-for that worker to exit. The supervisor also removes dead workers from the group immediately.
+A consumer group has one `History` per partition, because only a partition's first unconfirmed record can be in flight.
+It also holds that record's failed attempts, and lasts as long as the supervisor. A worker requests it before the first
+record of a new partition. A dead worker's partition may be reassigned before the supervisor notices the death. So if
+another worker's memory still has the record, the supervisor first waits for that worker to exit. The supervisor also
+removes dead workers from the group immediately.
 
 **A slow job is not a failed job.** The supervisor renews its workers' locks in a share group, and their heartbeats in a
 consumer group. A thread of the worker could not, because a handler may hold the GIL for minutes. Nothing is renewed for
-a suspended process. The supervisor also enforces `job_timeout`, by killing the worker.
+a suspended process. The supervisor also enforces `job_timeout`, by killing the worker. A worker cancels an async
+handler itself, so it is killed only if that has had no effect after `CANCEL_SECONDS`.
 
-A share group counts deliveries itself, so the supervisor keeps no counts for it. No record stops its pool: the group
-archives the record and continues.
+A share group counts deliveries itself, so the supervisor only remembers which records must run alone. No record stops
+its pool: the group archives the record and continues.
 """
 
-import inspect
 import multiprocessing
 import pickle
 import signal
-import sys
 import threading
 import warnings
-from collections.abc import Callable, Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Union
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Union, Unpack
 
 from kafkalite.api.handle import DEFAULT_TIMEOUT
+from kafkalite.api.retries import Backoff
 from kafkalite.api.subscription import CHOICES, check_topics, error_settings
 from kafkalite.api.topic import Topic
-from kafkalite.api.workers.worker import (
+from kafkalite.api.workers.arguments import (
+    MAX_WORKERS,
+    WORKER_NAME,
+    Options,
+    check_count,
+    check_picklable,
+    checked_handling,
+)
+from kafkalite.api.workers.messages import (
     ATTEMPT,
     BEGAN,
     HANDLED,
-    HANDLED_SIGNALS,
     HOLDS,
     LETTERS,
     LOG,
     MAX_KILLS,
     OFFSET,
     RETRIED,
-    WORDS,
     Ended,
     Failed,
+    History,
+    HistoryRequest,
     Job,
     Joined,
-    Kills,
-    KillsRequest,
     LogMessage,
     Reads,
     Ready,
     RecordPosition,
-    backoff_seconds,
-    main,
+    Retrying,
     position_text,
+    seats,
 )
+from kafkalite.api.workers.worker import HANDLED_SIGNALS, main
 from kafkalite.backend import Backend, ShareConfig, ShareMember
 from kafkalite.config import SETTINGS
-from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, WorkerError
+from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, UnknownTopicError, WorkerError
 from kafkalite.log import log
 from kafkalite.system import clock, disk
 
@@ -80,7 +91,7 @@ if TYPE_CHECKING:
     from kafkalite.api.share_group import ShareGroup
 
 _log: Final = log().getChild("workers")
-MAX_WORKERS: Final = 256
+RESTART_BACKOFF: Final = Backoff(initial=0.1, factor=2, maximum=10, jitter=0)
 MAX_FAILED_STARTS: Final = 3
 """The pool stops if a worker exits this many times before it joins the group."""
 TICK_SECONDS: Final = 0.1
@@ -96,8 +107,14 @@ RENEWALS: Final = 4
 """Renewals per lock duration or session timeout."""
 SLOW_JOB_MS: Final = 300_000
 """A job that is still running is logged this often."""
+CANCEL_SECONDS: Final = 5.0
+"""How long an async handler may take to end after `job_timeout` has canceled it."""
+TOPIC_SECONDS: Final = 0.5
+"""How often to look for a topic that does not exist yet."""
+MAX_SUSPECTS: Final = 10_000
+"""How many records of a share group are remembered as having been in flight when a worker died."""
 
-Handler = Callable[[Any], object]
+Handler = Callable[..., object]
 AnyGroup = Union["ConsumerGroup[Any, Any]", "ShareGroup[Any, Any]"]
 
 
@@ -112,6 +129,7 @@ class WorkerStatus(NamedTuple):
     letters: int
     restarts: int
     in_flight: RecordPosition | None
+    """The record that has been in flight the longest."""
 
 
 class Status(NamedTuple):
@@ -146,30 +164,37 @@ def run(
     handler: Handler,
     *,
     workers: int = 1,
-    retries: int = 3,
-    job_timeout: float | None = None,
+    retries: int = 4,
     on_error: Literal["raise", "skip", "dead_letter"] | None = None,
     dead_letter: "str | Topic[Any, Any] | None" = None,
-    until: Literal["end"] | None = None,
-    begin: Callable[[], object] | None = None,
     watch: Callable[[Status], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
+    **options: Unpack[Options],
 ) -> Status:
-    """Implement `ConsumerGroup.run`. Each worker calls `begin` first; this thread calls `watch` periodically."""
-    _check_numbers(workers, retries, job_timeout, until)
+    """Implement `ConsumerGroup.run`. This thread calls `watch` periodically."""
+    check_count("workers", workers, MAX_WORKERS)
+    if type(retries) is not int or retries < 0:
+        raise ConfigError(f"retries={retries!r} is not valid: pass 0 or more")
     _refuse_entered(group, is_entered=group._member is not None)
     if not group.settings["enable_auto_commit"]:
         raise ConfigError("enable_auto_commit=False cannot be used with run(): workers commit their own progress")
     group._store._handle.use_to_write()
-    settings = _error_settings(group, on_error, dead_letter)
-    _check_handler(handler)
-    _warn_of_idle_workers(group, workers)
+    backend, settings = group._backend, _error_settings(group, on_error, dead_letter)
     job = Job(
-        group._backend.opener(), type(group), group.group_id, group._subscription, settings,
-        (group._on_assigned, group._on_revoked, group._on_lost), handler, retries, until, begin, job_timeout,
+        backend.opener(), type(group), group.group_id, group._subscription, settings,
+        (group._on_assigned, group._on_revoked, group._on_lost), retries + 1, checked_handling(handler, **options),
     )  # fmt: skip
-    _pickled(job)
-    return _Pool(group, group._backend, job, workers, watch, watch_seconds).run()
+    check_picklable(job)
+    if settings["dead_letter"] is not None:  # no producer will create it, so do not wait for it
+        backend.topics.get(settings["dead_letter"])
+    group._stops = False
+    names = group._subscription.serdes if job.handling.until is None else ()
+    if not wait_for_topics(names, backend.topics.get, lambda: group._stops):
+        group._stops = False
+        return Status((), is_stopping=True)
+    check_topics(backend, group._subscription, settings["dead_letter"])
+    _warn_of_idle_workers(group, workers)
+    return _Pool(group, backend, job, workers, watch, watch_seconds).run()
 
 
 def run_share_group(
@@ -177,35 +202,59 @@ def run_share_group(
     handler: Handler,
     *,
     workers: int = 1,
-    job_timeout: float | None = None,
-    until: Literal["end"] | None = None,
-    begin: Callable[[], object] | None = None,
     watch: Callable[[Status], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
+    **options: Unpack[Options],
 ) -> Status:
-    """Implement `ShareGroup.run`. See `run` for the other arguments."""
-    _check_numbers(workers, 0, job_timeout, until)
+    """Implement `ShareGroup.run`. This thread calls `watch` periodically."""
+    check_count("workers", workers, MAX_WORKERS)
     group._check_open()
     _refuse_entered(group, is_entered=group._is_entered)
     group._backend.use()
-    _check_handler(handler)
     config = group._config._replace(acquire_timeout_ms=max(group._config.acquire_timeout_ms, MIN_LOCK_MS))
     job = Job(
-        group._backend.opener(),
-        type(group),
-        group.group_id,
-        config,
-        {},
-        (None, None, None),
-        handler,
-        0,
-        until,
-        begin,
-        job_timeout,
-    )
-    _pickled(job)
+        group._backend.opener(), type(group), group.group_id, config, {},
+        (None, None, None), config.max_delivery_count, checked_handling(handler, **options),
+    )  # fmt: skip
+    check_picklable(job)
     group._acquisitions.member.renew((), DEFAULT_TIMEOUT)  # fails if the backend cannot renew locks
+    group._stops = False
     return _Pool(group, group._backend, job, workers, watch, watch_seconds).run()
+
+
+def wait_for_topics(names: Iterable[str], find: Callable[[str], object], is_stopped: Callable[[], bool] = bool) -> bool:
+    """Wait until `find` raises no `UnknownTopicError` for these topics. Return False if a signal or a stop is first."""
+
+    def exists(name: str) -> bool:
+        try:
+            find(name)
+        except UnknownTopicError:
+            return False
+        return True
+
+    signals: list[int] = []
+    with _recording_signals(signals):
+        missing = [name for name in names if not exists(name)]
+        for name in missing:
+            _log.warning("topic %r does not exist yet: waiting until it is created", name)
+        while missing and not signals and not is_stopped():
+            clock.sleep(TOPIC_SECONDS)
+            missing = [name for name in missing if not exists(name)]
+    return not missing and not signals
+
+
+@contextmanager
+def _recording_signals(signals: list[int]) -> Iterator[None]:
+    """Record SIGTERM and SIGINT during the block, if this thread can install handlers."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    before = {number: signal.signal(number, lambda got, _: signals.append(got)) for number in HANDLED_SIGNALS}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
 
 # Arguments
@@ -233,17 +282,6 @@ def _warn_of_idle_workers(group: "ConsumerGroup[Any, Any]", workers: int) -> Non
         )
 
 
-def _check_numbers(workers: Any, retries: Any, job_timeout: Any, until: Any) -> None:
-    if type(workers) is not int or not 1 <= workers <= MAX_WORKERS:
-        raise ConfigError(f"workers={workers!r} is not valid: pass 1 to {MAX_WORKERS}")
-    if type(retries) is not int or retries < 0:
-        raise ConfigError(f"retries={retries!r} is not valid: pass 0 or more")
-    if job_timeout is not None and (type(job_timeout) not in (int, float) or not job_timeout > 0):
-        raise ConfigError(f"job_timeout={job_timeout!r} is not valid: pass seconds, more than 0, or None for no limit")
-    if until not in (None, "end"):
-        raise ConfigError(f"until={until!r} is not valid: pass 'end', or None to run forever")
-
-
 def _error_settings(group: "ConsumerGroup[Any, Any]", on_error: str | None, dead_letter: Any) -> dict[str, Any]:
     """Return the group's settings, with `on_error` and `dead_letter` replaced if they were passed."""
     settings = group.settings
@@ -251,66 +289,27 @@ def _error_settings(group: "ConsumerGroup[Any, Any]", on_error: str | None, dead
         if on_error is not None:
             SETTINGS["group"]["on_error"].check(on_error)
         settings = settings | error_settings(on_error, dead_letter)
-    check_topics(group._backend, group._subscription, settings["dead_letter"])
     return settings
-
-
-def _check_handler(handler: Any) -> None:
-    """Raise `ConfigError` unless another process can import the handler."""
-    if multiprocessing.current_process().name.startswith(WORKER_NAME):
-        raise ConfigError(
-            'a worker cannot start workers: call run() under `if __name__ == "__main__":`, because each worker '
-            "imports the module of its handler"
-        )
-    if not callable(handler):
-        raise ConfigError(f"handler={handler!r} is not valid: pass a function that takes a record")
-    name = getattr(handler, "__qualname__", type(handler).__qualname__)
-    if inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(getattr(handler, "__call__", None)):  # noqa: B004
-        raise ConfigError(f"the handler {name!r} is asynchronous, but workers have no event loop: use a plain function")
-    why = ""
-    if "<lambda>" in name:
-        why = "it is a lambda, which has no name to import it by"
-    elif "<locals>" in name:
-        why = "it is defined inside a function"
-    elif getattr(handler, "__module__", "") == "__main__" and not _has_main_file():
-        why = "it was typed into an interpreter, whose module no other process can import"
-    if why:
-        raise ConfigError(f"the handler {name!r} cannot be imported by worker processes: {why}; {_FIX}")
-    try:
-        pickle.dumps(handler)
-    except Exception as error:
-        raise ConfigError(f"the handler {name!r} cannot be imported by worker processes: {error}; {_FIX}") from error
-
-
-_FIX: Final = (
-    "define it at the top level of a module, or of a script whose main code is under `if __name__ == '__main__':`"
-)
-
-
-def _has_main_file() -> bool:
-    main_module = sys.modules["__main__"]
-    name = getattr(main_module, "__file__", None)
-    return getattr(main_module, "__spec__", None) is not None or (name is not None and not name.startswith("<"))
-
-
-def _pickled(job: Job) -> bytes:
-    try:
-        return pickle.dumps(job)
-    except Exception as error:
-        raise ConfigError(
-            f"group {job.group_id!r} cannot be passed to worker processes: {error}; its types, settings and callbacks "
-            "must be importable by name"
-        ) from error
 
 
 # The pool
 
 
+class _Held(NamedTuple):
+    """A record that a worker's memory shows as in flight."""
+
+    began_ms: int
+    log_id: int
+    offset: int
+    attempt: int
+
+
 class _Slot:
     """One worker's slot in the pool. Several processes may fill it, one after another."""
 
-    def __init__(self, number: int, words: Any) -> None:
+    def __init__(self, number: int, words: Any, own_seats: range) -> None:
         self.number = number
+        self.seats = own_seats
         self.words = words
         self.process: Any = None
         self.connection: Connection | None = None
@@ -324,14 +323,25 @@ class _Slot:
         self.failed_starts = 0
         self.restarts = 0
         self.member_id: str | None = None
-        self.timed_out: tuple[int, int] | None = None
+        self.timed_out: _Held | None = None
         """The record for which the supervisor has killed the process."""
         self.reported_ms = 0
         """When a slow job was last logged."""
 
-    def held(self) -> tuple[int, int] | None:
-        """Return the log id and offset of the in-flight record."""
-        return (self.words[LOG], self.words[OFFSET]) if self.words[HOLDS] else None
+    def held(self) -> list[_Held]:
+        """Return the in-flight records, oldest first."""
+        words = self.words
+        found = (at for at in self.seats if words[at + HOLDS])
+        return sorted(
+            _Held(words[at + BEGAN], words[at + LOG], words[at + OFFSET], words[at + ATTEMPT]) for at in found
+        )
+
+    def holds(self, log_id: int, offset: int) -> bool:
+        """Return whether this record is in flight."""
+        words = self.words
+        return any(
+            words[at + OFFSET] == offset and words[at + LOG] == log_id and words[at + HOLDS] for at in self.seats
+        )
 
 
 class _Pool:
@@ -355,9 +365,12 @@ class _Pool:
         if isinstance(job.subscription, ShareConfig):
             self._renewer = backend.share_member(job.subscription)
         self._context = multiprocessing.get_context("spawn")
-        self._slots = [_Slot(number, self._context.RawArray("q", WORDS)) for number in range(1, workers + 1)]
-        self._kills: dict[int, Kills] = {}
-        """By log id."""
+        own = seats(job.handling.concurrency)
+        self._slots = [_Slot(number, self._context.RawArray("q", own.stop), own) for number in range(1, workers + 1)]
+        self._histories: dict[int, History] = {}
+        """Of a consumer group, by log id."""
+        self._suspects: deque[tuple[int, int]] = deque(maxlen=MAX_SUSPECTS)
+        """Of a share group: the log ids and offsets of the records that run alone."""
         self._names: dict[int, tuple[str, int]] = {}
         self._signals: list[int] = []
         self._is_stopping = False
@@ -365,10 +378,9 @@ class _Pool:
 
     def run(self) -> Status:
         """Run until all workers have exited."""
-        self._group._stops = False
         resource_tracker.ensure_running()  # started in `_start`, it would unblock the signals
         try:
-            with self._recording_signals():
+            with _recording_signals(self._signals):
                 while not all(slot.has_ended and slot.process is None for slot in self._slots):
                     self._round()
         finally:
@@ -394,21 +406,11 @@ class _Pool:
         return WorkerStatus(
             slot.number, state, slot.process.pid if slot.process is not None else None,
             words[HANDLED], words[RETRIED], words[LETTERS], slot.restarts,
-            None if held is None or held[0] not in self._names else (*self._names[held[0]], held[1]),
+            self._place(held[0]) if held and held[0].log_id in self._names else None,
         )  # fmt: skip
 
-    @contextmanager
-    def _recording_signals(self) -> Iterator[None]:
-        """Record SIGTERM and SIGINT during the block, if this thread can install handlers."""
-        if threading.current_thread() is not threading.main_thread():
-            yield
-            return
-        before = {number: signal.signal(number, lambda got, _: self._signals.append(got)) for number in HANDLED_SIGNALS}
-        try:
-            yield
-        finally:
-            for number, handler in before.items():
-                signal.signal(number, signal.SIG_DFL if handler is None else handler)
+    def _place(self, held: _Held) -> RecordPosition:
+        return *self._names[held.log_id], held.offset
 
     def _round(self) -> None:
         """Start the workers that are due, and check on all of them."""
@@ -443,16 +445,16 @@ class _Pool:
 
     def _check_time(self, slot: _Slot) -> None:
         """Kill a worker whose handler has exceeded the job timeout, and report one that is slow."""
-        held, now_ms, timeout = slot.held(), clock.boot_ms(), self._job.timeout
-        began_ms = slot.words[BEGAN]
-        if held is None or held[0] not in self._names or slot.timed_out is not None:
+        held, now_ms, handling = slot.held(), clock.boot_ms(), self._job.handling
+        if not held or held[0].log_id not in self._names or slot.timed_out is not None:
             return
-        if timeout is not None and now_ms - began_ms > 1000 * timeout:
-            slot.timed_out = held
+        began_ms, grace = held[0].began_ms, CANCEL_SECONDS if handling.is_async else 0
+        if handling.timeout is not None and now_ms - began_ms > 1000 * (handling.timeout + grace):
+            slot.timed_out = held[0]
             slot.process.kill()
         elif now_ms - max(began_ms, slot.reported_ms) > SLOW_JOB_MS:
             slot.reported_ms = now_ms
-            place = position_text((*self._names[held[0]], held[1]))
+            place = position_text(self._place(held[0]))
             _log.warning("worker %d has been handling %s for %d s", slot.number, place, (now_ms - began_ms) // 1000)
 
     def _renew(self) -> None:
@@ -480,7 +482,6 @@ class _Pool:
         own = {name: f"{value}-{slot.number}" for name, value in given.items() if value is not None}
         job = pickle.dumps(self._job._replace(settings=self._job.settings | own))
         name = f"{WORKER_NAME}{slot.number}"
-        slot.words[HOLDS] = 0
         slot.process = self._context.Process(target=main, args=(child_end, slot.words, job), name=name)
         blocked = signal.pthread_sigmask(
             signal.SIG_BLOCK, HANDLED_SIGNALS
@@ -513,8 +514,11 @@ class _Pool:
                 _log.info("worker %d is running (process %d)", slot.number, slot.process.pid)
             case Joined(member_id=member_id):
                 slot.member_id = member_id
-            case KillsRequest(place=place, log_id=log_id):
-                self._send_kills(slot, place, log_id)
+            case HistoryRequest(log_id=log_id, offset=offset):
+                self._send_history(slot, log_id, offset)
+            case Retrying(log_id=log_id, history=history):
+                kills = self._histories.get(log_id, History()).of(history.offset).kills
+                self._histories[log_id] = history._replace(kills=kills)
             case Reads(topic=topic, partition=partition, log_id=log_id):
                 self._names[log_id] = topic, partition
             case LogMessage(level=level, text=text):
@@ -524,16 +528,16 @@ class _Pool:
             case Ended():
                 slot.has_ended = True
 
-    def _send_kills(self, slot: _Slot, place: RecordPosition, log_id: int) -> None:
-        """Tell a worker which record of a partition has killed workers, including those that have just died."""
-        self._names[log_id] = place[:2]
+    def _send_history(self, slot: _Slot, log_id: int, offset: int) -> None:
+        """Tell a worker what is known about a record, including the deaths of workers that have just happened."""
         for other in self._slots:
-            if other is not slot and other.process is not None and other.held() == (log_id, place[2]):
+            if other is not slot and other.process is not None and other.holds(log_id, offset):
                 other.process.join(DEATH_SECONDS)
                 self._poll(other)
+        is_suspect = (log_id, offset) in self._suspects
         assert slot.connection is not None
         try:
-            slot.connection.send(self._kills.get(log_id, Kills()))
+            slot.connection.send(History(offset, kills=1) if is_suspect else self._histories.get(log_id, History()))
         except OSError:  # the worker has exited in the meantime
             return
 
@@ -541,7 +545,8 @@ class _Pool:
         """Handle a process's exit: schedule a restart, unless the exit was expected."""
         status, lived = slot.process.exitcode, clock.monotonic() - slot.began
         held = slot.held()
-        slot.words[HOLDS] = 0
+        for seat in slot.seats:
+            slot.words[seat + HOLDS] = 0
         slot.process.join()
         slot.process.close()
         assert slot.connection is not None
@@ -550,11 +555,13 @@ class _Pool:
         self._remove_dead([slot])
         slot.process, slot.connection, slot.member_id = None, None, None
         what = _exit_text(status)
-        if held is not None and held == timed_out:
-            self._count_timeout(slot, held)
+        if held == [timed_out]:
+            self._count_timeout(slot, held[0])
             what = "was killed"
-        elif held is not None:
-            what += self._count_kill(held)
+        elif held:
+            if timed_out is not None and len(held) > 1:  # any of its tasks may be the cause
+                what = f"was killed because job_timeout={self._job.handling.timeout:g} could not cancel a handler,"
+            what += self._count_kills(held)
         if slot.has_ended or self._is_stopping:
             slot.has_ended = True
             _log.info("worker %d %s", slot.number, what)
@@ -570,34 +577,40 @@ class _Pool:
                     "worker imports it",
                     None,
                 )
-        seconds = backoff_seconds(slot.crashes)
+        seconds = RESTART_BACKOFF.delay(slot.crashes)
         slot.due = clock.monotonic() + seconds
         if not self._is_stopping:
             _log.warning("worker %d %s; restarting it in %g s", slot.number, what, seconds)
         slot.has_ended = self._is_stopping
 
-    def _count_timeout(self, slot: _Slot, held: tuple[int, int]) -> None:
+    def _count_timeout(self, slot: _Slot, held: _Held) -> None:
         """Count a timeout as a failed attempt. A share group does that itself."""
-        log_id, offset = held
-        text = f"{position_text((*self._names[log_id], offset))} timed out after job_timeout={self._job.timeout:g} s"
+        handling = self._job.handling
+        text = f"{position_text(self._place(held))} timed out after job_timeout={handling.timeout:g} s"
         if self._renewer is None:
-            before = self._kills.get(log_id, Kills()).by(offset)
-            self._kills[log_id] = Kills(offset, before.workers, slot.words[ATTEMPT])
-            text += f", attempt {slot.words[ATTEMPT]} of {self._job.retries + 1}"
-        _log.warning("worker %d: %s", slot.number, text)
+            before = self._histories.get(held.log_id, History()).of(held.offset)
+            due_ms = clock.boot_ms() + round(1000 * handling.backoff.delay(held.attempt))
+            kills = max(before.kills, int(handling.is_async))  # it would block other tasks, so it runs alone
+            self._histories[held.log_id] = History(held.offset, kills, held.attempt, due_ms)
+        else:
+            self._suspects.append((held.log_id, held.offset))
+        _log.warning("worker %d: %s, attempt %d of %d", slot.number, text, held.attempt, self._job.max_attempts)
 
-    def _count_kill(self, held: tuple[int, int]) -> str:
-        """Count a worker's death against its in-flight record. Return text for the log."""
-        log_id, offset = held
-        if self._renewer is not None:
-            return f" with {position_text((*self._names[log_id], offset))} in flight"
-        before = self._kills.get(log_id, Kills()).by(offset)
-        kills = before.workers + 1
-        self._kills[log_id] = Kills(offset, kills, before.attempts)
-        place = (*self._names[log_id], offset)
+    def _count_kills(self, held: list[_Held]) -> str:
+        """Count a worker's death against its in-flight records. Return text for the log."""
+        place, kills = self._place(held[0]), 0
+        for _, log_id, offset, _ in held:
+            if self._renewer is not None:
+                self._suspects.append((log_id, offset))
+            else:
+                before = self._histories.get(log_id, History()).of(offset)
+                kills = before.kills + 1
+                self._histories[log_id] = before._replace(kills=kills)
+        if len(held) > 1:
+            return f" with {len(held)} records in flight, each of which will run alone"
         if kills >= MAX_KILLS and self._job.settings["on_error"] == "raise":
             self._fail(f"{position_text(place)} killed its worker {kills} times; there is no dead letter topic", place)
-        return f" with {position_text(place)} in flight, {kills} of {MAX_KILLS}"
+        return f" with {position_text(place)} in flight" + (f", {kills} of {MAX_KILLS}" if kills else "")
 
     # Stopping
 
@@ -611,7 +624,7 @@ class _Pool:
         self._stop()
 
     def _stop(self) -> None:
-        """KillsRequest all workers to exit, and start no more."""
+        """Ask all workers to exit, and start no more."""
         self._is_stopping = True
         for slot in self._slots:
             if slot.process is None:
@@ -637,7 +650,6 @@ class _Pool:
             self._admin.remove_dead_members(self._job.group_id, [one.member_id for one in slots if one.member_id])
 
 
-WORKER_NAME: Final = "kafkalite-worker-"
 _SIGNALS: Final[Mapping[int, str]] = {-number: number.name for number in signal.Signals}
 
 

@@ -1,454 +1,290 @@
 """A worker: one process of a `pool`. It is a member of the group, and passes each record to a handler.
 
-    publish the record as in flight -> handler(record) -> clear it -> request the next record, which confirms this one
+    take a record -> publish it in a seat -> call the handler -> clear the seat -> accept, retry or discard the record
 
-The group's type determines what happens to a record that fails. `ConsumerWork` preserves the order of a partition, so
-it retries the record before the next one. `ShareWork` releases it, and any worker may receive it later.
+One thread runs this loop, and only that thread uses the group: `ConsumerWork` or `ShareWork`, depending on its type. A
+blocking handler is called in that thread, which is the main one. For an `async def` handler, the main thread runs an
+event loop instead, and the member's thread starts a task there for each record. So a call of the group never blocks the
+handlers. Either way, an attempt reports its end through one queue.
 
-The worker publishes its in-flight record in `words`, eight integers in memory that it shares with the supervisor. They
-are written one at a time, so after SIGKILL each has either its old or its new value:
+The `lifespan` is entered in the main thread before the worker joins the group, and is exited after it has left.
 
-    0  holds     1 while the handler has a record
-    1  log id    of that record's partition
-    2  offset    of that record
-    3  handled   the number of records that were processed; 4 retried; 5 sent to the dead letter topic
-    6  began     when the handler was called, in ms since boot
-    7  attempt   the number of this attempt, in a consumer group
-
-A record of a newly assigned partition may have killed other workers, so `ConsumerWork` asks the supervisor which record
-that was, and how many. In a store it can only be the first record; a Kafka cluster repeats all records since the last
-commit. The setting `on_error` determines what happens to a record without attempts left: the worker sends it to the
-dead letter topic, skips it, or reports it and exits without confirming it.
-
-After SIGTERM, or when the pipe to the supervisor closes, a worker finishes its in-flight record and exits. It ignores
+After SIGTERM, or when the pipe to the supervisor closes, a worker finishes its in-flight records and exits. It ignores
 SIGINT, because Ctrl-C in a terminal reaches the supervisor too.
 """
 
+import asyncio
+import contextvars
+import inspect
 import logging
 import pickle
 import signal
-import threading
-import traceback
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
-from itertools import count
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from multiprocessing.connection import Connection
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from typing import Any, Final
 
 from kafkalite.api.handle import Handle
-from kafkalite.backend import AcknowledgeType, Backend, ShareConfig, Subscription
-from kafkalite.errors import DeserializationError, FencedMemberError, InvalidRecordStateError, RecordTooLargeError
-from kafkalite.formats.records.checksum import hash64
-from kafkalite.model import Record, ShareRecord
+from kafkalite.api.workers.attempt import Attempt, Failure, Outcome, call, call_async, failure_of
+from kafkalite.api.workers.consumer_work import POLL_SECONDS, ConsumerWork
+from kafkalite.api.workers.link import Link
+from kafkalite.api.workers.messages import (
+    ATTEMPT,
+    BEGAN,
+    HANDLED,
+    HOLDS,
+    LOG,
+    OFFSET,
+    RETRIED,
+    Ended,
+    Job,
+    Ready,
+    position_text,
+    seats,
+)
+from kafkalite.api.workers.share_work import ShareWork
+from kafkalite.backend import ShareConfig
+from kafkalite.errors import ConfigError
 from kafkalite.system import clock
 
-if TYPE_CHECKING:
-    from kafkalite.api.consumer_group import ConsumerGroup
-    from kafkalite.api.share_group import ShareGroup
-
-HOLDS, LOG, OFFSET, HANDLED, RETRIED, LETTERS, BEGAN, ATTEMPT = range(8)
-WORDS: Final = 8
-MAX_KILLS: Final = 3
-"""A record that has killed this many workers gets no more attempts."""
-NO_POLL_LIMIT_MS: Final = 2**31 - 1
-MIN_BACKOFF: Final = 0.1
-MAX_BACKOFF: Final = 10.0
-"""The first and the maximum delay before a retry, in seconds. The delay doubles each time."""
 HANDLED_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
-
-RecordPosition = tuple[str, int, int]
-"""Topic, partition and offset of a record."""
-
-
-class Job(NamedTuple):
-    """A worker's task. `begin` is called first.
-
-    `connect` opens the backend. `make_group` is the group's class, which imports this package, and the next fields are
-    its arguments. A share group has no settings, callbacks or retries.
-    """
-
-    connect: Callable[[], Backend]
-    make_group: Callable[..., Any]
-    group_id: str
-    subscription: Subscription | ShareConfig
-    settings: dict[str, Any]
-    callbacks: tuple[Any, Any, Any]
-    handler: Callable[[Record[Any, Any]], object]
-    retries: int
-    until: Literal["end"] | None
-    begin: Callable[[], object] | None
-    timeout: float | None = None
-    """Seconds that one call of the handler may take."""
-
-
-class Ready(NamedTuple):
-    """The worker has joined the group."""
-
-
-class Joined(NamedTuple):
-    """The worker's current member id. The supervisor keeps its membership or its locks alive."""
-
-    member_id: str
-
-
-class KillsRequest(NamedTuple):
-    """The worker requests the `Kills` of a partition, which it starts at this record."""
-
-    place: RecordPosition
-    log_id: int
-
-
-class Kills(NamedTuple):
-    """A partition's last record that killed workers or timed out, with the number of kills and of attempts."""
-
-    offset: int = -1
-    workers: int = 0
-    attempts: int = 0
-
-    def by(self, offset: int) -> "Kills":
-        """Return the counts of the record at this offset."""
-        return self if offset == self.offset else NO_KILLS
-
-
-NO_KILLS: Final = Kills()
-
-
-class Reads(NamedTuple):
-    """The worker has records of this partition, with this log id."""
-
-    topic: str
-    partition: int
-    log_id: int
-
-
-class LogMessage(NamedTuple):
-    """A message for the log."""
-
-    level: int
-    text: str
-
-
-class Failed(NamedTuple):
-    """The worker cannot continue. `place` is the record that caused it, if any, and `lines` is the traceback."""
-
-    text: str
-    place: RecordPosition | None
-    lines: str = ""
-
-
-class Ended(NamedTuple):
-    """The worker has reached the end of its records."""
-
-
-class HandlerError(NamedTuple):
-    """A handler's exception and traceback, as text. The exception itself would keep the handler's objects alive."""
-
-    text: str
-    lines: str
-
-
-def backoff_seconds(number: int) -> float:
-    """Return the seconds to wait after `number` failed attempts, counted from 1."""
-    return min(MAX_BACKOFF, MIN_BACKOFF * 2.0 ** min(number - 1, 16))
-
-
-def position_text(place: RecordPosition) -> str:
-    """Return a record's position, for messages."""
-    topic, partition, offset = place
-    return f"{topic!r}, partition {partition}, offset {offset}"
 
 
 def main(connection: Connection, words: Any, job: bytes) -> None:
     """Run the process. Its supervisor has blocked the signals until this installs handlers for them."""
-    stop = Stop()
+    link = Link(connection, words)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, stop.on_signal)
+    signal.signal(signal.SIGTERM, link.stop)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED_SIGNALS)
-    try:
+    with _failing_the_pool(link, "a worker cannot load its handler"):
         given: Job = pickle.loads(job)  # noqa: S301  (its own parent pickled it)
-    except Exception as error:  # noqa: BLE001  (an import may raise anything)
-        connection.send(Failed(f"a worker cannot load its handler: {type(error).__name__}: {error}", None))
-        return
-    if given.begin is not None:
-        given.begin()
+    if given.handling.begin is not None:
+        given.handling.begin()
     with closing(given.connect()) as backend:
-        Worker(Handle(backend, read_only=False), given, connection, words, stop).run()
+        worker = Worker(Handle(backend, read_only=False), given, link)
+        if given.handling.is_async:
+            asyncio.run(worker.run_async())
+        else:
+            worker.run()
 
 
-class Stop:
-    """Stops the worker, and interrupts its waits. Any thread or signal handler may use it."""
+@contextmanager
+def _failing_the_pool(link: Link, what: str) -> Iterator[None]:
+    """Stop the pool if the user's code in this block raises, because a restart would only repeat the error."""
+    try:
+        yield
+    except Exception as error:  # noqa: BLE001  (the user's code may raise anything)
+        failure = failure_of(error)
+        link.fail(f"{what}: {failure.text}", None, failure.lines)
+        raise SystemExit(1) from None
 
-    def __init__(self) -> None:
-        self.is_set = False
-        self.group: ConsumerGroup[Any, Any] | ShareGroup[Any, Any] | None = None
-        self._wakeups: SimpleQueue[None] = SimpleQueue()  # a signal's put may interrupt a get
 
-    def set(self) -> None:
-        """Stop the worker after its in-flight record."""
-        self.is_set = True
-        self._wakeups.put(None)
-        if self.group is not None:
-            self.group.stop()
-
-    def on_signal(self, *_: object) -> None:
-        """Handle SIGTERM."""
-        self.set()
-
-    def wait(self, seconds: float) -> bool:
-        """Wait this long, or until it is set; return whether it is set."""
-        with suppress(Empty):
-            self._wakeups.get(timeout=seconds)
-        return self.is_set
+def _context_manager(lifespan: Callable[[], Any] | None) -> Any:
+    """Call a lifespan. A generator function needs no decorator."""
+    if lifespan is None:
+        return nullcontext()
+    if inspect.isasyncgenfunction(lifespan):
+        return asynccontextmanager(lifespan)()
+    made = contextmanager(lifespan)() if inspect.isgeneratorfunction(lifespan) else lifespan()
+    if not isinstance(made, AbstractContextManager | AbstractAsyncContextManager):
+        if inspect.iscoroutine(made):
+            made.close()
+        raise ConfigError(
+            f"the lifespan returned {made!r}, which is not a context manager: put `yield` between its startup and its "
+            "shutdown"
+        )
+    return made
 
 
 class Worker:
     """The process: a member of the group that calls the handler and reports to the supervisor."""
 
-    def __init__(self, handle: Handle, job: Job, connection: Connection, words: Any, stop: Stop) -> None:
+    def __init__(self, handle: Handle, job: Job, link: Link) -> None:
         self._handle = handle
-        self.job = job
-        self.words = words
-        self.stop = stop
-        self._connection = connection
-        self._responses: SimpleQueue[Kills | None] = SimpleQueue()
-        is_share_group = not isinstance(job.subscription, Subscription)
-        self._work: ConsumerWork | ShareWork = ShareWork(self) if is_share_group else ConsumerWork(self)
+        self._job = job
+        self._handling = job.handling
+        self._link = link
+        self._state: tuple[object, ...] = ()
+        """The handler's arguments after the record."""
+        self._free = list(seats(job.handling.concurrency))
+        self._running: set[Attempt] = set()
+        self._ended: SimpleQueue[Attempt] = SimpleQueue()
+        self._tasks: set[asyncio.Task[None]] = set()
+        is_share_group = isinstance(job.subscription, ShareConfig)
+        self._work = ShareWork(self, job, link) if is_share_group else ConsumerWork(self, job, link, self._finish)
+
+    # The main thread
 
     def run(self) -> None:
-        """Process records until the worker is stopped or reaches the end."""
-        threading.Thread(target=self._listen, name="kafkalite-worker-listens", daemon=True).start()
-        with self._work.group as group:
-            self.stop.group = group
-            if self.stop.is_set:
-                group.stop()
-            self.send(Ready())
-            self._handle_all(group.records(until=self.job.until))
-        if isinstance(self._work, ShareWork):
-            self._work.count_letters()
-        if not self.stop.is_set:
-            self.send(Ended())
-
-    def _listen(self) -> None:
-        """Receive the supervisor's responses. Stop the worker when the pipe closes."""
+        """Process records with a blocking handler."""
+        stack = ExitStack()
         try:
-            while True:
-                self._responses.put(self._connection.recv())
-        except (EOFError, OSError):
-            self._responses.put(None)
-            self.stop.set()
+            with _failing_the_pool(self._link, "a worker's startup failed"):
+                lifespan = _context_manager(self._handling.lifespan)
+                if not isinstance(lifespan, AbstractContextManager):
+                    raise ConfigError("the lifespan is asynchronous, so the handler must be `async def` too")
+                self._set_state(stack.enter_context(lifespan))
+            self._process(self._call)
+        finally:
+            with _failing_the_pool(self._link, "a worker's shutdown failed"):
+                stack.close()
 
-    def _handle_all(self, records: Iterator[Any]) -> None:
-        should_continue = True
-        while should_continue:
+    async def run_async(self) -> None:
+        """Process records with an `async def` handler."""
+        stack = AsyncExitStack()
+        try:
+            with _failing_the_pool(self._link, "a worker's startup failed"):
+                lifespan = _context_manager(self._handling.lifespan)
+                if isinstance(lifespan, AbstractAsyncContextManager):
+                    self._set_state(await stack.enter_async_context(lifespan))
+                else:
+                    self._set_state(stack.enter_context(lifespan))
+            await self._process_in_thread()
+        finally:
+            with _failing_the_pool(self._link, "a worker's shutdown failed"):
+                await stack.aclose()
+
+    def _set_state(self, state: object) -> None:
+        """Keep what the lifespan yielded. Raises `ConfigError` if every call of the handler would fail."""
+        self._state = () if state is None else (state,)
+        try:
+            inspect.signature(self._handling.handler, follow_wrapped=False).bind(None, *self._state)
+        except ValueError:  # a built-in function has no signature
+            return
+        except TypeError as error:
+            what = "a record and the value that the lifespan yields" if self._state else "only a record"
+            raise ConfigError(f"the handler is called with {what}, and does not accept that: {error}") from None
+
+    async def _process_in_thread(self) -> None:
+        loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+
+        def start(attempt: Attempt) -> None:
+            loop.call_soon_threadsafe(self._create_task, attempt, context=context)
+
+        with ThreadPoolExecutor(1, "kafkalite-worker-member") as thread:
+            member = loop.run_in_executor(thread, self._process, start)
             try:
-                record = next(records)
-            except StopIteration:
-                return
-            except DeserializationError as error:
-                should_continue = self._work.discard(error.record, f"cannot be decoded: {error.__cause__}", 0)
-            else:
-                should_continue = self._work.handle(record)
+                await asyncio.shield(member)
+            except BaseException:  # the group has failed, or a handler has raised SystemExit
+                self._link.stop()
+                for task in self._tasks:
+                    task.cancel()
+                await asyncio.wait([member, *self._tasks])
+                raise
 
-    def call_handler(self, record: Record[Any, Any]) -> HandlerError | None:
-        """Call the handler. Return its error, or None."""
-        words = self.words
-        words[BEGAN] = clock.boot_ms()
-        words[HOLDS] = 1
-        try:
-            self.job.handler(record)
-        except Exception as error:  # noqa: BLE001  (a handler may raise anything)
-            words[HOLDS] = 0
-            handlers = error.__traceback__ and error.__traceback__.tb_next  # without this function
-            lines = "".join(traceback.format_exception(type(error), error, handlers))
-            return HandlerError(f"{type(error).__name__}: {error}", f"\n{lines.rstrip()}")
-        words[HOLDS] = 0
-        words[HANDLED] += 1
-        return None
+    def _call(self, attempt: Attempt) -> None:
+        attempt.outcome = call(self._handling.handler, attempt.record, *self._state)
+        self._end(attempt)
 
-    def send(self, message: object) -> None:
-        """Send a message to the supervisor."""
-        self._connection.send(message)
+    def _create_task(self, attempt: Attempt) -> None:
+        async def handle() -> None:
+            handling = self._handling
+            attempt.outcome = await call_async(handling.timeout, handling.handler, attempt.record, *self._state)
+            self._link.words[attempt.seat + HOLDS] = 0  # now: the next task may kill the process
 
-    def request_kills(self, place: RecordPosition, log_id: int) -> Kills | None:
-        """Return the record of this partition that has killed workers, or None if the supervisor has exited."""
-        self.send(KillsRequest(place, log_id))
-        return self._responses.get()
+        task = asyncio.create_task(handle(), name=position_text(attempt.record[:3]))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: self._end(attempt))
 
-    def log(self, level: int, text: str) -> None:
-        """Have the supervisor write a line to the log."""
-        self.send(LogMessage(level, text))
+    def _end(self, attempt: Attempt) -> None:
+        """Report that an attempt has ended. An abandoned one keeps its seat, so that the supervisor counts a kill."""
+        if attempt.outcome is not Outcome.ABANDONED:
+            self._link.words[attempt.seat + HOLDS] = 0
+        self._ended.put(attempt)
 
+    # The member's thread
 
-class ConsumerWork:
-    """Processes the records of a consumer group. A failing record blocks the later ones in its partition."""
+    def _process(self, start: Callable[[Attempt], object]) -> None:
+        """Process records until the worker is stopped or reaches the end."""
+        link, work = self._link, self._work
+        if link.is_stopping:
+            return
+        with work.group as group:
+            link.group = group
+            link.send(Ready())
+            work.begin()
+            while not link.is_stopping and self._step(start):
+                pass
+            self._finish()
+        if isinstance(work, ShareWork):
+            work.maintain()
+        if not link.is_stopping:
+            link.send(Ended())
 
-    def __init__(self, worker: Worker) -> None:
-        self._worker = worker
-        self._job = job = worker.job
-        settings = job.settings | {"on_error": "raise", "max_poll_interval_ms": NO_POLL_LIMIT_MS}  # the pool decides
-        assert isinstance(job.subscription, Subscription)
-        self.group: ConsumerGroup[Any, Any] = job.make_group(
-            worker, job.group_id, job.subscription, settings, job.callbacks, is_worker=True
-        )
-        self._member_id = ""
-        self._epoch = -1
-        self._known: dict[tuple[str, int], tuple[int, Kills]] = {}
-        """Log id and kills of each topic and partition that was requested since the last rebalance."""
-
-    def handle(self, record: Record[Any, Any]) -> bool:
-        """Handle one record, with all its retries; return whether to continue."""
-        kills = self._begin(record)
-        if kills is None:
-            return False
-        if kills.workers >= MAX_KILLS or kills.attempts > self._job.retries:
-            why, attempts = f"killed its worker {kills.workers} times", kills.workers
-            if kills.attempts > self._job.retries:
-                attempts = kills.attempts
-                why = f"failed {attempts} times, most recently by exceeding job_timeout={self._job.timeout:g}"
-            should_continue = self.discard(record, why, attempts)
-            if should_continue:  # the supervisor forgets this record when a later one kills a worker
-                with suppress(FencedMemberError):
-                    self.group.commit()
-            return should_continue
-        for number in count(kills.attempts + 1):
-            self._worker.words[ATTEMPT] = number
-            error = self._worker.call_handler(record)
-            if error is None:
-                return True
-            if number > self._job.retries:
-                return self.discard(
-                    record, f"failed {number} times, most recently with {error.text}", number, error.lines
-                )
-            self._worker.words[RETRIED] += 1
-            if self._wait_to_retry(record, number, error.text):
-                return False
-        return False  # pragma: no cover  (the loop has no end)
-
-    def _begin(self, record: Record[Any, Any]) -> Kills | None:
-        """Publish the in-flight record. Return its `Kills`, or None if the supervisor has exited."""
-        group, words = self.group, self._worker.words
-        member = group._entered()
-        if (member.member_id, member.epoch) != (self._member_id, self._epoch):
-            if member.member_id != self._member_id:
-                self._worker.send(Joined(member.member_id))
-            self._member_id, self._epoch = member.member_id, member.epoch
-            self._known.clear()
-        known = self._known.get(record[:2])
-        if known is None:
-            assert group._in_flight is not None
-            topic, number = member.owned[group._in_flight.partition]
-            log_id = hash64(repr((topic.topic_id, topic.log_ids[number])).encode()) >> 1  # the same in every worker
-            answer = self._worker.request_kills(record[:3], log_id)
-            if answer is None:
-                return None
-            known = self._known[record[:2]] = log_id, answer
-        words[LOG], kills = known
-        words[OFFSET] = record.offset
-        return kills.by(record.offset)
-
-    def _wait_to_retry(self, record: Record[Any, Any], number: int, why: str) -> bool:
-        """Wait before the next attempt. Return True if the worker must exit, so that the record is delivered again."""
-        seconds = backoff_seconds(number)
-        of = self._job.retries + 1
-        text = f"{position_text(record[:3])} failed, attempt {number} of {of}: {why}; retrying in {seconds:g} s"
-        self._worker.log(logging.WARNING, text)
-        return self._worker.stop.wait(seconds)
-
-    # Records without attempts left
-
-    def discard(self, record: Record[Any, Any], why: str, attempts: int, lines: str = "") -> bool:
-        """Skip a record, send it to the dead letter topic, or stop the pool. Return whether to continue."""
-        place = record[:3]
-        if self._job.settings["on_error"] == "skip":
-            self._worker.log(logging.ERROR, f"{position_text(place)} {why}; skipped{lines}")
-            return True
-        if self._job.settings["dead_letter"] is None:
-            self._end(f"{position_text(place)} {why}; there is no dead letter topic", place, lines)
-            return False
-        try:
-            self.group._send_dead_letter(record.offset, why, attempts)
-        except FencedMemberError:
-            self._worker.log(logging.WARNING, f"{position_text(place)} {why}; another worker owns it now")
-        except RecordTooLargeError as error:
-            self._end(f"{position_text(place)} {why}; it does not fit the dead letter topic: {error}", place, lines)
-            return False
+    def _step(self, start: Callable[[Attempt], object]) -> bool:
+        """Start one attempt, or wait briefly for the running ones. Return False if there is nothing left to do."""
+        is_idle = not self._running
+        attempt = None
+        if self._free and (is_idle or not next(iter(self._running)).runs_alone):
+            attempt = self._work.take(len(self._free), may_wait=is_idle)
         else:
-            self._worker.words[LETTERS] += 1
-            where = f"sent to {self._job.settings['dead_letter']!r}"
-            self._worker.log(logging.ERROR, f"{position_text(place)} {why}; {where}{lines}")
+            self._work.maintain()
+        if attempt is None:
+            self._settle_ended(POLL_SECONDS)
+            return not is_idle
+        if attempt.runs_alone:
+            self._finish()
+        words, seat = self._link.words, self._free.pop()
+        words[seat + LOG], words[seat + OFFSET] = attempt.log_id, attempt.record.offset
+        words[seat + BEGAN], words[seat + ATTEMPT] = clock.boot_ms(), attempt.number
+        words[seat + HOLDS] = 1
+        attempt.seat = seat
+        self._running.add(attempt)
+        start(attempt)
+        self._settle_ended(0)
         return True
 
-    def _end(self, text: str, place: RecordPosition, lines: str) -> None:
-        self._worker.send(Failed(text, place, lines))
-        self._worker.stop.set()
+    def _settle_ended(self, seconds: float) -> None:
+        """Settle the attempts that have ended. Wait at most this long for the first."""
+        with suppress(Empty):
+            while self._running:
+                self._settle(self._ended.get(timeout=seconds))
+                seconds = 0
 
+    def _finish(self, is_awaited: Callable[[Attempt], bool] = bool) -> None:
+        """Wait for running attempts, by default for all, and settle them."""
+        while any(map(is_awaited, self._running)):
+            self._settle(self._ended.get())
 
-class ShareWork:
-    """Processes the records of a share group. A record that fails is released, and any worker may receive it later.
+    def _settle(self, attempt: Attempt) -> None:
+        self._running.remove(attempt)
+        link, outcome = self._link, attempt.outcome
+        if outcome is Outcome.ABANDONED:
+            link.stop()
+            return
+        self._free.append(attempt.seat)
+        if outcome is Outcome.HANDLED:
+            self._work.accept(attempt)
+            link.words[HANDLED] += 1
+        elif isinstance(outcome, Failure):
+            self._retry_or_discard(attempt, outcome)
+        else:
+            self._work.put_back(attempt)
+            link.fail(
+                f"the handler returned an awaitable for {position_text(attempt.record[:3])}, so its work was not done: "
+                "define the handler, and any decorator's wrapper, with `async def`, and await the call there"
+            )
 
-    The group counts deliveries, including those that killed a worker, and archives a record at `max_delivery_count`.
-    """
-
-    def __init__(self, worker: Worker) -> None:
-        self._worker = worker
-        config = worker.job.subscription
-        assert isinstance(config, ShareConfig)
-        self.group: ShareGroup[Any, Any] = worker.job.make_group(worker, config, is_worker=True)
-        self._max_delivery_count = config.max_delivery_count
-        self._has_dead_letter = config.dead_letter is not None
-        self._member_id = ""
-        self._log_ids: dict[tuple[str, int], int] = {}
-        """The ids under which the supervisor knows partitions."""
-        self._letters_before: int = worker.words[LETTERS]
-
-    def handle(self, record: ShareRecord[Any, Any]) -> bool:
-        """Call the handler once; always returns True, to continue."""
-        self._begin(record)
-        worker, deliveries = self._worker, record.delivery_count
-        error = worker.call_handler(record)
-        if error is not None and deliveries >= self._max_delivery_count:
-            why = f"failed at delivery {deliveries} of {self._max_delivery_count} with {error.text}"
-            return self.discard(record, why, deliveries, error.lines)
-        try:
-            if error is None:
-                self.group.accept(record)
-            else:
-                seconds = backoff_seconds(deliveries)
-                self.group.release(record, seconds)
-                worker.words[RETRIED] += 1
-                text = f"failed, delivery {deliveries} of {self._max_delivery_count}: {error.text}"
-                worker.log(logging.WARNING, f"{position_text(record[:3])} {text}; retrying in {seconds:g} s")
-        except InvalidRecordStateError as late:
-            worker.log(logging.WARNING, str(late))
-        return True
-
-    def count_letters(self) -> None:
-        """Publish how many records this member archived, including those that killed other workers."""
-        if self._has_dead_letter:
-            self._worker.words[LETTERS] = self._letters_before + self.group.archived_count
-
-    def _begin(self, record: ShareRecord[Any, Any]) -> None:
-        """Publish the in-flight record."""
-        self.count_letters()
-        if (member_id := self.group._acquisitions.member.member_id) != self._member_id:
-            self._member_id = member_id
-            self._worker.send(Joined(member_id))
-        log_id = self._log_ids.get(record[:2])
-        if log_id is None:
-            log_id = self._log_ids[record[:2]] = hash64(repr(record[:2]).encode()) >> 1  # the same in every worker
-            self._worker.send(Reads(record.topic, record.partition, log_id))
-        self._worker.words[LOG] = log_id
-        self._worker.words[OFFSET] = record.offset
-
-    def discard(self, record: Record[Any, Any], why: str, _: int, lines: str = "") -> bool:
-        """Reject a record. Always returns True, to continue."""
-        worker = self._worker
-        try:
-            self.group._use().acknowledge(record, AcknowledgeType.REJECT, message=why.encode(errors="replace").decode())
-        except InvalidRecordStateError as error:
-            worker.log(logging.WARNING, str(error))
-            return True
-        where = "sent to the dead letter topic" if self._has_dead_letter else "there is no dead letter topic"
-        worker.log(logging.ERROR, f"{position_text(record[:3])} {why}; archived, {where}{lines}")
-        return True
+    def _retry_or_discard(self, attempt: Attempt, failure: Failure) -> None:
+        if failure.is_final or attempt.number >= self._job.max_attempts:
+            self._work.discard(attempt, failure)
+            return
+        seconds = self._handling.backoff.delay(attempt.number) if failure.delay is None else failure.delay
+        self._work.retry(attempt, seconds)
+        self._link.words[RETRIED] += 1
+        text = f"failed, attempt {attempt.number} of {self._job.max_attempts}: {failure.text}"
+        text += f"; retrying in {round(seconds, 2):g} s"
+        self._link.log(logging.WARNING, f"{position_text(attempt.record[:3])} {text}")

@@ -75,3 +75,63 @@ def test_more_letters_than_a_transaction_takes(run: Run, path: Path, monkeypatch
         store.topic("failed").append_many(values)
     assert run("resend", path, "failed", "--to", "orders").exit_code == 0
     assert [value for _, value, _ in last(path)] == values
+
+
+def letter(store: kafkalite.Store, value: str, partition: int = 0) -> None:
+    """The value names the letter's key, source topic, group and error."""
+    key, topic, group, error = value.split()
+    headers = {f"{PREFIX}topic": topic, f"{PREFIX}group": group, f"{PREFIX}message": f"failed with {error}: no"}
+    store.topic(topic)
+    pairs = [(name, text.encode()) for name, text in headers.items()]
+    store.topic("failed", partitions=2).append(value.encode(), key=key.encode(), headers=pairs, partition=partition)
+
+
+@pytest.mark.parametrize("max_bytes", [1, 1 << 20])
+def test_filters_resend_each_letter_once_and_keep_the_others(
+    run: Run, path: Path, monkeypatch: pytest.MonkeyPatch, max_bytes: int
+) -> None:
+    monkeypatch.setattr("kafkalite.cli.resend.MAX_BYTES", max_bytes)
+    given = ["a orders g Timeout", "b mails g Timeout", "c orders h Timeout", "d orders g Bug", "e mails h Bug"]
+    with kafkalite.connect(path) as store:
+        for number, value in enumerate(given):
+            letter(store, value, number % 2)
+
+    def resent() -> str:
+        return b"".join(sorted(key or b"" for topic in ("orders", "mails") for key, _, _ in last(path, topic))).decode()
+
+    for options, new, expected in [
+        ("--from orders -g g --error Timeout", "a", "a"),
+        ("--error Timeout", "bc", "abc"),
+        ("--error Timeout", "", "abc"),
+        ("--key e", "e", "abce"),
+        ("", "d", "abcde"),
+        ("", "", "abcde"),
+    ]:
+        listed = run("resend", path, "failed", *options.split(), "--dry-run", "--json").stdout.splitlines()
+        assert "".join(sorted(json.loads(line)["key"] for line in listed)) == new
+        assert run("resend", path, "failed", *options.split()).exit_code == 0
+        assert resent() == expected
+
+
+def test_a_dry_run_changes_nothing(run: Run, path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        letter(store, "a orders g Bug")
+        letter(store, "b orders g Bug")
+    result = run("resend", path, "failed", "--key", "b", "--dry-run")
+    assert " ".join(result.stdout.splitlines()[1].split()) == "0 1 orders g b failed with Bug: no"
+    with kafkalite.connect(path) as store:
+        assert (store.groups(), store.topics(), last(path)) == ([], ["failed", "orders"], [])
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_skipped_letters_that_are_gone_are_reported(run: Run, path: Path, is_recreated: bool) -> None:
+    with kafkalite.connect(path) as store:
+        letter(store, "a orders g Bug")
+        assert "skipped 1 dead letter" in run("resend", path, "failed", "--key", "z").stderr
+        if is_recreated:
+            store.delete_topic("failed")
+        else:
+            store.topic("failed").delete_records({0: 1})
+        letter(store, "b orders g Bug")
+    assert "1 skipped dead letter cannot be resent" in run("resend", path, "failed").stderr
+    assert [key for key, _, _ in last(path)] == [b"b"]

@@ -25,6 +25,13 @@ def wait(record):
     while not pathlib.Path("release").exists():
         time.sleep(0.01)
 
+async def opened():
+    yield "the client"
+    logging.info("closed")
+
+async def post(record, client):
+    logging.info("posting with %s", client)
+
 class Desk:
     @staticmethod
     def fail(record):
@@ -64,5 +71,21 @@ def test_handler_that_is_not_there_is_told(
 
 
 def test_unknown_topic_is_told_with_a_hint(run: Run, directory: Path, orders: Path) -> None:
-    done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "order", "--path", directory)
+    done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "order", "--burst", "--path", directory)
     assert (done.exit_code, "did you mean 'orders'?" in done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("option", "why"),
+    [
+        ("--backoff=soon", "pass seconds, or some of initial=1"),
+        ("--backoff=first=1", "pass seconds, or some of initial=1"),
+        ("--backoff=initial=9,maximum=2", "maximum=2.0 is not valid"),
+        ("--dead-letter=nowhere", "there is no topic 'nowhere'"),
+    ],
+)
+def test_mistakes_are_reported_before_waiting_for_a_topic(
+    run: Run, directory: Path, orders: Path, option: str, why: str
+) -> None:
+    done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "later", option, "--path", directory)
+    assert why in " ".join(done.stderr.replace("│", "").split())

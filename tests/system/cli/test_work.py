@@ -162,3 +162,22 @@ def read_terminal(leader: int) -> bytes:
         return os.read(leader, 65536)
     except OSError:
         return b""
+
+
+@pytest.mark.parametrize("kind", [(), ("--share",)], ids=["consumer", "share"])
+@pytest.mark.parametrize("is_created", [True, False], ids=["created", "stopped"])
+def test_waits_for_its_topic(directory: Path, path: Path, kind: tuple[str, ...], is_created: bool) -> None:
+    kafkalite.connect(path).close()
+    options = ("--lifespan", "handlers:opened", "--concurrency", "3", "--backoff", "initial=0.1,jitter=0", *kind)
+    with started(directory, path, "handlers:post", *options) as process:
+        assert process.stderr is not None
+        assert "topic 'orders' does not exist yet" in process.stderr.readline()
+        log = ""
+        if is_created:
+            with kafkalite.connect(path) as store:
+                store.topic("orders").append(b"a")
+            while "posting with the client" not in log:
+                log += process.stderr.readline() or pytest.fail(log)
+        process.terminate()
+        log += process.stderr.read()
+    assert (process.returncode, "does not exist" in log, "closed" in log) == (0, False, is_created)

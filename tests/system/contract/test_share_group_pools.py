@@ -30,7 +30,7 @@ def test_a_failing_job_becomes_a_dead_letter_without_waiting_for_its_lock(
     jobs, dead = store.topic("jobs"), store.topic("dead")
     jobs.append_many([b"bad", b"c"])
     queue = store.share_group("g", jobs, max_delivery_count=2, acquire_timeout_ms=3_600_000, dead_letter=dead)
-    queue.run(handler, job_timeout=job_timeout, until="end")
+    queue.run(handler, backoff=0.1, job_timeout=job_timeout, until="end")
     assert (sorted(values("began")), values("handled")) == (["bad", "bad", "c"], ["c"])
     (letter,) = dead.read()
     assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")

@@ -55,7 +55,7 @@ def test_a_pool_goes_on_where_a_stopped_one_ended(store: kafkalite.Store, name: 
 def test_a_record_that_keeps_failing_becomes_a_dead_letter(store: kafkalite.Store, name: str) -> None:
     jobs, dead = store.topic("jobs"), store.topic("dead")
     jobs.append_many([b"a", b"bad", b"c"], keys=[b"1", b"2", b"3"])
-    store.consumer_group(name, jobs).run(handlers.fail_at_bad, retries=1, dead_letter=dead, until="end")
+    store.consumer_group(name, jobs).run(handlers.fail_at_bad, retries=1, backoff=0.01, dead_letter=dead, until="end")
     assert values("began") == ["a", "bad", "bad", "c"]
     (letter,) = dead.read()
     assert (letter.key, letter.value) == (b"2", b"bad")

@@ -12,6 +12,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.workers import pool
+from kafkalite.api.workers.arguments import checked_handling
 
 
 @pytest.fixture
@@ -26,6 +27,10 @@ def handle(record: object) -> None: ...
 
 
 async def asynchronous(record: object) -> None: ...
+
+
+def generator(record: object) -> Iterator[None]:
+    yield
 
 
 def fill(store: kafkalite.Store, *partitions: list[bytes]) -> kafkalite.Topic[bytes, Any]:
@@ -64,8 +69,7 @@ def local() -> Callable[..., object]:
         (lambda record: None, "it is a lambda"),
         (local(), "it is defined inside a function"),
         (functools.partial(local()), "cannot be imported by worker processes"),
-        (asynchronous, "is asynchronous"),
-        (AsynchronousDesk(), "is asynchronous"),
+        (generator, "is a generator"),
         ("tests.handle", "pass a function that takes a record"),
     ],
 )
@@ -100,6 +104,10 @@ def test_worker_starts_no_workers(store: kafkalite.Store, monkeypatch: pytest.Mo
         ({"workers": 0}, kafkalite.ConfigError, "workers=0"),
         ({"workers": True}, kafkalite.ConfigError, "workers=True"),
         ({"retries": -1}, kafkalite.ConfigError, "retries=-1"),
+        ({"backoff": -1}, kafkalite.ConfigError, "backoff=-1"),
+        ({"concurrency": 0}, kafkalite.ConfigError, "concurrency=0"),
+        ({"concurrency": 2}, kafkalite.ConfigError, "needs an `async def` handler"),
+        ({"lifespan": lambda: None}, kafkalite.ConfigError, "the lifespan .* is a lambda"),
         ({"until": "latest"}, kafkalite.ConfigError, "until='latest'"),
         ({"dead_letter": "nowhere"}, kafkalite.UnknownTopicError, "nowhere"),
         ({"dead_letter": "jobs"}, kafkalite.ConfigError, "the group itself reads"),
@@ -127,3 +135,14 @@ def test_callback_that_no_other_process_can_import_is_refused(store: kafkalite.S
     group = store.consumer_group("g", "jobs", on_assigned=lambda *_: None)
     with pytest.raises(kafkalite.ConfigError, match="must be importable by name"):
         group.run(handle)
+
+
+def test_async_handlers_are_recognized_through_partials_and_objects() -> None:
+    given = [asynchronous, functools.partial(asynchronous), AsynchronousDesk(), functools.partial(AsynchronousDesk())]
+    assert [checked_handling(one).is_async for one in given] == [True] * 4
+    assert [checked_handling(one).is_async for one in (handle, functools.partial(handle))] == [False] * 2
+
+
+def test_a_run_to_the_end_does_not_wait_for_a_topic(store: kafkalite.Store) -> None:
+    with pytest.raises(kafkalite.UnknownTopicError, match="later"):
+        store.consumer_group("g", "later").run(handle, until="end")

@@ -66,7 +66,7 @@ def test_a_worker_that_read_to_the_end_is_left_to_end_by_itself(store: kafkalite
 
 def test_order_holds_in_each_partition_over_retries(store: kafkalite.Store) -> None:
     fill(store, [b"a", b"bad", b"c"])
-    status = pool.run(store.consumer_group("g", "jobs"), handlers.fail_twice_at_bad, until="end")
+    status = pool.run(store.consumer_group("g", "jobs"), handlers.fail_twice_at_bad, backoff=0.01, until="end")
     assert values("began") == ["a", "bad", "bad", "bad", "c"]
     assert values("handled") == ["a", "bad", "c"]
     assert (status.handled, status.retried, status.letters, status.restarts) == (3, 2, 0, 0)
@@ -85,7 +85,12 @@ def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(s
     topic.append(b"bad", key=b"k", headers=[("trace", b"\x00\xff")], timestamp_ms=123)
     topic.append(b"c")
     status = pool.run(
-        store.consumer_group("g", "jobs"), handlers.fail_at_bad, retries=1, dead_letter="dead", until="end"
+        store.consumer_group("g", "jobs"),
+        handlers.fail_at_bad,
+        retries=1,
+        backoff=0.01,
+        dead_letter="dead",
+        until="end",
     )
     assert values("began") == ["a", "bad", "bad", "c"]
     (letter,) = store.topic("dead").read()
@@ -153,7 +158,7 @@ def test_workers_of_a_share_group_take_records_from_the_same_partition(store: ka
 def test_share_group_delivers_a_failed_record_again_and_gives_it_up_at_last(store: kafkalite.Store) -> None:
     fill(store, [b"a", b"bad", b"c"])
     group = store.share_group("g", "jobs", max_delivery_count=2, dead_letter="dead")
-    status = pool.run_share_group(group, handlers.fail_at_bad, until="end")
+    status = pool.run_share_group(group, handlers.fail_at_bad, backoff=0.1, until="end")
     assert values("began") == ["a", "bad", "c", "bad"]  # the others go on
     (letter,) = store.topic("dead").read()
     assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")
@@ -220,10 +225,12 @@ def test_the_last_failure_shows_the_line_of_the_handler(
     with pytest.raises(WorkerError) as raised:
         store.consumer_group("g", "jobs").run(handlers.fail_at_bad, retries=0)
     assert line in "".join(traceback.format_exception(raised.value))
-    store.consumer_group("g", "jobs").run(handlers.fail_at_bad, retries=1, dead_letter="dead", until="end")
+    store.consumer_group("g", "jobs").run(
+        handlers.fail_at_bad, retries=1, backoff=0.01, dead_letter="dead", until="end"
+    )
     assert [record.levelname for record in caplog.records if line in record.getMessage()] == ["ERROR"] * 2
     caplog.clear()
-    store.share_group("s", "jobs", max_delivery_count=2).run(handlers.fail_at_bad, until="end")
+    store.share_group("s", "jobs", max_delivery_count=2).run(handlers.fail_at_bad, backoff=0.1, until="end")
     assert [record.levelname for record in caplog.records if line in record.getMessage()] == ["ERROR"]
 
 
@@ -355,7 +362,7 @@ def test_second_signal_ends_at_once_and_the_record_is_handed_out_again(
 def test_stop_between_two_tries_hands_the_record_out_again(store: kafkalite.Store) -> None:
     fill(store, [b"bad"])
     group = store.consumer_group("g", "jobs")
-    thread = threading.Thread(target=group.run, args=(handlers.fail_at_bad,), kwargs={"retries": 1000})
+    thread = threading.Thread(target=group.run, args=(handlers.fail_at_bad,), kwargs={"retries": 1000, "backoff": 0.05})
     thread.start()
     until(lambda: len(values("began")) >= 3)
     group.stop()

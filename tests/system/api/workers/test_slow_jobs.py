@@ -67,7 +67,7 @@ def test_a_timeout_counts_as_a_try_and_is_logged(
         queue.run(handlers.hang_at_bad, job_timeout=1, until="end")
     else:
         group = store.consumer_group("g", "jobs")
-        group.run(handlers.hang_at_bad, retries=1, job_timeout=1, dead_letter="dead", until="end")
+        group.run(handlers.hang_at_bad, retries=1, backoff=0, job_timeout=1, dead_letter="dead", until="end")
     assert (sorted(values("began")), values("handled")) == (["bad", "bad", "c"], ["c"])
     (letter,) = store.topic("dead").read()
     assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")

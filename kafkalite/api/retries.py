@@ -1,0 +1,104 @@
+"""When a worker pool retries a record: `Backoff`, and the two exceptions with which a handler overrides it."""
+
+import math
+import random
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Final
+
+from kafkalite.backend import MAX_DELAY_MS
+from kafkalite.errors import ConfigError
+
+MAX_SECONDS: Final = MAX_DELAY_MS // 1000
+
+
+def _check(name: str, value: object, low: float, high: float, what: str = "seconds") -> None:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not low <= value <= high:
+        raise ConfigError(f"{name}={value!r} is not valid: pass {what}, {low} to {high}")
+
+
+@dataclass(frozen=True)
+class Backoff:
+    """Exponential backoff with jitter: the delays between a worker pool's attempts at one record.
+
+    The default delays are about 1 s, 5 s, 25 s and 125 s, and then 10 minutes each.
+
+    Attributes:
+        initial: Seconds before the first retry.
+        factor: How much longer each delay is than the previous one, 1 to 1000.
+        maximum: The longest delay in seconds, at most one year.
+        jitter: The fraction by which a delay is randomly shorter or longer, 0 to 1. It keeps records that failed
+            together from being retried together.
+
+    Raises:
+        ConfigError: A value is out of range, or `maximum` is less than `initial`.
+    """
+
+    initial: float = 1.0
+    factor: float = 5.0
+    maximum: float = 600.0
+    jitter: float = 0.2
+
+    def __post_init__(self) -> None:
+        _check("initial", self.initial, 0, MAX_SECONDS)
+        _check("factor", self.factor, 1, 1000, "a number")
+        _check("maximum", self.maximum, self.initial, MAX_SECONDS)
+        _check("jitter", self.jitter, 0, 1, "a fraction")
+
+    def delay(self, attempt: int) -> float:
+        """Choose the delay after a failed attempt.
+
+        Args:
+            attempt: The number of the attempt that failed, counted from 1.
+
+        Returns:
+            Seconds, at most `maximum`.
+        """
+        try:
+            seconds = min(self.maximum, self.initial * math.pow(self.factor, attempt - 1))
+        except OverflowError:
+            seconds = self.maximum if self.initial else 0
+        shortest, longest = seconds * (1 - self.jitter), min(self.maximum, seconds * (1 + self.jitter))
+        return min(longest, random.uniform(shortest, longest))  # noqa: S311  (not a secret)
+
+
+def backoff_of(given: Backoff | float | None) -> Backoff:
+    """Convert the `backoff` argument of a pool. Raises `ConfigError`."""
+    if given is None or isinstance(given, Backoff):
+        return given or Backoff()
+    _check("backoff", given, 0, MAX_SECONDS, "a kafkalite.Backoff, or seconds")
+    return Backoff(given, 1, given, 0)
+
+
+class RetryAfter(Exception):  # noqa: N818  (an instruction, like StopIteration)
+    """Raise this in a pool's handler to choose the delay before the record's next attempt.
+
+    It uses up an attempt like any other exception. The delay is exact: `Backoff` neither limits nor varies it.
+
+    Args:
+        delay: Seconds or a `timedelta`, at most one year. A negative delay counts as 0.
+
+    Attributes:
+        seconds: The delay in seconds.
+
+    Raises:
+        ConfigError: The delay is not valid.
+    """
+
+    def __init__(self, delay: float | timedelta) -> None:
+        seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+        if isinstance(seconds, int | float) and seconds < 0:  # computed from a time that has just passed
+            seconds = 0
+        _check("delay", seconds, 0, MAX_SECONDS, "a timedelta, or seconds")
+        super().__init__(seconds)
+        self.seconds: float = seconds
+
+    def __str__(self) -> str:
+        return f"{self.seconds:g} s"
+
+
+class DoNotRetry(Exception):  # noqa: N818  (as above)
+    """Raise this in a pool's handler to fail a record permanently, as if it had no attempts left.
+
+    Its message, and the exception that it is raised from, go into the log and the dead letter.
+    """

@@ -1,0 +1,119 @@
+"""Checks the arguments of a pool before it starts a process."""
+
+import inspect
+import multiprocessing
+import pickle
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, Literal, TypedDict
+
+from kafkalite.api.retries import Backoff, backoff_of
+from kafkalite.api.workers.messages import Handling, Job
+from kafkalite.errors import ConfigError
+
+WORKER_NAME: Final = "kafkalite-worker-"
+MAX_WORKERS: Final = 256
+MAX_CONCURRENCY: Final = 1000
+_FIX: Final = (
+    "define it at the top level of a module, or of a script whose main code is under `if __name__ == '__main__':`"
+)
+
+
+class Options(TypedDict, total=False):
+    """The arguments of `checked_handling`, which both kinds of group share."""
+
+    concurrency: int
+    lifespan: Callable[[], object] | None
+    backoff: Backoff | float | None
+    job_timeout: float | None
+    until: Literal["end"] | None
+    begin: Callable[[], object] | None
+
+
+def checked_handling(
+    handler: Any,
+    *,
+    concurrency: int = 1,
+    lifespan: Callable[[], object] | None = None,
+    backoff: Backoff | float | None = None,
+    job_timeout: float | None = None,
+    until: Literal["end"] | None = None,
+    begin: Callable[[], object] | None = None,
+) -> Handling:
+    """Return how the workers call the handler. Each worker calls `begin` first. Raises `ConfigError`."""
+    if multiprocessing.current_process().name.startswith(WORKER_NAME):
+        raise ConfigError(
+            'a worker cannot start workers: call run() under `if __name__ == "__main__":`, because each worker '
+            "imports the module of its handler"
+        )
+    check_count("concurrency", concurrency, MAX_CONCURRENCY)
+    if job_timeout is not None and (type(job_timeout) not in (int, float) or not job_timeout > 0):
+        raise ConfigError(f"job_timeout={job_timeout!r} is not valid: pass seconds, more than 0, or None for no limit")
+    if until not in (None, "end"):
+        raise ConfigError(f"until={until!r} is not valid: pass 'end', or None to run forever")
+    _check_importable("handler", handler, "a function that takes a record")
+    if lifespan is not None:
+        _check_importable("lifespan", lifespan, "a generator function, or a function that returns a context manager")
+    if _is(inspect.isgeneratorfunction, handler) or _is(inspect.isasyncgenfunction, handler):
+        raise ConfigError(f"the handler {_name(handler)!r} is a generator, so a call does not run it: remove `yield`")
+    is_async = _is(inspect.iscoroutinefunction, handler)
+    if concurrency > 1 and not is_async:
+        raise ConfigError(
+            f"concurrency={concurrency} needs an `async def` handler, and {_name(handler)!r} is not one: start more "
+            "workers instead"
+        )
+    return Handling(handler, is_async, concurrency, lifespan, backoff_of(backoff), job_timeout, until, begin)
+
+
+def check_count(name: str, value: object, maximum: int) -> None:
+    """Raise `ConfigError` unless the value is an int from 1 to `maximum`."""
+    if type(value) is not int or not 1 <= value <= maximum:
+        raise ConfigError(f"{name}={value!r} is not valid: pass 1 to {maximum}")
+
+
+def check_picklable(job: Job) -> None:
+    """Raise `ConfigError` unless the job can be passed to another process."""
+    try:
+        pickle.dumps(job)
+    except Exception as error:
+        raise ConfigError(
+            f"group {job.group_id!r} cannot be passed to worker processes: {error}; its types, settings and callbacks "
+            "must be importable by name"
+        ) from error
+
+
+def _is(kind: Callable[[object], bool], function: Any) -> bool:
+    """Return whether a function, a partial or a callable object is of a kind."""
+    while isinstance(function, partial):
+        function = function.func
+    return kind(function) or kind(type(function).__call__)
+
+
+def _name(function: object) -> str:
+    return getattr(function, "__qualname__", type(function).__qualname__)
+
+
+def _check_importable(role: str, function: Any, expected: str) -> None:
+    """Raise `ConfigError` unless another process can import the function."""
+    if not callable(function):
+        raise ConfigError(f"{role}={function!r} is not valid: pass {expected}")
+    name, why = _name(function), ""
+    if "<lambda>" in name:
+        why = "it is a lambda, which has no name to import it by"
+    elif "<locals>" in name:
+        why = "it is defined inside a function"
+    elif getattr(function, "__module__", "") == "__main__" and not _has_main_file():
+        why = "it was typed into an interpreter, whose module no other process can import"
+    if why:
+        raise ConfigError(f"the {role} {name!r} cannot be imported by worker processes: {why}; {_FIX}")
+    try:
+        pickle.dumps(function)
+    except Exception as error:
+        raise ConfigError(f"the {role} {name!r} cannot be imported by worker processes: {error}; {_FIX}") from error
+
+
+def _has_main_file() -> bool:
+    main_module = sys.modules["__main__"]
+    name = getattr(main_module, "__file__", None)
+    return getattr(main_module, "__spec__", None) is not None or (name is not None and not name.startswith("<"))

@@ -1,0 +1,225 @@
+"""A worker's side of a consumer group: which record is next, and what its outcome does to its partition.
+
+A partition has at most one record in flight, and its position stays at that record until it is finished. So the order
+holds, and no commit passes an unfinished record. The partition is paused while its record runs or waits for a retry,
+and the other partitions continue.
+
+A record that has failed is put back, and is read again when it is due. Its `History` goes to the supervisor, so a
+partition can move to another worker during the wait. After each rebalance, a worker requests the history of a partition
+again. A record without attempts left goes to the dead letter topic, is skipped, or stops the pool (`on_error`).
+"""
+
+import logging
+from collections.abc import Callable, Hashable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from kafkalite.api.batches import decode_batch
+from kafkalite.api.handle import Owner
+from kafkalite.api.workers.attempt import Attempt, Failure
+from kafkalite.api.workers.link import Link
+from kafkalite.api.workers.messages import LETTERS, MAX_KILLS, History, Job, Retrying, position_text
+from kafkalite.backend import Fetched, Subscription
+from kafkalite.errors import DeserializationError, FencedMemberError, KafkaliteError, RecordTooLargeError
+from kafkalite.model import TopicPartition
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+
+if TYPE_CHECKING:
+    from kafkalite.api.consumer_group import Callback, ConsumerGroup, Ends
+
+NO_POLL_LIMIT_MS: Final = 2**31 - 1
+POLL_SECONDS: Final = 0.02
+"""How often a worker looks for new records and rebalances while tasks are running. An idle worker does not poll."""
+
+
+class _Taken(NamedTuple):
+    """One record, with its partition's key and position."""
+
+    partition: Hashable
+    position: int
+    fetched: Fetched
+
+    @property
+    def offset(self) -> int:
+        return self.fetched.columns.offsets[0]
+
+
+class ConsumerWork:
+    """The records of a consumer group. `finish` waits for the attempts that match a condition, and settles them."""
+
+    def __init__(self, store: Owner, job: Job, link: Link, finish: Callable[[Callable[[Attempt], bool]], None]) -> None:
+        self._job = job
+        self._link = link
+        self._finish = finish
+        settings = job.settings | {"max_poll_interval_ms": NO_POLL_LIMIT_MS}
+        assigned, revoked, lost = job.callbacks
+        if job.handling.is_async:  # with callbacks, no partition is taken from the member without its consent
+            revoked, lost = partial(self._release, revoked), partial(self._release, lost or revoked)
+        assert isinstance(job.subscription, Subscription)
+        self.group: ConsumerGroup[Any, Any] = job.make_group(
+            store, job.group_id, job.subscription, settings, (assigned, revoked, lost), is_worker=True
+        )
+        self._ends: Ends = None
+        self._epoch = "", -1
+        self._next_fetch = Deadline(0)
+        self._taken: dict[Attempt, _Taken] = {}
+        self._histories: dict[int, History] = {}
+        """By log id, since the last rebalance."""
+        self._due_ms: dict[Hashable, int] = {}
+        """When to resume each partition that waits for a retry."""
+
+    def begin(self) -> None:
+        """Prepare, once the group is entered."""
+        self._ends = self.group._ends(self._job.handling.until)
+
+    def maintain(self) -> None:
+        """Apply changes of the group, and resume the partitions whose retries are due."""
+        member = self.group._entered()
+        member.sync()
+        epoch = member.member_id, member.epoch
+        is_new = epoch != self._epoch
+        if is_new:
+            self._epoch = epoch
+            self._link.identify(epoch[0])
+            self._histories.clear()
+        if self._due_ms:
+            now_ms = clock.boot_ms()
+            for partition in [one for one, due_ms in self._due_ms.items() if is_new or due_ms <= now_ms]:
+                del self._due_ms[partition]
+                member.paused.discard(partition)
+
+    def _release(self, callback: "Callback | None", group: Any, partitions: list[TopicPartition]) -> None:
+        """Finish the in-flight records of partitions before another worker gets them."""
+        self._finish(lambda attempt: attempt.record[:2] in partitions)
+        with suppress(KafkaliteError):  # then the next owner repeats these records
+            group.commit()
+        if callback is not None:
+            callback(group, partitions)
+
+    # Taking records
+
+    def take(self, _free: int, *, may_wait: bool) -> Attempt | None:
+        """Return the next record. Returns None at the end, when stopping, or if there is none and it may not wait."""
+        member, link = self.group._entered(), self._link
+        while not link.is_stopping:
+            self.maintain()
+            if (partition := member.ready(self._ends)) is not None:
+                fetched = member.take(partition, 1, self._ends)
+                attempt = fetched and self._attempt(_Taken(partition, member.positions[partition], fetched))
+                if attempt is not None:
+                    return attempt
+            elif not may_wait:
+                if not self._next_fetch.passed():
+                    break
+                member.wait(self._ends, Deadline(0))  # fetches, and commits
+                self._next_fetch = Deadline(POLL_SECONDS)
+            elif self._due_ms:
+                member.wait(self._ends, Deadline(max(0, min(self._due_ms.values()) - clock.boot_ms()) / 1000))
+            elif not member.wait(self._ends, Deadline(None)):
+                break
+        return None
+
+    def _attempt(self, taken: _Taken) -> Attempt | None:
+        """Return the attempt at a record, or else settle it: it is not due yet, or gets no attempt."""
+        topic, number = taken.fetched.source.topic, taken.fetched.partition
+        log_id = self._link.log_id(topic.name, number, topic.topic_id)
+        known = self._histories.get(log_id) or self._link.history(log_id, taken.offset)
+        if known is None:
+            self._settle(taken, is_finished=False)
+            self._link.stop()
+            return None
+        self._histories[log_id] = known
+        history = known.of(taken.offset)
+        if history.kills >= MAX_KILLS or history.attempts >= self._job.max_attempts:
+            self._discard_killer(taken, history)
+            return None
+        if history.due_ms and history.due_ms > clock.boot_ms():
+            self._wait(taken, history.due_ms)
+            return None
+        try:
+            record = decode_batch(taken.fetched)[0]
+        except DeserializationError as error:
+            self._discard(taken, f"cannot be decoded: {error.__cause__ or error}", 0)
+            return None
+        attempt = Attempt(record, log_id, history.attempts + 1, history.kills > 0)
+        self._taken[attempt] = taken
+        self.group._entered().paused.add(taken.partition)
+        return attempt
+
+    # Outcomes
+
+    def accept(self, attempt: Attempt) -> None:
+        """Confirm a record."""
+        self._settle(self._taken.pop(attempt), is_finished=True)
+
+    def put_back(self, attempt: Attempt) -> None:
+        """Leave a record to the next worker, without counting the attempt."""
+        self._settle(self._taken.pop(attempt), is_finished=False)
+
+    def retry(self, attempt: Attempt, seconds: float) -> None:
+        """Deliver a record again after a delay."""
+        taken, due_ms = self._taken.pop(attempt), clock.boot_ms() + round(1000 * seconds) + 1
+        before = self._histories.get(attempt.log_id, History()).of(taken.offset)
+        history = self._histories[attempt.log_id] = before._replace(attempts=attempt.number, due_ms=due_ms)
+        self._link.send(Retrying(attempt.log_id, history))
+        self._wait(taken, due_ms)
+
+    def discard(self, attempt: Attempt, failure: Failure) -> None:
+        """Apply `on_error` to a record that has failed permanently."""
+        why = f"failed {attempt.number} times, most recently with {failure.text}"
+        self._discard(self._taken.pop(attempt), why, attempt.number, failure.lines)
+
+    def _is_current(self, taken: _Taken) -> bool:
+        """Return whether the partition is still at this record. It may have been lost, truncated or replaced."""
+        member = self.group._entered()
+        return (
+            member.positions.get(taken.partition) == taken.position
+            and member.owned[taken.partition][0].topic_id == taken.fetched.source.topic.topic_id
+        )
+
+    def _settle(self, taken: _Taken, *, is_finished: bool) -> None:
+        member = self.group._entered()
+        if self._is_current(taken):
+            member.settle(taken.partition, taken.offset + is_finished, is_consumed=is_finished)
+        member.paused.discard(taken.partition)
+
+    def _wait(self, taken: _Taken, due_ms: int) -> None:
+        is_current = self._is_current(taken)
+        self._settle(taken, is_finished=False)
+        if is_current:
+            self.group._entered().paused.add(taken.partition)
+            self._due_ms[taken.partition] = due_ms
+
+    def _discard_killer(self, taken: _Taken, history: History) -> None:
+        why, attempts = f"killed its worker {history.kills} times", history.kills
+        if history.attempts >= self._job.max_attempts:
+            attempts = history.attempts
+            why = f"failed {attempts} times, most recently by exceeding job_timeout={self._job.handling.timeout:g}"
+        self._discard(taken, why, attempts)
+        with suppress(FencedMemberError):  # the supervisor forgets this record when a later one kills a worker
+            self.group.commit()
+
+    def _discard(self, taken: _Taken, why: str, attempts: int, lines: str = "") -> None:
+        """Skip a record, send it to the dead letter topic, or stop the pool."""
+        link, target = self._link, self._job.settings["dead_letter"]
+        place = taken.fetched.source.topic.name, taken.fetched.partition, taken.offset
+        text, is_finished = f"{position_text(place)} {why}", False
+        if self._job.settings["on_error"] == "skip":
+            link.log(logging.ERROR, f"{text}; skipped{lines}")
+            is_finished = True
+        elif target is None:
+            link.fail(f"{text}; there is no dead letter topic", place, lines)
+        else:
+            try:
+                self.group._send_dead_letter(taken.partition, taken.fetched, why, attempts)
+            except FencedMemberError:
+                link.log(logging.WARNING, f"{text}; another worker owns it now")
+            except RecordTooLargeError as error:
+                link.fail(f"{text}; it does not fit the dead letter topic: {error}", place, lines)
+            else:
+                link.words[LETTERS] += 1
+                link.log(logging.ERROR, f"{text}; sent to {target!r}{lines}")
+                is_finished = True
+        self._settle(taken, is_finished=is_finished)

@@ -1,0 +1,79 @@
+"""A worker's link to its supervisor, and the flag that stops the worker."""
+
+import threading
+from contextlib import suppress
+from multiprocessing.connection import Connection
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Any
+
+from kafkalite.api.workers.messages import Failed, History, HistoryRequest, Joined, LogMessage, Reads, RecordPosition
+from kafkalite.formats.records.checksum import hash64
+
+if TYPE_CHECKING:
+    from kafkalite.api.consumer_group import ConsumerGroup
+    from kafkalite.api.share_group import ShareGroup
+
+
+class Link:
+    """The pipe and the shared memory. One thread at a time may send; any thread or signal handler may call `stop`."""
+
+    def __init__(self, connection: Connection, words: Any) -> None:
+        self.words = words
+        self.is_stopping = False
+        self.group: ConsumerGroup[Any, Any] | ShareGroup[Any, Any] | None = None
+        self._connection = connection
+        self._responses: SimpleQueue[History | None] = SimpleQueue()
+        self._member_id = ""
+        self._log_ids: dict[tuple[str, int, bytes], int] = {}
+        threading.Thread(target=self._listen, name="kafkalite-worker-listens", daemon=True).start()
+
+    def _listen(self) -> None:
+        """Receive the supervisor's responses. Stop the worker when the pipe closes."""
+        try:
+            while True:
+                self._responses.put(self._connection.recv())
+        except (EOFError, OSError):
+            self._responses.put(None)
+            self.stop()
+
+    def stop(self, *_: object) -> None:
+        """Stop the worker after its in-flight records. This is also the handler of SIGTERM."""
+        self.is_stopping = True
+        if self.group is not None:
+            self.group.stop()
+
+    def send(self, message: object) -> None:
+        """Send a message, unless the supervisor has exited: the in-flight records must still finish."""
+        with suppress(BrokenPipeError, ConnectionResetError):
+            self._connection.send(message)
+
+    def log(self, level: int, text: str) -> None:
+        """Have the supervisor write a line to the log."""
+        self.send(LogMessage(level, text))
+
+    def fail(self, text: str, place: RecordPosition | None = None, lines: str = "") -> None:
+        """Stop the whole pool with a `WorkerError`."""
+        self.send(Failed(text, place, lines))
+        self.stop()
+
+    def identify(self, member_id: str) -> None:
+        """Report the member's id if it has changed."""
+        if member_id != self._member_id:
+            self._member_id = member_id
+            self.send(Joined(member_id))
+
+    def log_id(self, topic: str, partition: int, incarnation: bytes = b"") -> int:
+        """Return the id under which the supervisor knows a partition. It is the same in every worker."""
+        key = topic, partition, incarnation
+        if key not in self._log_ids:
+            self._log_ids[key] = hash64(repr(key).encode()) >> 1
+            self.send(Reads(topic, partition, self._log_ids[key]))
+        return self._log_ids[key]
+
+    def history(self, log_id: int, offset: int) -> History | None:
+        """Ask the supervisor about a record. Returns None if it has exited."""
+        self.send(HistoryRequest(log_id, offset))
+        response = self._responses.get()
+        if response is None:
+            self._responses.put(None)
+        return response

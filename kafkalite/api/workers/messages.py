@@ -1,0 +1,133 @@
+"""What the supervisor and a worker exchange: the job, messages over a pipe, and integers in shared memory.
+
+The integers are written one at a time, so after SIGKILL each has either its old or its new value. Three counters come
+first: the records that were handled, retried, and sent to the dead letter topic. Then there is one *seat* for each
+record that the worker may have in flight:
+
+    0  holds     1 while the handler has a record
+    1  log id    of that record's partition
+    2  offset    of that record
+    3  began     when the handler was called, in ms since boot
+    4  attempt   the number of this attempt
+"""
+
+from collections.abc import Callable
+from typing import Any, Final, Literal, NamedTuple
+
+from kafkalite.api.retries import Backoff
+from kafkalite.backend import Backend, ShareConfig, Subscription
+
+HANDLED, RETRIED, LETTERS = range(3)
+HOLDS, LOG, OFFSET, BEGAN, ATTEMPT = range(5)
+MAX_KILLS: Final = 3
+"""A record that has killed this many workers gets no more attempts."""
+
+RecordPosition = tuple[str, int, int]
+"""Topic, partition and offset of a record."""
+
+
+def seats(concurrency: int) -> range:
+    """Return the index of each seat's first integer. `stop` is the number of all integers."""
+    return range(LETTERS + 1, LETTERS + 1 + concurrency * (ATTEMPT + 1), ATTEMPT + 1)
+
+
+def position_text(place: RecordPosition) -> str:
+    """Return a record's position, for messages."""
+    topic, partition, offset = place
+    return f"{topic!r}, partition {partition}, offset {offset}"
+
+
+class Handling(NamedTuple):
+    """How a worker of either kind of group calls its handler. `begin` is called first."""
+
+    handler: Callable[..., object]
+    is_async: bool
+    concurrency: int
+    lifespan: Callable[[], object] | None
+    backoff: Backoff
+    timeout: float | None
+    """Seconds that one call of the handler may take."""
+    until: Literal["end"] | None
+    begin: Callable[[], object] | None
+
+
+class Job(NamedTuple):
+    """A worker's task.
+
+    `connect` opens the backend. `make_group` is the group's class, which imports this package, and the next fields are
+    its arguments. A share group has no settings or callbacks.
+    """
+
+    connect: Callable[[], Backend]
+    make_group: Callable[..., Any]
+    group_id: str
+    subscription: Subscription | ShareConfig
+    settings: dict[str, Any]
+    callbacks: tuple[Any, Any, Any]
+    max_attempts: int
+    handling: Handling
+
+
+class History(NamedTuple):
+    """What the supervisor knows about a record that has failed or killed workers."""
+
+    offset: int = -1
+    kills: int = 0
+    attempts: int = 0
+    due_ms: int = 0
+    """When the next attempt may start, in ms since boot."""
+
+    def of(self, offset: int) -> "History":
+        """Return this history if it belongs to the record at this offset, and otherwise an empty one."""
+        return self if offset == self.offset else History(offset)
+
+
+class HistoryRequest(NamedTuple):
+    """The worker is about to start this record. In a consumer group, the response may be about a later record."""
+
+    log_id: int
+    offset: int
+
+
+class Retrying(NamedTuple):
+    """A record of a consumer group has failed, and waits for its next attempt."""
+
+    log_id: int
+    history: History
+
+
+class Ready(NamedTuple):
+    """The worker has joined the group."""
+
+
+class Joined(NamedTuple):
+    """The worker's current member id. The supervisor keeps its membership or its locks alive."""
+
+    member_id: str
+
+
+class Reads(NamedTuple):
+    """The worker has records of this partition, with this log id."""
+
+    topic: str
+    partition: int
+    log_id: int
+
+
+class LogMessage(NamedTuple):
+    """A message for the log."""
+
+    level: int
+    text: str
+
+
+class Failed(NamedTuple):
+    """The worker cannot continue. `place` is the record that caused it, if any, and `lines` is the traceback."""
+
+    text: str
+    place: RecordPosition | None
+    lines: str = ""
+
+
+class Ended(NamedTuple):
+    """The worker has reached the end of its records."""

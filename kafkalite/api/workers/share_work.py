@@ -1,0 +1,100 @@
+"""A worker's side of a share group: which record is next, and how its outcome is acknowledged.
+
+A record that fails is released with a delay, and any worker may receive it later. The group counts deliveries,
+including those that killed a worker, and archives a record at `max_delivery_count`.
+"""
+
+import logging
+from typing import TYPE_CHECKING, Any
+
+from kafkalite.api.handle import Owner
+from kafkalite.api.workers.attempt import Attempt, Failure
+from kafkalite.api.workers.link import Link
+from kafkalite.api.workers.messages import LETTERS, Job, position_text
+from kafkalite.backend import AcknowledgeType, ShareConfig, ShareEnds
+from kafkalite.errors import InvalidRecordStateError
+from kafkalite.model import Record, ShareRecord
+from kafkalite.system.clock import Deadline
+
+if TYPE_CHECKING:
+    from kafkalite.api.share_group import ShareGroup
+
+
+class ShareWork:
+    """The records of a share group. The methods are those of `ConsumerWork`."""
+
+    def __init__(self, store: Owner, job: Job, link: Link) -> None:
+        self._job = job
+        self._link = link
+        config = job.subscription
+        assert isinstance(config, ShareConfig)
+        self.group: ShareGroup[Any, Any] = job.make_group(store, config, is_worker=True)
+        self._acquisitions = self.group._acquisitions
+        self._has_dead_letter = config.dead_letter is not None
+        self._ends: ShareEnds = None
+        self._letters_before: int = link.words[LETTERS]
+
+    def begin(self) -> None:
+        """Prepare, once the group is entered."""
+        self._ends = self.group._reading(self._job.handling.until, None).ends
+
+    def maintain(self) -> None:
+        """Publish how many records this member archived, including those that killed other workers."""
+        if self._has_dead_letter:
+            self._link.words[LETTERS] = self._letters_before + self.group.archived_count
+
+    def take(self, free: int, *, may_wait: bool) -> Attempt | None:
+        """Return the next record. With concurrency, acquire only as many as there are `free` seats."""
+        acquisitions = self._acquisitions
+        while not self._link.is_stopping:
+            self.maintain()
+            item = acquisitions.take()
+            if item is None:
+                count = free if self._job.handling.concurrency > 1 else acquisitions.next_count()
+                if not acquisitions.fetch(count, self._ends, Deadline(None if may_wait else 0)):
+                    break
+            elif item.error is None:
+                return self._attempt(item.record)
+            else:
+                self._reject(item.record, f"cannot be decoded: {item.error.__cause__}")
+        return None
+
+    def _attempt(self, record: ShareRecord[Any, Any]) -> Attempt:
+        link = self._link
+        link.identify(self._acquisitions.member.member_id)
+        log_id = link.log_id(record.topic, record.partition)
+        may_be_suspect = record.delivery_count > 1 and self._job.handling.concurrency > 1
+        history = link.history(log_id, record.offset) if may_be_suspect else None
+        return Attempt(record, log_id, record.delivery_count, history is not None and history.kills > 0)
+
+    def accept(self, attempt: Attempt) -> None:
+        """Accept a record."""
+        self._acknowledge(attempt.record, AcknowledgeType.ACCEPT)
+
+    def put_back(self, attempt: Attempt) -> None:
+        """Return a record to the group, without counting the delivery."""
+        self._acknowledge(attempt.record, AcknowledgeType.RETURN)
+
+    def retry(self, attempt: Attempt, seconds: float) -> None:
+        """Release a record with a delay."""
+        self._acknowledge(attempt.record, AcknowledgeType.RELEASE, seconds)
+
+    def discard(self, attempt: Attempt, failure: Failure) -> None:
+        """Reject a record that has failed permanently."""
+        why = f"failed at delivery {attempt.number} of {self._job.max_attempts} with {failure.text}"
+        self._reject(attempt.record, why, failure.lines)
+
+    def _reject(self, record: Record[Any, Any], why: str, lines: str = "") -> None:
+        if self._acknowledge(record, AcknowledgeType.REJECT, message=why.encode(errors="replace").decode()):
+            where = "sent to the dead letter topic" if self._has_dead_letter else "there is no dead letter topic"
+            self._link.log(logging.ERROR, f"{position_text(record[:3])} {why}; archived, {where}{lines}")
+
+    def _acknowledge(
+        self, record: Record[Any, Any], kind: AcknowledgeType, delay: float = 0.0, message: str | None = None
+    ) -> bool:
+        try:
+            self._acquisitions.acknowledge(record, kind, delay, message)
+        except InvalidRecordStateError as late:
+            self._link.log(logging.WARNING, str(late))
+            return False
+        return True

@@ -1,0 +1,37 @@
+"""The delays of `Backoff` and `RetryAfter`."""
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from kafkalite import Backoff, ConfigError, RetryAfter
+from kafkalite.api.retries import backoff_of
+
+
+def test_the_default_delays_span_minutes_and_are_capped() -> None:
+    assert [Backoff(jitter=0).delay(one) for one in (1, 2, 3, 4, 5, 32767)] == [1, 5, 25, 125, 600, 600]
+    assert Backoff(initial=0).delay(32767) == 0
+
+
+def test_jitter_spreads_delays_in_both_directions_but_not_beyond_the_maximum() -> None:
+    third, capped = ([Backoff().delay(attempt) for _ in range(500)] for attempt in (3, 9))
+    assert 20 <= min(third) < 24 < 26 < max(third) <= 30
+    assert 480 <= min(capped) < 540 < max(capped) <= 600
+
+
+def test_a_number_is_a_fixed_delay() -> None:
+    assert [backoff_of(900).delay(attempt) for attempt in (1, 7)] == [900, 900]
+
+
+def test_invalid_values_are_named() -> None:
+    given: dict[str, Any] = {"initial": float("nan"), "factor": 0.5, "maximum": 0.5, "jitter": True}
+    for name, value in given.items():
+        with pytest.raises(ConfigError, match=f"{name}={value}"):
+            Backoff(**{name: value})
+    with pytest.raises(ConfigError, match="delay='5'"):
+        RetryAfter("5")  # type: ignore[arg-type]
+
+
+def test_retry_after_takes_seconds_or_a_timedelta() -> None:
+    assert [RetryAfter(one).seconds for one in (1.5, timedelta(minutes=2), timedelta(seconds=-1))] == [1.5, 120, 0]

@@ -1,0 +1,102 @@
+"""Handlers that do what a record's value says, and lifespans. Events go where those of `worker_handlers` go."""
+
+import asyncio
+import os
+import signal
+import time
+from collections.abc import AsyncIterator, Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import kafkalite
+from tests.system.api.workers.worker_handlers import PATIENCE_S, directory, note, values
+
+
+def _note(what: str, text: object) -> None:
+    note(what, SimpleNamespace(value=str(text).encode()))
+
+
+def blocking(record: Any) -> None:
+    note("began", record)
+    _act(record)
+    note("handled", record)
+
+
+def _act(record: Any) -> None:
+    match record.value.partition(b"-")[0]:
+        case b"bad":
+            _note("failed", time.monotonic())
+            raise ValueError("this one is bad")
+        case b"later":
+            _note("failed", time.monotonic())
+            raise kafkalite.RetryAfter(0.3)
+        case b"never":
+            raise kafkalite.DoNotRetry("no such address") from KeyError("x")
+        case b"kill":
+            os.kill(os.getpid(), signal.SIGKILL)
+        case b"exit":
+            raise SystemExit(5)
+        case b"block":
+            time.sleep(PATIENCE_S)
+
+
+async def concurrent(record: Any) -> None:
+    note("began", record)
+    match record.value.partition(b"-")[0]:
+        case b"gate":
+            while not (directory() / "release").exists():
+                await asyncio.sleep(0.01)
+        case b"hang":
+            try:
+                await asyncio.sleep(PATIENCE_S)
+            finally:
+                note("canceled", record)
+        case b"bystander":  # is in flight at the first crash, and at any other unless it runs alone
+            await asyncio.sleep(PATIENCE_S if values("began").count(record.value.decode()) == 1 else 0.3)
+        case b"kill" | b"exit" | b"block":
+            while not any(value.startswith("bystander") for value in values("began")):
+                await asyncio.sleep(0.01)
+        case _:
+            await asyncio.sleep(record.offset % 5 / 200)
+    _act(record)
+    note("handled", record)
+
+
+def returns_a_coroutine(record: Any) -> object:
+    return concurrent(record)
+
+
+def with_state(record: Any, state: str) -> None:
+    _note("handled", state)
+
+
+def lifespan() -> Iterator[str]:
+    _note("opened", "plain")
+    yield str(os.getpid())
+    _note("closed", len(values("handled")))
+
+
+async def store_lifespan() -> AsyncIterator[Any]:
+    async with kafkalite.aio.connect(directory() / "out.klite") as store:
+        yield await store.topic("out"), asyncio.get_running_loop()
+    _note("closed", "store")
+
+
+async def copy(record: Any, state: Any) -> None:
+    topic, loop = state
+    assert loop is asyncio.get_running_loop()
+    await topic.append(record.value)
+
+
+def failing_startup() -> Iterator[None]:
+    _note("opened", "failing")
+    raise ConnectionError("no database")
+    yield
+
+
+def failing_shutdown() -> Iterator[None]:
+    yield
+    raise ConnectionError("not flushed")
+
+
+async def without_yield() -> None: ...

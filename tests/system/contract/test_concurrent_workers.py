@@ -1,0 +1,152 @@
+"""Retries and concurrent handlers behave the same on a store and over kafka://."""
+
+import os
+import random
+import signal
+import threading
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.api.workers import pool
+from tests.default.api.workers.test_pool import fill
+from tests.default.contract.kit import over
+from tests.kit.manual_clock import until
+from tests.system.api.workers import scripted_handlers as handlers
+from tests.system.api.workers.test_async_and_lifespan import both_kinds, letters, run
+from tests.system.api.workers.worker_handlers import DIRECTORY, events, values
+
+pytestmark = over(memory="same as a directory")
+not_on_clusters = over(clusters="share groups have no pools there", memory="same as a directory")
+both_handlers = pytest.mark.parametrize("handler", [handlers.blocking, handlers.concurrent], ids=["plain", "async"])
+
+
+@pytest.fixture(autouse=True)
+def _event_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(DIRECTORY, str(tmp_path))
+
+
+@contextmanager
+def running(group: Any, handler: Any, **options: Any) -> Iterator[None]:
+    thread = threading.Thread(target=group.run, args=(handler,), kwargs=options)
+    thread.start()
+    try:
+        yield
+    finally:
+        group.stop()
+        thread.join()
+
+
+def committed(store: kafkalite.Store, name: str) -> list[int]:
+    return [one.committed or 0 for one in store.groups(name)[0].partitions]
+
+
+@not_on_clusters
+@both_kinds
+@both_handlers
+def test_a_handler_overrides_the_backoff(store: kafkalite.Store, is_queue: bool, handler: Any) -> None:
+    store.topic("dead")
+    fill(store, [b"later", b"never", b"a"])
+    run(store, handler, is_queue=is_queue, backoff=3600)
+    assert sorted(values("began")) == ["a", "later", "later", "later", "never"]
+    assert min(second - first for first, second in pairwise(map(float, values("failed")))) >= 0.299
+    assert letters(store)[b"never"].endswith("DoNotRetry: no such address (from KeyError: 'x')")
+    assert letters(store)[b"later"].endswith("RetryAfter: 0.3 s")
+
+
+@not_on_clusters
+@both_kinds
+def test_delays_grow(store: kafkalite.Store, is_queue: bool) -> None:
+    store.topic("dead")
+    fill(store, [b"bad"])
+    run(store, handlers.blocking, is_queue=is_queue, backoff=kafkalite.Backoff(0.1, factor=6, jitter=0))
+    first, second, third = map(float, values("failed"))
+    assert (second - first >= 0.099, third - second >= 0.599) == (True, True)
+
+
+@both_handlers
+def test_a_long_wait_delays_no_other_partition_no_rebalance_and_no_stop(store: kafkalite.Store, handler: Any) -> None:
+    name, jobs = uuid.uuid4().hex, fill(store, [b"a", b"bad-0", b"b"], [b"bad-1"], [])
+    with running(store.consumer_group(name, jobs), handler, backoff=3600):
+        until(lambda: len(values("failed")) == 2)
+        jobs.append(b"c", partition=2)
+        until(lambda: "c" in values("handled"))
+        with store.consumer_group(name, jobs, enable_auto_commit=False) as other:
+            until(lambda: other.poll(timeout=0.05) is not None and bool(other.assignment))
+        jobs.append(b"d", partition=2)
+        until(lambda: "d" in values("handled"))
+    assert sorted(values("began")) == ["a", "bad-0", "bad-1", "c", "d"]  # the wait outlasts the rebalances
+    assert committed(store, name) == [1, 0, 2]
+
+
+def test_no_commit_passes_an_unfinished_record_and_a_stop_drains(store: kafkalite.Store, tmp_path: Path) -> None:
+    name, jobs = uuid.uuid4().hex, fill(store, [b"a", b"gate-0"], [b"gate-1", b"b"], [b"c", b"d"])
+    group = store.consumer_group(name, jobs, auto_commit_interval_ms=10)
+
+    def watch(status: pool.Status) -> None:
+        if status.is_stopping:
+            (tmp_path / "release").touch()
+        elif len(values("began")) == 5 and committed(store, name) == [1, 0, 2]:
+            group.stop()
+
+    pool.run(group, handlers.concurrent, concurrency=8, watch=watch)
+    assert sorted(values("handled")) == ["a", "c", "d", "gate-0", "gate-1"]
+    assert committed(store, name) == [2, 1, 2]
+
+
+def test_a_partition_moves_only_after_its_task_has_ended(store: kafkalite.Store, tmp_path: Path) -> None:
+    name, jobs = uuid.uuid4().hex, fill(store, [b"gate-0"], [b"gate-1"])
+    with running(store.consumer_group(name, jobs), handlers.concurrent, concurrency=2):
+        until(lambda: len(values("began")) == 2)
+        threading.Timer(3, (tmp_path / "release").touch).start()
+        with store.consumer_group(name, jobs) as other:
+            until(lambda: bool(other.poll(timeout=0.05) and pytest.fail("redelivered")) or bool(other.assignment))
+            assert values("handled")
+            assert other.poll(timeout=0.5) == []
+    assert len(values("began")) == 2
+
+
+@not_on_clusters
+def test_a_queue_worker_locks_only_what_it_runs(store: kafkalite.Store, tmp_path: Path) -> None:
+    jobs = fill(store, [b"%d" % number for number in range(100)] + [b"gate-%d" % number for number in range(20)])
+    queue = store.share_group("g", jobs)
+    with running(queue, handlers.concurrent, concurrency=4):
+        until(lambda: len(values("began")) == 104)
+        with store.share_group("g", jobs) as other:
+            assert len(other.poll(100)) == 16
+        queue.stop()
+        (tmp_path / "release").touch()
+    assert sorted(values("began")) == sorted(values("handled"))
+
+
+@not_on_clusters
+@both_kinds
+def test_kills_under_concurrency_lose_nothing(store: kafkalite.Store, is_queue: bool, seed: int) -> None:
+    store.topic("dead")
+    given = [[b"%d-%03d" % (number, at) for at in range(200)] for number in range(6)]
+    fill(store, *given)
+    chance, killed = random.Random(seed), set[int]()
+
+    def watch(status: pool.Status) -> None:
+        busy = [one.pid for one in status.workers if one.pid and one.in_flight and one.pid not in killed]
+        if busy and len(killed) < 4 and status.handled > 150 * (len(killed) + 1):
+            killed.add(pid := chance.choice(busy))
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+
+    options = {"attempts": 9, "workers": 2, "concurrency": 3, "watch": watch, "watch_seconds": 0}
+    run(store, handlers.concurrent, is_queue=is_queue, **options)
+    assert killed
+    assert (set(values("handled")), letters(store)) == ({one.decode() for some in given for one in some}, {})
+    for number in range(0 if is_queue else 6):
+        finished = 0
+        for what, value, _ in (one for one in events() if one[1].startswith(f"{number}-")):
+            offset = int(value[2:])
+            assert offset <= finished, f"{value} began before the previous record was finished"
+            finished = max(finished, offset + (what == "handled"))
