@@ -22,7 +22,7 @@ from tests.system.api.workers import scripted_handlers as handlers
 from tests.system.api.workers.test_async_and_lifespan import both_kinds, letters, run
 from tests.system.api.workers.worker_handlers import DIRECTORY, events, values
 
-pytestmark = over(memory="same as a directory")
+everywhere = over(memory="same as a directory")
 not_on_clusters = over(clusters="share groups have no pools there", memory="same as a directory")
 both_handlers = pytest.mark.parametrize("handler", [handlers.blocking, handlers.concurrent], ids=["plain", "async"])
 
@@ -70,6 +70,7 @@ def test_delays_grow(store: kafkalite.Store, is_queue: bool) -> None:
     assert (second - first >= 0.099, third - second >= 0.599) == (True, True)
 
 
+@everywhere
 @both_handlers
 def test_a_long_wait_delays_no_other_partition_no_rebalance_and_no_stop(store: kafkalite.Store, handler: Any) -> None:
     name, jobs = uuid.uuid4().hex, fill(store, [b"a", b"bad-0", b"b"], [b"bad-1"], [])
@@ -85,6 +86,7 @@ def test_a_long_wait_delays_no_other_partition_no_rebalance_and_no_stop(store: k
     assert committed(store, name) == [1, 0, 2]
 
 
+@everywhere
 def test_no_commit_passes_an_unfinished_record_and_a_stop_drains(store: kafkalite.Store, tmp_path: Path) -> None:
     name, jobs = uuid.uuid4().hex, fill(store, [b"a", b"gate-0"], [b"gate-1", b"b"], [b"c", b"d"])
     group = store.consumer_group(name, jobs, auto_commit_interval_ms=10)
@@ -100,6 +102,7 @@ def test_no_commit_passes_an_unfinished_record_and_a_stop_drains(store: kafkalit
     assert committed(store, name) == [2, 1, 2]
 
 
+@everywhere
 def test_a_partition_moves_only_after_its_task_has_ended(store: kafkalite.Store, tmp_path: Path) -> None:
     name, jobs = uuid.uuid4().hex, fill(store, [b"gate-0"], [b"gate-1"])
     with running(store.consumer_group(name, jobs), handlers.concurrent, concurrency=2):

@@ -16,7 +16,8 @@ def test_the_default_delays_span_minutes_and_are_capped() -> None:
 
 def test_jitter_spreads_delays_in_both_directions_but_not_beyond_the_maximum() -> None:
     third, capped = ([Backoff().delay(attempt) for _ in range(500)] for attempt in (3, 9))
-    assert 20 <= min(third) < 24 < 26 < max(third) <= 30
+    assert 20 <= min(third) < 24
+    assert 26 < max(third) <= 30
     assert 480 <= min(capped) < 540 < max(capped) <= 600
 
 

@@ -4,7 +4,7 @@ import asyncio
 import os
 import signal
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -40,12 +40,16 @@ def _act(record: Any) -> None:
             time.sleep(PATIENCE_S)
 
 
+async def _until(condition: Callable[[], bool]) -> None:
+    while not condition():  # noqa: ASYNC110  (the condition is in a file)
+        await asyncio.sleep(0.01)
+
+
 async def concurrent(record: Any) -> None:
     note("began", record)
     match record.value.partition(b"-")[0]:
         case b"gate":
-            while not (directory() / "release").exists():
-                await asyncio.sleep(0.01)
+            await _until((directory() / "release").exists)
         case b"hang":
             try:
                 await asyncio.sleep(PATIENCE_S)
@@ -54,8 +58,7 @@ async def concurrent(record: Any) -> None:
         case b"bystander":  # is in flight at the first crash, and at any other unless it runs alone
             await asyncio.sleep(PATIENCE_S if values("began").count(record.value.decode()) == 1 else 0.3)
         case b"kill" | b"exit" | b"block":
-            while not any(value.startswith("bystander") for value in values("began")):
-                await asyncio.sleep(0.01)
+            await _until(lambda: "bystander-1" in values("began"))
         case _:
             await asyncio.sleep(record.offset % 5 / 200)
     _act(record)
