@@ -88,7 +88,9 @@ def test_a_long_wait_delays_no_other_partition_no_rebalance_and_no_stop(store: k
 
 @everywhere
 def test_no_commit_passes_an_unfinished_record_and_a_stop_drains(store: kafkalite.Store, tmp_path: Path) -> None:
-    name, jobs = uuid.uuid4().hex, fill(store, [b"a", b"gate-0"], [b"gate-1", b"b"], [b"c", b"d"])
+    name, jobs = uuid.uuid4().hex, store.topic("jobs", partitions=3)
+    for number, value in enumerate([b"a", b"gate-0", b"gate-1", b"b", b"c", b"d"]):
+        jobs.append(value, partition=number // 2)  # singly: on a cluster, a transaction's marker would take an offset
     group = store.consumer_group(name, jobs, auto_commit_interval_ms=10)
 
     def watch(status: pool.Status) -> None:
