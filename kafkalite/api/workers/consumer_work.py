@@ -115,10 +115,11 @@ class ConsumerWork:
                     break
                 member.wait(self._ends, Deadline(0))  # fetches, and commits
                 self._next_fetch = Deadline(POLL_SECONDS)
-            elif self._due_ms:
-                member.wait(self._ends, Deadline(max(0, min(self._due_ms.values()) - clock.boot_ms()) / 1000))
-            elif not member.wait(self._ends, Deadline(None)):
-                break
+            else:
+                due_ms = min(self._due_ms.values(), default=None)
+                next_retry = Deadline(None if due_ms is None else max(0, due_ms - clock.boot_ms()) / 1000)
+                if not member.wait(self._ends, next_retry) and not next_retry.passed():
+                    break
         return None
 
     def _attempt(self, taken: _Taken) -> Attempt | None:

@@ -74,7 +74,7 @@ def test_delays_grow(store: kafkalite.Store, is_queue: bool) -> None:
 @both_handlers
 def test_a_long_wait_delays_no_other_partition_no_rebalance_and_no_stop(store: kafkalite.Store, handler: Any) -> None:
     name, jobs = uuid.uuid4().hex, fill(store, [b"a", b"bad-0", b"b"], [b"bad-1"], [])
-    with running(store.consumer_group(name, jobs), handler, backoff=3600):
+    with running(store.consumer_group(name, jobs, max_poll_records=1), handler, backoff=3600):  # pauses librdkafka too
         until(lambda: len(values("failed")) == 2)
         jobs.append(b"c", partition=2)
         until(lambda: "c" in values("handled"))
