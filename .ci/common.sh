@@ -34,6 +34,6 @@ find_python() {
 }
 
 install_missing unshare:util-linux mount:mount losetup:mount mkfs.ext4:e2fsprogs openssl:openssl kcat:kcat etcd:etcd-server \
-    gcc:gcc
+    gcc:gcc curl:curl
 python=$(find_python) || { echo "Python 3.11 or newer with venv is required: install python3-venv" >&2; exit 1; }
 python3() { "$python" "$@"; }  # what the README calls python3

@@ -1,46 +1,39 @@
-"""A worker: packs orders. Start as many as you like; the group `packers` divides the orders among them.
+"""The workers: `python -m examples.web.worker`.
 
-    python -m examples.web.worker BROKER
-
-A worker stores an order's offset only after it has stored the parcel, so killing a worker loses no orders. Another
-worker may pack the most recent ones again, which is harmless because a parcel is keyed by its order.
+A job runs at least once, so `handle` checks whether it is still needed. If the order changes in the meantime, the
+transaction raises `OffsetConflictError`, and the pool retries the job as it does after any other exception.
 """
 
-import os
-import signal
-import sys
+import asyncio
+import logging
+from uuid import UUID
 
-from confluent_kafka import Consumer, Producer
+import kafkalite
 
-from examples.web import send
+from .shop import STORE_URL, Expired, Job, Paid, Placed, Shipped, Shop, open_shop
 
 
-def main(broker: str) -> None:
-    """Pack until SIGTERM or Ctrl-C."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    producer = Producer({"bootstrap.servers": broker, "linger.ms": 0})
-    consumer = Consumer(
-        {
-            "bootstrap.servers": broker,
-            "group.id": "packers",
-            "auto.offset.reset": "earliest",
-            "enable.auto.offset.store": False,
-            "session.timeout.ms": 6_000,  # how soon the others take over from a killed worker
-        }
-    )
-    consumer.subscribe(["orders"])
-    try:
-        while True:
-            order = consumer.poll(1)
-            if order is not None and order.error() is None:
-                parcel = b"%s, packed by worker %d" % (order.value() or b"", os.getpid())
-                send(producer, "parcels", order.key() or b"", parcel)
-                consumer.store_offsets(order)
-    except KeyboardInterrupt:
-        pass
-    finally:
-        consumer.close()
+async def book_parcel(order_id: UUID) -> str:
+    """Stand in for a carrier's API. It may be called twice, so send the order's ID as an idempotency key."""
+    await asyncio.sleep(0.05)
+    return f"PARCEL-{order_id.hex[-8:]}"
+
+
+async def handle(job: kafkalite.ShareRecord[bytes, Job], shop: Shop) -> None:
+    order_id = job.value.order_id
+    async with shop.store.transaction() as tx:
+        latest = await tx.get(shop.events, order_id)
+        if latest is None:
+            raise kafkalite.DoNotRetry(f"there is no order {order_id}")
+        match job.value.action, latest.value:
+            case "expire", Placed():
+                await tx.send(shop.events, Expired(), key=order_id)
+            case "ship", Paid():
+                await tx.send(shop.events, Shipped(tracking_number=await book_parcel(order_id)), key=order_id)
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    logging.basicConfig(level=logging.INFO)
+    with kafkalite.connect(STORE_URL) as store:
+        group = store.share_group("workers", store.topic("jobs", value=Job), dead_letter=store.topic("jobs.failed"))
+        group.run(handle, lifespan=open_shop, concurrency=20)

@@ -1,0 +1,163 @@
+"""The outbox and the periodic job, taken from their pages, keep their promises when they are interrupted at any step.
+
+A step is a line of the recipe or a change to the store's files. At each step in turn, the process is killed. At each
+line in turn, a rival does the same work.
+"""
+
+import itertools
+import multiprocessing
+import os
+import signal
+import sqlite3
+import sys
+from collections.abc import Callable
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import kafkalite
+from kafkalite.system import disk
+from tests.project.test_docs import DOCS, blocks
+
+RECIPE = "<recipe>"
+ROWS = [(str(number), f"event {number}") for number in range(5)]
+Work = Callable[[Path], None]
+
+
+def recipe(page: str, old: str = "", new: str = "") -> SimpleNamespace:
+    """Load the page's only file. A canary replaces `old` in it."""
+    (source,) = (block.text for block in blocks((DOCS / "how-to" / page).read_text()) if block.title)
+    assert old in source
+    names = {"__name__": "recipe"}
+    exec(compile(source.replace(old, new), RECIPE, "exec"), names)
+    return SimpleNamespace(**names)
+
+
+def interrupted(work: Work, directory: Path, step: int, interruption: str) -> bool:
+    """Do the work in a child, and interrupt it at that step. Return whether it has that many steps."""
+    steps = itertools.count()
+
+    def on_step(_: str) -> None:
+        if next(steps) == step:
+            (directory / "interrupted").touch()
+            if interruption == "kill":
+                os.kill(os.getpid(), signal.SIGKILL)
+            work(directory)  # Python does not trace calls made by a trace function
+
+    def trace(frame, event, _):
+        if event == "line":
+            on_step(event)
+        return trace if frame.f_code.co_filename == RECIPE else None
+
+    def main() -> None:
+        if interruption == "kill":
+            disk.on_step = on_step
+        sys.settrace(trace)
+        work(directory)
+
+    child = multiprocessing.get_context("fork").Process(target=main, daemon=True)
+    child.start()
+    child.join()
+    was_interrupted = (directory / "interrupted").exists()
+    assert child.exitcode == (-signal.SIGKILL if was_interrupted and interruption == "kill" else 0)
+    return was_interrupted
+
+
+def sweep(root: Path, interruption: str, prepare: Work, work: Work, verify: Work) -> None:
+    for step in itertools.count():
+        (directory := root / str(step)).mkdir()
+        prepare(directory)
+        was_interrupted = interrupted(work, directory, step, interruption)
+        verify(directory)
+        if not was_interrupted:
+            assert step > 10
+            return
+
+
+def sweep_outbox(root: Path, interruption: str, outbox: SimpleNamespace) -> None:
+    schema = next(blocks((DOCS / "how-to" / "outbox.md").read_text())).text.split('"""')[1]
+
+    def insert(directory: Path, rows: list[tuple[str, str]], script: str = "") -> None:
+        with closing(sqlite3.connect(directory / "db")) as db, db:
+            db.executescript(script)
+            db.executemany("INSERT INTO outbox (key, value) VALUES (?, ?)", rows)
+
+    def drain(directory: Path) -> None:
+        # A rival cannot write while the first relay is in a SQLite transaction, so each statement commits at once.
+        options = {"isolation_level": None} if interruption == "rival" else {}
+        with closing(sqlite3.connect(directory / "db", **options)) as db, kafkalite.connect(directory / "s") as store:
+            while outbox.relay(db, store, limit=2):
+                pass
+
+    def prepare(directory: Path) -> None:
+        insert(directory, ROWS[:1], schema)
+        drain(directory)
+        insert(directory, ROWS[1:4])
+
+    def verify(directory: Path) -> None:
+        insert(directory, ROWS[4:])  # the restarted relay's batches differ from those of the first
+        drain(directory)
+        with kafkalite.connect(directory / "s") as store:
+            sent = [(record.key, record.value) for record in store.topic("events", key=str, value=str).read()]
+        assert sent == ROWS, "lost or duplicated"
+
+    sweep(root, interruption, prepare, drain, verify)
+
+
+def sweep_periodic(root: Path, interruption: str, periodic: SimpleNamespace) -> None:
+    first = datetime.now(UTC) - timedelta(hours=2, minutes=30)
+
+    def work(directory: Path) -> None:
+        """Start the chain and run its first job, again if it has run before, as after a lost acknowledgement."""
+        with kafkalite.connect(directory / "s") as store:
+            periodic.start(store, "report", first)
+            for job in list(store.topic("periodic", key=str, value=periodic.TIME).read()):
+                periodic.run(job, store)
+
+    def verify(directory: Path) -> None:
+        work(directory)
+        with kafkalite.connect(directory / "s") as store:
+            jobs = store.topic("periodic", key=str, value=periodic.TIME)
+            found = [job.value for job in jobs.read()], [(job.value, job.deliver_at) for job in jobs.scheduled()]
+        following = first + timedelta(hours=3)
+        assert found == ([first], [(following, pytest.approx(following, abs=timedelta(milliseconds=1)))]), "one chain"
+
+    sweep(root, interruption, lambda directory: kafkalite.connect(directory / "s").close(), work, verify)
+
+
+@pytest.mark.parametrize("interruption", ["kill", "rival"])
+def test_the_outbox_sends_each_row_once_and_in_order(tmp_path: Path, interruption: str) -> None:
+    sweep_outbox(tmp_path, interruption, recipe("outbox.md"))
+
+
+@pytest.mark.parametrize("interruption", ["kill", "rival"])
+def test_a_periodic_job_has_exactly_one_successor(tmp_path: Path, interruption: str) -> None:
+    sweep_periodic(tmp_path, interruption, recipe("periodic-jobs.md"))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("interruption", "old", "new"),
+    [("kill", "row_id > sent_id", "True"), ("rival", "tx.get(positions, ", "positions.get(")],
+)
+def test_canary_a_faulty_relay_is_seen(tmp_path: Path, interruption: str, old: str, new: str) -> None:
+    with pytest.raises(AssertionError, match="lost or duplicated"):
+        sweep_outbox(tmp_path, interruption, recipe("outbox.md", old, new))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("interruption", "old", "new"),
+    [
+        ("kill", "marker.value == job.value", "True"),
+        ("kill", 'tx.send(store.topic("periodic", key=str, value=TIME), ', "tx.commit(); "
+         'store.topic("periodic", key=str, value=TIME).append('),
+        ("rival", "marker.offset)", "None)"),
+    ],
+)  # fmt: skip
+def test_canary_a_faulty_chain_is_seen(tmp_path: Path, interruption: str, old: str, new: str) -> None:
+    with pytest.raises(AssertionError, match="one chain"):
+        sweep_periodic(tmp_path, interruption, recipe("periodic-jobs.md", old, new))
