@@ -176,3 +176,22 @@ def test_workers_read_a_union_with_a_pydantic_model(directory: Path, path: Path)
     with started(directory, path, "handlers:handle", "--value", "events:Event", "--burst") as process:
         _, log = process.communicate(timeout=PATIENCE_S)
     assert (process.returncode, re.findall(r"handling (.*)", log)) == (0, ["item='tea'", "Order(item='tea')"])
+
+
+@pytest.mark.parametrize("kind", [(), ("--share",)], ids=["consumer", "share"])
+@pytest.mark.parametrize("is_created", [True, False], ids=["created", "stopped"])
+def test_waits_for_its_topic(directory: Path, path: Path, kind: tuple[str, ...], is_created: bool) -> None:
+    kafkalite.connect(path).close()
+    options = ("--lifespan", "handlers:opened", "--concurrency", "3", "--backoff", "initial=0.1,jitter=0", *kind)
+    with started(directory, path, "handlers:post", *options) as process:
+        assert process.stderr is not None
+        assert "topic 'orders' does not exist yet" in process.stderr.readline()
+        log = ""
+        if is_created:
+            with kafkalite.connect(path) as store:
+                store.topic("orders").append(b"a")
+            while "posting with the client" not in log:
+                log += process.stderr.readline() or pytest.fail(log)
+        process.terminate()
+        log += process.stderr.read()
+    assert (process.returncode, "does not exist" in log, "closed" in log) == (0, False, is_created)
