@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from time import monotonic
 from typing import Any, Final, Literal
+from uuid import UUID
 
 import rich_click as click
 from rich.console import Console, Group
@@ -37,7 +38,14 @@ from kafkalite.cli.options import complete_topic, get_topic, open_store, setting
 
 FORMAT: Final = "[%(asctime)s] [PID %(process)d] [%(name)s] [%(levelname)s] %(message)s"
 BACKOFF: Final = "initial=1,factor=5,maximum=600,jitter=0.2"
-TYPES: Final[dict[str, Any]] = {"bytes": None, "str": str, "json": kafkalite.JSON, "msgpack": kafkalite.MSGPACK}
+TYPES: Final[dict[str, Any]] = {
+    "bytes": None,
+    "str": str,
+    "int": int,
+    "uuid": UUID,
+    "json": kafkalite.JSON,
+    "msgpack": kafkalite.MSGPACK,
+}
 
 
 def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkalite.Backoff | None:

@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 
@@ -65,6 +66,15 @@ def test_records_have_the_types_of_a_module(run: Run, directory: Path, path: Pat
     assert (process.returncode, "bill alice for tea" in log) == (0, True)
     refused = run("work", path, "handlers:bill", "-g", "g", "-t", "orders", "--path", directory, "--value", "order")
     assert (refused.exit_code, "'order' is not a type" in refused.stderr) == (2, True)
+
+
+def test_keys_and_values_can_be_integers_and_uuids(directory: Path, path: Path) -> None:
+    (directory / "typed.py").write_text("def show(record):\n    print(repr(record.key), repr(record.value))\n")
+    with kafkalite.connect(path) as store:
+        store.topic("orders", key=UUID, value=int).append(42, key=UUID(int=7))
+    with started(directory, path, "typed:show", "--key", "uuid", "--value", "int", "--burst") as process:
+        output, _ = process.communicate(timeout=PATIENCE_S)
+    assert (process.returncode, output) == (0, "UUID('00000000-0000-0000-0000-000000000007') 42\n")
 
 
 def test_share_group_gives_up_failed_records_and_goes_on(directory: Path, orders: Path) -> None:

@@ -24,6 +24,7 @@ from tests.project.test_docs import DOCS, blocks
 
 RECIPE = "<recipe>"
 ROWS = [(str(number), f"event {number}") for number in range(5)]
+JOBS = 'store.topic("periodic", key=str, value=TIME)'
 Work = Callable[[Path], None]
 
 
@@ -128,11 +129,13 @@ def sweep_periodic(root: Path, interruption: str, periodic: SimpleNamespace) -> 
     sweep(root, interruption, lambda directory: kafkalite.connect(directory / "s").close(), work, verify)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("interruption", ["kill", "rival"])
 def test_the_outbox_sends_each_row_once_and_in_order(tmp_path: Path, interruption: str) -> None:
     sweep_outbox(tmp_path, interruption, recipe("outbox.md"))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("interruption", ["kill", "rival"])
 def test_a_periodic_job_has_exactly_one_successor(tmp_path: Path, interruption: str) -> None:
     sweep_periodic(tmp_path, interruption, recipe("periodic-jobs.md"))
@@ -153,11 +156,10 @@ def test_canary_a_faulty_relay_is_seen(tmp_path: Path, interruption: str, old: s
     ("interruption", "old", "new"),
     [
         ("kill", "marker.value == job.value", "True"),
-        ("kill", 'tx.send(store.topic("periodic", key=str, value=TIME), ', "tx.commit(); "
-         'store.topic("periodic", key=str, value=TIME).append('),
+        ("kill", f"tx.send({JOBS}, ", f"tx.commit(); {JOBS}.append("),
         ("rival", "marker.offset)", "None)"),
     ],
-)  # fmt: skip
+)
 def test_canary_a_faulty_chain_is_seen(tmp_path: Path, interruption: str, old: str, new: str) -> None:
     with pytest.raises(AssertionError, match="one chain"):
         sweep_periodic(tmp_path, interruption, recipe("periodic-jobs.md", old, new))
