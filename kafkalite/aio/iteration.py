@@ -15,7 +15,7 @@ from kafkalite.aio.context import Context
 from kafkalite.aio.steps import CANCELLED, NothingYet
 from kafkalite.aio.threads import OwnThread, outcome
 from kafkalite.api.batches import RecordBatch, decode_batch, decode_records
-from kafkalite.backend import Reader
+from kafkalite.backend import Fetched, Reader
 from kafkalite.errors import ConcurrentUseError
 from kafkalite.model import Record
 from kafkalite.system.clock import Deadline
@@ -32,6 +32,8 @@ RECORDS_PER_LOOKUP: Final = 16
 """The cost of a look-up, counted in records."""
 _END: Final = object()
 """The end of an iterator. A future cannot raise StopIteration."""
+_NOTHING_YET: Final = object()
+"""A thread has waited briefly. It waits again only for a task, so an abandoned iterator frees it and its client."""
 
 
 class _Feed(Generic[S]):
@@ -109,16 +111,18 @@ class ThreadFeed(_Feed[S]):
     async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:  # noqa: ARG002  (`what` applies it)
         """Return the next records or batch. If the task is canceled, the next call returns its result."""
         with self._one_task():
-            self._context.use()
-            taking = self._taking = self._taking or self._thread.begin(partial(self._take, what))
-            try:
-                found = await outcome(taking)
-            except CANCELLED:
-                raise
-            except BaseException:
+            found: Any = _NOTHING_YET
+            while found is _NOTHING_YET:
+                self._context.use()
+                taking = self._taking = self._taking or self._thread.begin(partial(self._take, what))
+                try:
+                    found = await outcome(taking)
+                except CANCELLED:
+                    raise
+                except BaseException:
+                    self._taking = None
+                    raise
                 self._taking = None
-                raise
-            self._taking = None
         if found is _END:
             raise StopAsyncIteration
         taken: T = found
@@ -131,12 +135,19 @@ class ThreadFeed(_Feed[S]):
             return what(self._batches)
         except StopIteration:
             return _END
+        except NothingYet:
+            return _NOTHING_YET
 
 
 def _feed(context: Context, begin: Callable[[], S], *, in_thread: bool = False) -> _Feed[S]:
     if not context.is_remote:
         return _Feed(context, begin, in_thread=in_thread)
     return ThreadFeed(context, begin if in_thread else context.lookups.begin(begin).result)  # before later appends
+
+
+async def _next(feed: _Feed[Reader], decode: Callable[[Fetched], T], timeout: float | None) -> T:
+    deadline = Deadline(timeout)
+    return await feed.take(lambda reader: reader.take(decode, deadline.timeout()), timeout)
 
 
 class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
@@ -151,7 +162,7 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
         self._timeout = timeout
 
     async def __anext__(self) -> RecordBatch[K, V]:
-        batch = await self._feed.take(lambda reader: reader.take(decode_batch, self._timeout), self._timeout)
+        batch = await _next(self._feed, decode_batch, self._timeout)
         self._feed.spend(len(batch))
         return batch
 
@@ -179,4 +190,4 @@ class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
         while True:
             for record in self._run:
                 return record
-            self._run = await self._feed.take(lambda reader: reader.take(decode_records, self._timeout), self._timeout)
+            self._run = await _next(self._feed, decode_records, self._timeout)

@@ -139,7 +139,8 @@ class RemoteBackend:
         return KafkaWriter(self._cluster, self.topics, settings, clients)
 
     def reader(self, sources: Sequence[Source], *, follow: bool, wait: Wait | None) -> Reader:
-        return KafkaReader(self._cluster, self.topics, [self._bounded(source) for source in sources], follow=follow)
+        bounded = [self._bounded(source) for source in sources]
+        return KafkaReader(self._cluster, self.topics, bounded, follow=follow, wait=wait)
 
     def _bounded(self, source: Source) -> Source:
         """Make a read of one key end at the key's last record, if the topic has a key index and the read has an end."""

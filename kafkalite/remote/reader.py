@@ -33,6 +33,7 @@ from kafkalite.remote.failure import client_code, failure
 from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
+from kafkalite.system.wakeup import Wait
 
 T = TypeVar("T")
 
@@ -109,11 +110,20 @@ def is_identity_due(cluster: KafkaCluster, compared_at: float | None) -> bool:
 class KafkaReader:
     """A `Reader` on a Kafka cluster."""
 
-    def __init__(self, cluster: KafkaCluster, topics: Topics, sources: Sequence[Source], *, follow: bool) -> None:
+    def __init__(
+        self,
+        cluster: KafkaCluster,
+        topics: Topics,
+        sources: Sequence[Source],
+        *,
+        follow: bool,
+        wait: Wait | None = None,
+    ) -> None:
         self._topics = topics
         self._cluster = cluster
         self._forks = lifecycle.forks
         self._follow = follow
+        self._wait = wait
         self._sources = {source.topic.name: source for source in sources}
         self._first_log_ids = {source.topic.name: source.topic.log_ids[0] for source in sources}
         self._unfinished: dict[PartitionKey, tuple[int, int | None]] = {
@@ -167,6 +177,8 @@ class KafkaReader:
             self._fetch(self._consumer or self._start(), min(WAIT_SECONDS, max(deadline.left(), MIN_WAIT_SECONDS)))
             if not self._runs and deadline.passed() and self._is_idle():
                 raise StopIteration
+            if not self._runs and self._follow and self._wait is not None:
+                self._wait((), bool, Deadline(0))  # lets asyncio notice a canceled task
         if self._is_unidentified and is_identity_due(self._cluster, self._identified):
             self._identify()
         self._is_unidentified = False
