@@ -233,7 +233,7 @@ class Redis(Peer):
 
     @classmethod
     @contextlib.contextmanager
-    def running(cls, directory: Path, *, durable: bool) -> Iterator[None]:
+    def running(cls, directory: Path, *, durable: bool, unflushed: str = "no") -> Iterator[None]:
         socket = cls._socket(directory)
         settings = {
             "port": "0",
@@ -241,7 +241,7 @@ class Redis(Peer):
             "dir": str(directory),
             "save": "",
             "appendonly": "yes",
-            "appendfsync": "always" if durable else "no",
+            "appendfsync": "always" if durable else unflushed,
         }
         command = ["redis-server", *itertools.chain(*((f"--{name}", value) for name, value in settings.items()))]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL) as server:

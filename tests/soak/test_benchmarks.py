@@ -1,11 +1,12 @@
 """Soak tests that extend `tests/project/test_benchmarks.py`."""
 
+import os
 from pathlib import Path
 
 import pytest
 
 import kafkalite
-from tests.benchmarks import replicas
+from tests.benchmarks import jobs, queues, replicas, report
 
 
 @pytest.mark.needs("etcd")
@@ -16,3 +17,24 @@ def test_three_hosts_are_measured_and_leave_no_process_behind(tmp_path: Path) ->
     for name in replicas.NAMES:
         with kafkalite.connect(tmp_path / name, create=False) as store:
             assert store.check().ok
+
+
+@pytest.mark.needs("redis-server")
+def test_job_queues_are_measured_and_leave_no_process_behind(tmp_path: Path) -> None:
+    page, stores = tmp_path / "page.md", tmp_path / "stores"
+    page.write_text((jobs.PROJECT / "docs" / "benchmarks.md").read_text("utf-8"), "utf-8")
+    stores.mkdir()
+    sizes = ["--rounds", "1", "--backlog", "20", "--samples", "5"]
+    assert jobs.main([*sizes, "--directory", str(stores), "--markdown", str(page)]) == 0
+    section = page.read_text("utf-8").partition(jobs.MARK)[2].partition(report.END)[0]
+    assert "backlog of 20 jobs" in section
+    assert [queue.name for queue in queues.QUEUES if f" {queue.name} |" not in section] == []
+    assert section.count("jobs/s") == section.count(" ms |") == 4 * len(queues.QUEUES)
+    assert not list(stores.iterdir())
+    assert not [one for one in Path("/proc").glob("[0-9]*") if str(stores) in os.path.realpath(one / "cwd")]
+
+
+@pytest.mark.parametrize(("numbers", "problem"), [((0, 2), r"not run: \[1\]"), ((0, 1, 1, 2), r"than once: \[1\]")])
+def test_a_lost_or_repeated_job_fails_the_benchmark(numbers: tuple[int, ...], problem: str) -> None:
+    with pytest.raises(RuntimeError, match=problem):
+        jobs.start_times([(number, 0) for number in numbers], 3)

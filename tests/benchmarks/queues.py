@@ -1,0 +1,135 @@
+"""Job queues for `jobs`: each one enqueues a numbered job, and names the command that runs its workers.
+
+A worker command imports `app.py`, which `jobs` writes to the queue's directory. The job only records its number and its
+start time. The first `WORKERS` jobs then wait for the lock on the file `GATE`, so that the benchmark can build a
+backlog for workers that are already running.
+"""
+
+import fcntl
+import sqlite3
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import ClassVar, Final
+
+import kafkalite
+from tests.benchmarks.peers import Peer, Redis
+from tests.kit.procs import AckFile
+
+WORKERS: Final = 2
+GATE: Final = "gate"
+STARTS: Final = "starts"
+POLL_S: Final = 0.001
+PREFETCH: Final = 128
+
+
+class Queue(Peer):
+    """One instance is one client."""
+
+    source: ClassVar[str]
+    """The end of `app.py`, which defines what the worker command loads."""
+    command: ClassVar[str]
+    """The arguments of `python -m`, in the queue's directory."""
+    description: ClassVar[str]
+    enqueue: Callable[[int], object]
+
+
+def job_in(directory: Path) -> Callable[[int], None]:
+    starts = AckFile(directory / STARTS)
+
+    def job(number: int) -> None:
+        starts.append(number, time.monotonic_ns())
+        if number < WORKERS:
+            with (directory / GATE).open() as gate:
+                fcntl.flock(gate, fcntl.LOCK_SH)
+
+    return job
+
+
+class Kafkalite(Queue):
+    name = module = "kafkalite"
+    source = "job = queues.job_in(directory)\ndef handle(record): job(int(record.value))"
+    command = f"kafkalite work store.klite app:handle --share --group workers --topic jobs --workers {WORKERS}"
+    description = (
+        '`kafkalite work --share` with its defaults. Flushed is `durability="commit"`, and unflushed is `"interval"`. '
+        "A worker acquires and acknowledges short jobs in batches. If it is killed, its unacknowledged jobs run again, "
+        "including some that it had finished."
+    )
+
+    def __init__(self, directory: Path, *, durable: bool) -> None:
+        self.store = kafkalite.connect(directory / "store.klite", durability="commit" if durable else "interval")
+        topic = self.store.topic("jobs")
+        self.enqueue = lambda number: topic.append(b"%d" % number)
+
+    def close(self) -> None:
+        self.store.close()
+
+
+class Huey(Queue):
+    name = "huey on SQLite"
+    module = "huey"
+    source = "app = queues.Huey(directory, durable=durable).app"
+    command = f"huey.bin.huey_consumer app.app -k process -w {WORKERS} --delay {POLL_S} --max-delay {POLL_S} --quiet"
+    description = (
+        "WAL mode. Flushed is `synchronous=FULL`, and unflushed is `OFF`, with which a power failure can corrupt the "
+        f"database. Idle workers poll every {POLL_S * 1000:g} ms instead of the default 0.1 to 10 s. A job is deleted "
+        "before it runs, so it is lost if its worker is killed."
+    )
+
+    @classmethod
+    def version(cls) -> str:
+        return f"{super().version()} on SQLite {sqlite3.sqlite_version}"
+
+    def __init__(self, directory: Path, *, durable: bool) -> None:
+        from huey import SqliteHuey
+
+        self.app = SqliteHuey(filename=str(directory / "huey.db"), fsync=durable, results=False)
+        self.enqueue = self.app.task()(job_in(directory))
+        self.close()  # the worker command forks, and a SQLite connection must not cross a fork
+
+    def close(self) -> None:
+        self.app.storage.close()
+
+
+class Celery(Queue):
+    name = "Celery on Redis"
+    module = "celery"
+    source = "app = queues.Celery(directory, durable=durable).app"
+    command = f"celery -A app.app worker -c {WORKERS} --without-gossip --without-mingle --without-heartbeat"
+    description = (
+        "the prefork pool, a Unix socket and no result backend. Flushed is `appendfsync always`, and unflushed is "
+        f"`everysec`. `worker_prefetch_multiplier` is {PREFETCH}, since Celery recommends a large value for short "
+        "tasks. With `task_acks_late` and `task_reject_on_worker_lost`, a job runs again if its worker is killed; if "
+        "the main process is killed too, only after the visibility timeout, by default one hour."
+    )
+
+    @classmethod
+    def missing(cls) -> str | None:
+        return super().missing() or Redis.missing()
+
+    @classmethod
+    def version(cls) -> str:
+        return f"{super().version()} on Redis {Redis.version()}"
+
+    @classmethod
+    def running(cls, directory: Path, *, durable: bool) -> AbstractContextManager[None]:
+        return Redis.running(directory, durable=durable, unflushed="everysec")
+
+    def __init__(self, directory: Path, *, durable: bool) -> None:
+        import celery
+
+        self.app = celery.Celery(broker=f"redis+socket://{Redis._socket(directory)}")
+        self.app.conf.update(
+            task_acks_late=True,
+            task_reject_on_worker_lost=True,
+            task_ignore_result=True,
+            worker_prefetch_multiplier=PREFETCH,
+        )
+        self.enqueue = self.app.task(job_in(directory), name="job", shared=False).delay
+
+    def close(self) -> None:
+        self.app.close()
+
+
+QUEUES: Final = (Kafkalite, Huey, Celery)
