@@ -44,7 +44,8 @@ ROWS: Final = (
 INTERVAL_S: Final = 0.02
 """The average pause between the jobs whose latency is measured."""
 SETTLE_S: Final = 0.3
-"""The pause after the backlog, in which workers write their last acknowledgements."""
+"""The pause after the backlog, in which workers write their last acknowledgments."""
+STOP_S: Final = 10
 APP: Final = """
 from pathlib import Path
 from tests.benchmarks import queues
@@ -79,6 +80,9 @@ def workers(queue: type[Queue], directory: Path, *, durable: bool) -> Iterator[C
     try:
         yield wait_for
     finally:
+        process.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(STOP_S)
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
@@ -165,8 +169,8 @@ class Outcome:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.jobs", description=__doc__)
     parser.add_argument("--rounds", type=int, default=1, metavar="N", help="default: %(default)s")
-    parser.add_argument("--backlog", type=int, default=5000, metavar="N", help="jobs to drain; default: %(default)s")
-    parser.add_argument("--samples", type=int, default=500, metavar="N", help="of the latency; default: %(default)s")
+    parser.add_argument("--backlog", type=int, default=3000, metavar="N", help="jobs to drain; default: %(default)s")
+    parser.add_argument("--samples", type=int, default=300, metavar="N", help="of the latency; default: %(default)s")
     parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
     parser.add_argument(
         "--directory",

@@ -1,6 +1,6 @@
 """Soak tests that extend `tests/project/test_benchmarks.py`."""
 
-import os
+import contextlib
 from pathlib import Path
 
 import pytest
@@ -31,7 +31,9 @@ def test_job_queues_are_measured_and_leave_no_process_behind(tmp_path: Path) -> 
     assert [queue.name for queue in queues.QUEUES if f" {queue.name} |" not in section] == []
     assert section.count("jobs/s") == section.count(" ms |") == 4 * len(queues.QUEUES)
     assert not list(stores.iterdir())
-    assert not [one for one in Path("/proc").glob("[0-9]*") if str(stores) in os.path.realpath(one / "cwd")]
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # it has exited, or belongs to another user
+            assert not (process / "cwd").readlink().is_relative_to(stores)
 
 
 @pytest.mark.parametrize(("numbers", "problem"), [((0, 2), r"not run: \[1\]"), ((0, 1, 1, 2), r"than once: \[1\]")])
