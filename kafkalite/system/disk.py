@@ -20,6 +20,7 @@ import stat
 import struct
 import sys
 from collections.abc import Callable, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple, cast
 
@@ -627,9 +628,14 @@ def _command(pid: int) -> str:
 def boot_id() -> bytes:
     """Return 16 bytes that change with every boot, or zeros if the system has no boot id."""
     try:
-        return bytes.fromhex(Path("/proc/sys/kernel/random/boot_id").read_text().strip().replace("-", ""))
+        return _read_boot_id()
     except (OSError, ValueError):
         return bytes(16)
+
+
+@cache
+def _read_boot_id() -> bytes:
+    return bytes.fromhex(Path("/proc/sys/kernel/random/boot_id").read_text().strip().replace("-", ""))
 
 
 def pid_namespace() -> int:
