@@ -135,6 +135,7 @@ class GroupPartition(NamedTuple):
         in_flight: In a share group, the number of records that members have acquired. Otherwise `None`.
         start: The log start offset.
         metadata: The string that was committed with the offset.
+        delayed: In a share group, the number of records that are waiting for a retry. Otherwise `None`.
     """
 
     topic: str
@@ -146,6 +147,7 @@ class GroupPartition(NamedTuple):
     in_flight: int | None = None
     start: int = 0
     metadata: str = ""
+    delayed: int | None = None
 
 
 class GroupInfo(NamedTuple):

@@ -250,7 +250,7 @@ class ShareGroup(Generic[K, V]):
             For each partition, a dict with "topic", "partition", "start offset", "end offset", "spans" and "delayed".
             A span is a range of records between these offsets: "first", "last", "state", "deliveries", and, if it is
             locked, "owner" and "until" (milliseconds since the store's host booted). "delayed" counts the records that
-            are waiting for a retry, which the offsets and spans treat as finished.
+            are waiting for a retry, which the spans omit or show as acknowledged.
 
         Raises:
             UnsupportedError: The store is an Apache Kafka cluster.

@@ -2,12 +2,14 @@
 
 import math
 import random
+from contextlib import suppress
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, timedelta
 from typing import Final
 
 from kafkalite.backend import MAX_DELAY_MS
 from kafkalite.errors import ConfigError
+from kafkalite.system import clock
 
 MAX_SECONDS: Final = MAX_DELAY_MS // 1000
 
@@ -70,13 +72,27 @@ def backoff_of(given: Backoff | float | None) -> Backoff:
     return Backoff(given, 1, given, 0)
 
 
+def _from_header(text: str) -> float:
+    """Return the seconds that a `Retry-After` header states as a number or as a date."""
+    from email.utils import parsedate_to_datetime  # noqa: PLC0415  (slow to import)
+
+    with suppress(ValueError):
+        return float(text)
+    try:
+        when = parsedate_to_datetime(text)
+    except ValueError:
+        raise ConfigError(f"RetryAfter's delay={text!r} is not valid: pass seconds or an HTTP date") from None
+    return when.replace(tzinfo=when.tzinfo or UTC).timestamp() - clock.now_ms() / 1000
+
+
 class RetryAfter(Exception):  # noqa: N818  (an instruction, like StopIteration)
     """Raise this in a pool's handler to choose the delay before the record's next attempt.
 
     It uses up an attempt like any other exception. The delay is exact: `Backoff` neither limits nor varies it.
 
     Args:
-        delay: Seconds or a `timedelta`, at most one year. A negative delay counts as 0.
+        delay: Seconds, a `timedelta`, or the text of an HTTP `Retry-After` header (RFC 9110); at most one year. A
+            negative delay counts as 0.
 
     Attributes:
         seconds: The delay in seconds.
@@ -85,11 +101,12 @@ class RetryAfter(Exception):  # noqa: N818  (an instruction, like StopIteration)
         ConfigError: The delay is not valid.
     """
 
-    def __init__(self, delay: float | timedelta) -> None:
-        seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+    def __init__(self, delay: float | timedelta | str) -> None:
+        given = _from_header(delay) if isinstance(delay, str) else delay
+        seconds = given.total_seconds() if isinstance(given, timedelta) else given
         if isinstance(seconds, int | float) and seconds < 0:  # computed from a time that has just passed
             seconds = 0
-        _check("delay", seconds, 0, MAX_SECONDS, "a timedelta, or seconds")
+        _check("RetryAfter's delay", seconds, 0, MAX_SECONDS, "a timedelta, or seconds")
         super().__init__(seconds)
         self.seconds: float = seconds
 

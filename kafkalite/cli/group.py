@@ -131,13 +131,13 @@ def _print(found: kafkalite.GroupInfo) -> None:
         (one.topic, str(one.partition), one.committed, one.end, one.lag) for one in found.partitions
     ]
     if found.type == "Share":
-        columns = ["TOPIC", "PARTITION", "START", "END", "LAG", "IN-FLIGHT"]
-        last: list[object] = [one.in_flight for one in found.partitions]
+        columns = ["TOPIC", "PARTITION", "START", "END", "LAG", "IN-FLIGHT", "DELAYED"]
+        last: list[tuple[object, ...]] = [(one.in_flight, one.delayed) for one in found.partitions]
     else:
         columns = ["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"]
-        last = [one.owner for one in found.partitions]
-    shown = [(*row, value) for row, value in zip(partitions, last, strict=True)]
-    output.print_table(columns, shown, right=[*columns[1:5], "IN-FLIGHT"])
+        last = [(one.owner,) for one in found.partitions]
+    shown = [(*row, *more) for row, more in zip(partitions, last, strict=True)]
+    output.print_table(columns, shown, right=[*columns[1:5], "IN-FLIGHT", "DELAYED"])
 
 
 @group.command(

@@ -137,6 +137,13 @@ def plain(name: str, value: bytes | None) -> dict[str, str | None]:
         return {f"{name}_base64": base64.b64encode(value).decode()}
 
 
+def preview(data: bytes | None, length: int = 60) -> str:
+    """Return the beginning of a key or value as one printable line."""
+    text = "" if data is None else data[: 4 * length + 1].decode(errors="replace")
+    shown = "".join(one if one.isprintable() else "\N{REPLACEMENT CHARACTER}" for one in text[:length])
+    return shown + "…" * (len(text) > length)
+
+
 def note(text: str) -> None:
     """Print a message on standard error."""
     Console(stderr=True, highlight=False, soft_wrap=True).print(Text(text))

@@ -13,7 +13,7 @@ record of `TOPIC.skipped`.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, cached_property, partial
 from typing import Any, Final, NamedTuple
 
@@ -37,21 +37,24 @@ Source = tuple[kafkalite.Topic[Any, Any], Callable[[Any], Iterable[Letter]]]
 
 
 class Filter(NamedTuple):
-    """The conditions that a letter must meet. None matches every letter."""
+    """The conditions that a letter must meet. Each lists alternatives, and an empty one matches every letter."""
 
-    topic: str | None
-    group: str | None
-    error: str | None
-    key: str | None
+    topics: Sequence[str]
+    groups: Sequence[str]
+    errors: Sequence[str]
+    keys: Sequence[str]
+    partitions: Sequence[int]
+    offsets: Sequence[int]
 
     def matches(self, letter: Letter) -> bool:
         """Return whether the letter meets all conditions."""
-        return (
-            self.topic in (None, _header(letter, "topic"))
-            and self.group in (None, _header(letter, "group"))
-            and (self.error is None or self.error in _header(letter, "message"))
-            and (self.key is None or self.key.encode(errors="surrogateescape") == letter.key)
-        )
+        key = None if letter.key is None else letter.key.decode(errors="surrogateescape")
+        exact = (
+            (self.topics, _header(letter, "topic")), (self.groups, _header(letter, "group")), (self.keys, key),
+            (self.partitions, letter.partition), (self.offsets, letter.offset),
+        )  # fmt: skip
+        has_error = not self.errors or any(text in _header(letter, "message") for text in self.errors)
+        return has_error and all(not wanted or value in wanted for wanted, value in exact)
 
 
 @click.command(
@@ -68,10 +71,15 @@ class Filter(NamedTuple):
     "--to", "target", metavar="TOPIC", shell_complete=complete_topic,
     help="Send all records to this topic instead of their source topics.",
 )  # fmt: skip
-@click.option("--from", "topic", metavar="TOPIC", shell_complete=complete_topic, help="Only records from this topic.")
-@click.option("-g", "--group", metavar="GROUP", help="Only records that failed in this group.")
-@click.option("--error", metavar="TEXT", help="Only records whose error message contains this text.")
-@click.option("--key", metavar="KEY", help="Only records with this key.")
+@click.option(
+    "--from", "topics", multiple=True, metavar="TOPIC", shell_complete=complete_topic,
+    help="Only records from this topic. Each filter may be repeated, to name alternatives.",
+)  # fmt: skip
+@click.option("-g", "--group", "groups", multiple=True, metavar="GROUP", help="Only records that failed in this group.")
+@click.option("--error", "errors", multiple=True, metavar="TEXT", help="Only records whose error contains this text.")
+@click.option("--key", "keys", multiple=True, metavar="KEY", help="Only records with this key.")
+@click.option("-p", "--partition", "partitions", multiple=True, type=int, help="Only this partition of TOPIC.")
+@click.option("--offset", "offsets", multiple=True, type=int, help="Only this offset of TOPIC, as --dry-run shows it.")
 @click.option("--dry-run", is_flag=True, help="List the records that would be resent, and change nothing.")
 @json_option
 def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json: bool, **conditions: Any) -> None:
@@ -172,6 +180,7 @@ class _Resender:
                         "partition": letter.partition, "offset": letter.offset, "topic": self._destination(letter).name,
                         "group": _header(letter, "group") or None,
                         "key": None if letter.key is None else letter.key.decode(errors="backslashreplace"),
+                        "value": None if letter.value is None else output.preview(letter.value),
                         "error": _header(letter, "message") or None,
                     }  # fmt: skip
 

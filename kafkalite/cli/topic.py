@@ -24,7 +24,6 @@ from kafkalite.cli.options import (
 from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
 
 SHOWN_SCHEDULED: Final = 20
-PREVIEW_LENGTH: Final = 60
 
 topics_argument = click.argument(
     "names", nargs=-1, required=True, metavar="TOPIC...", shell_complete=complete_topic
@@ -185,18 +184,17 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
                 output.print_json({"topic": name, "partition": one.partition} | times | content)
         else:
             rows = [
-                (output.moment(one.deliver_at_ms), str(one.partition), _preview(one.key), _preview(one.value))
+                (
+                    output.moment(one.deliver_at_ms),
+                    str(one.partition),
+                    output.preview(one.key),
+                    output.preview(one.value),
+                )
                 for one in islice(found.scheduled(), limit or SHOWN_SCHEDULED)
             ]
             output.print_table(["DUE", "PARTITION", "KEY", "VALUE"], rows, right=["PARTITION"])
             if (total := found.scheduled_count()) > len(rows):
                 output.note(f"the first {len(rows)} of {output.count(total)}: pass --limit or --json for more")
-
-
-def _preview(data: bytes | None) -> str:
-    text = "" if data is None else data[: 4 * PREVIEW_LENGTH + 1].decode(errors="replace")
-    shown = "".join(one if one.isprintable() else "\N{REPLACEMENT CHARACTER}" for one in text[:PREVIEW_LENGTH])
-    return shown + "…" * (len(text) > PREVIEW_LENGTH)
 
 
 @topic.command(

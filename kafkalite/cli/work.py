@@ -172,8 +172,11 @@ def work(
     limits = _share_settings(settings) if is_share_group else {}
     started = monotonic()
     with open_store(store, write=True) as opened, _shown(opened, group, level) as watch:
-        if dead_letter is not None:
-            get_topic(opened, dead_letter)
+        if dead_letter is not None and dead_letter not in opened.topics():
+            raise CommandFailedError(
+                f"there is no topic {dead_letter!r} for dead letters: create it with `kafkalite topic create "
+                f"{opened.location} {dead_letter}`"
+            )
         if not burst and not pool.wait_for_topics(topics, partial(opened.topic, create=False)):
             return
         handles = [opened.topic(get_topic(opened, name).name, create=False, **types) for name in topics]

@@ -184,7 +184,7 @@ def _group(group: GroupDescription) -> GroupInfo:
     partitions = tuple(
         GroupPartition(
             one.topic, one.partition, one.owner, optional(one.committed), one.end, optional(one.lag),
-            optional(one.in_flight), one.start, one.metadata,
+            optional(one.in_flight), one.start, one.metadata, optional(one.delayed),
         )
         for one in group.partitions
     )  # fmt: skip

@@ -52,7 +52,8 @@ def failure_of(error: BaseException) -> Failure:
     if isinstance(error, RetryAfter | DoNotRetry) and error.__cause__ is not None:
         text += f" (from {type(error.__cause__).__name__}: {error.__cause__})"
     delay = error.seconds if isinstance(error, RetryAfter) else None
-    return Failure(text, f"\n{lines.rstrip()}", delay, isinstance(error, DoNotRetry))
+    is_deliberate = isinstance(error, RetryAfter | DoNotRetry) and error.__context__ is None
+    return Failure(text, "" if is_deliberate else f"\n{lines.rstrip()}", delay, isinstance(error, DoNotRetry))
 
 
 def call(handler: Callable[..., object], *arguments: object) -> Outcome | Failure:

@@ -314,7 +314,7 @@ def _share_info(engine: Engine, group_id: str) -> GroupInfo:
     partitions = [
         GroupPartition(
             key.topic.name, key.partition, None, one.start_offset, one.end, one.unfinished, one.in_flight,
-            bounds[key.topic].get(key.partition, (0, 0))[0],
+            bounds[key.topic].get(key.partition, (0, 0))[0], delayed=one.delayed,
         )
         for key, one in share_groups.progress(engine, group_id, states)
     ]  # fmt: skip

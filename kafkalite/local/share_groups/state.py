@@ -150,13 +150,14 @@ class Progress(NamedTuple):
     """A group's progress in a partition.
 
     All records before the start offset are finished. `unfinished` records before `end` are not, and `in_flight` of
-    those are locked.
+    those are locked, and `delayed` are waiting for a retry.
     """
 
     start_offset: int
     in_flight: int
     unfinished: int
     end: int
+    delayed: int
 
 
 class _Loaded(NamedTuple):
@@ -275,7 +276,7 @@ class ShareState:
                 in_flight = partition.in_flight(now_ms, self._dead(partition))
                 waiting, lowest = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
                 start = partition.start_offset if lowest is None else min(lowest, partition.start_offset)
-                found[key] = Progress(start, in_flight, partition.unfinished(end) + waiting, end)
+                found[key] = Progress(start, in_flight, partition.unfinished(end) + waiting, end, waiting)
 
         self._engine.read(scan)
         for key, one in found.items():
@@ -286,11 +287,12 @@ class ShareState:
 
     def describe(self, keys: Sequence[SharePartitionKey]) -> list[dict[str, object]]:
         """Return the state of the partitions, as plain data."""
+        progress = self.progress(keys)
         return self._engine.read(
             lambda snapshot: [
                 {"topic": key.topic.name, "partition": key.partition}
                 | self._load(snapshot, key).partition.describe()
-                | {"delayed": retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))[0]}
+                | {"start offset": progress[key].start_offset, "delayed": progress[key].delayed}
                 for key in keys
             ]
         )

@@ -185,6 +185,7 @@ def _group(info: GroupInfo, is_visible: Callable[[str], bool]) -> GroupDescripti
         PartitionProgress(
             topic=one.topic, partition=one.partition, owner=one.owner, committed=number(one.committed), end=one.end,
             lag=number(one.lag), in_flight=number(one.in_flight), start=one.start, metadata=one.metadata,
+            delayed=number(one.delayed),
         )
         for one in info.partitions
         if is_visible(one.topic)

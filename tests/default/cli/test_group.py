@@ -80,7 +80,7 @@ def test_describe_shows_a_share_group_with_start_offsets_and_records_in_flight(r
         found = json.loads(run("group", "describe", "-s", orders, "billing", "--json").stdout)
     assert (found["type"], found["state"], found["lag"], len(found["members"])) == ("Share", "Stable", 4, 1)
     assert sum(one["in_flight"] for one in found["partitions"]) == 1
-    assert ["TOPIC", "PARTITION", "START", "END", "LAG", "IN-FLIGHT"] in [line.split() for line in text.splitlines()]
+    assert "TOPIC PARTITION START END LAG IN-FLIGHT DELAYED" in " ".join(text.split())
 
 
 def test_describe_shows_all_groups_if_none_is_named(run: Run, billed: Path) -> None:

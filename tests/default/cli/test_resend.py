@@ -113,12 +113,21 @@ def test_filters_resend_each_letter_once_and_keep_the_others(
         assert resent() == expected
 
 
+def test_a_filter_may_be_repeated_and_may_name_an_offset(run: Run, path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        for key in "abcd":
+            letter(store, f"{key} orders g Bug")
+    run("resend", path, "failed", "--key", "a", "--key", "c")
+    run("resend", path, "failed", "--offset", 3)
+    assert [key for key, _, _ in last(path)] == [b"a", b"c", b"d"]
+
+
 def test_a_dry_run_changes_nothing(run: Run, path: Path) -> None:
     with kafkalite.connect(path) as store:
         letter(store, "a orders g Bug")
         letter(store, "b orders g Bug")
     result = run("resend", path, "failed", "--key", "b", "--dry-run")
-    assert " ".join(result.stdout.splitlines()[1].split()) == "0 1 orders g b failed with Bug: no"
+    assert " ".join(result.stdout.splitlines()[1].split()) == "0 1 orders g b b orders g Bug failed with Bug: no"
     with kafkalite.connect(path) as store:
         assert (store.groups(), store.topics(), last(path)) == ([], ["failed", "orders"], [])
 

@@ -118,6 +118,8 @@ def test_the_delivery_limit_leads_to_a_dead_letter_and_a_delay_holds_a_record_ba
             if record.value in (1, 4):
                 group.release(record, delay=3600 if record.value == 4 else 0)
         assert (group.archived_count, sum(group.lag().values())) == (1, 1)
+        assert sum(one["delayed"] for one in group.describe()) == 1
+    assert sum(one.delayed for one in store.groups("g")[0].partitions) == 1
     [letter] = dead.read()
     assert (letter.value, dict(letter.headers)["_dlq.errors.delivery.count"]) == (1, b"2")
 

@@ -121,6 +121,7 @@ class PartitionProgress(Struct):
     in_flight: Int64
     start: Int64
     metadata: String
+    delayed: Int64
 
 
 class GroupDescription(Struct):

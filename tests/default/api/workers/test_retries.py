@@ -1,12 +1,14 @@
 """The delays of `Backoff` and `RetryAfter`."""
 
 from datetime import timedelta
+from email.utils import formatdate
 from typing import Any
 
 import pytest
 
 from kafkalite import Backoff, ConfigError, RetryAfter
 from kafkalite.api.retries import backoff_of
+from kafkalite.system import clock
 
 
 def test_the_default_delays_span_minutes_and_are_capped() -> None:
@@ -30,9 +32,15 @@ def test_invalid_values_are_named() -> None:
     for name, value in given.items():
         with pytest.raises(ConfigError, match=f"{name}={value}"):
             Backoff(**{name: value})
-    with pytest.raises(ConfigError, match="delay='5'"):
-        RetryAfter("5")  # type: ignore[arg-type]
+    with pytest.raises(ConfigError, match="delay='soon'"):
+        RetryAfter("soon")
 
 
 def test_retry_after_takes_seconds_or_a_timedelta() -> None:
     assert [RetryAfter(one).seconds for one in (1.5, timedelta(minutes=2), timedelta(seconds=-1))] == [1.5, 120, 0]
+
+
+def test_retry_after_takes_the_http_header() -> None:
+    in_a_minute = formatdate(clock.now_ms() // 1000 + 60, usegmt=True)
+    assert 59 < RetryAfter(in_a_minute).seconds <= 60
+    assert [RetryAfter(one).seconds for one in ("120", "Fri, 31 Dec 1999 23:59:59 GMT")] == [120, 0]
