@@ -7,6 +7,7 @@ canceled, the records acquired for it return to the group immediately, and do no
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from datetime import timedelta
 from typing import Generic, Literal, Self, TypeVar
 
 from kafkalite.aio.context import Context
@@ -193,13 +194,13 @@ class ShareGroup(Generic[K, V]):
         """
         self._use().accept(record)
 
-    def release(self, record: Record[K, V], delay: float = 0.0) -> None:
+    def release(self, record: Record[K, V], delay: float | timedelta = 0.0) -> None:
         """Have a record delivered again, to any member. At `max_delivery_count`, it is archived instead.
 
         Args:
             record: An in-flight record of this member.
-            delay: Seconds before the record is available again, at most one year. The delay survives restarts, and
-                holds up no other record.
+            delay: Seconds, or a `timedelta`, before the record is available again; at most one year. The delay survives
+                restarts, and holds up no other record.
 
         Raises:
             ConfigError: An argument is not valid.

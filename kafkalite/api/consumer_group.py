@@ -397,7 +397,11 @@ class ConsumerGroup(Generic[K, V]):
             topics.get(self.settings["dead_letter"]), resolve_key(None), resolve(None), topics.current
         )
         commit = Commit(
-            [dead_letter_append(target, (source.topic.name, number), columns, 0, self.group_id, tries, why)]
+            [
+                dead_letter_append(
+                    target, (source.topic.name, number), columns, 0, self.group_id, tries, why, is_limited=True
+                )
+            ]
         )
         commit.member_offsets = MemberOffsets(member, {partition: columns.offsets[0] + 1})
         self._store._handle.writer.commit_transaction(commit, DEFAULT_TIMEOUT)

@@ -25,7 +25,9 @@ def due_time(delay: float | timedelta | None, deliver_at: datetime | None, write
     if deliver_at is None:
         seconds = delay.total_seconds() if isinstance(delay, timedelta) else 0 if delay is None else delay
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
-            raise ConfigError(f"delay={delay!r} is not valid: pass seconds or a timedelta, 0 or more")
+            raise ConfigError(
+                f"delay={delay!r} is not valid: pass seconds or a timedelta, 0 or more; deliver_at= may be in the past"
+            )
         if not seconds:
             return None
         due_ms = -(-(now_ns + round(min(seconds, delayed.MAX_DUE_MS) * 1e9)) // 1_000_000)

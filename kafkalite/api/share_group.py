@@ -7,6 +7,7 @@ lock expires or the member's process exits. Records are not processed in order, 
 
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import timedelta
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.api.acquisitions import Acquisitions, Unacknowledged
@@ -279,22 +280,23 @@ class ShareGroup(Generic[K, V]):
         """
         self._use().acknowledge(_checked(record), AcknowledgeType.ACCEPT)
 
-    def release(self, record: Record[K, V], delay: float = 0.0) -> None:
+    def release(self, record: Record[K, V], delay: float | timedelta = 0.0) -> None:
         """Have a record delivered again, to any member. At `max_delivery_count`, it is archived instead.
 
         Args:
             record: An in-flight record of this member.
-            delay: Seconds before the record is available again, at most one year. The delay survives restarts, and
-                holds up no other record.
+            delay: Seconds, or a `timedelta`, before the record is available again; at most one year. The delay survives
+                restarts, and holds up no other record.
 
         Raises:
             ConfigError: An argument is not valid.
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
             UnsupportedError: `delay` is not 0, and the store is an Apache Kafka cluster.
         """
-        if isinstance(delay, bool) or not isinstance(delay, int | float) or not 0 <= delay <= MAX_DELAY:
+        seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= MAX_DELAY:
             raise ConfigError(f"delay={delay!r} is not valid: pass seconds, 0 to {MAX_DELAY}")
-        self._use().acknowledge(_checked(record), AcknowledgeType.RELEASE, delay)
+        self._use().acknowledge(_checked(record), AcknowledgeType.RELEASE, seconds)
 
     def reject(self, record: Record[K, V]) -> None:
         """Archive a record that cannot be processed, and copy it to the dead letter topic if there is one.

@@ -5,7 +5,7 @@ from typing import Any
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage.commit import Append
-from kafkalite.storage.encoder import TopicEncoder
+from kafkalite.storage.encoder import TopicEncoder, header_size
 
 
 def dead_letter(
@@ -15,17 +15,23 @@ def dead_letter(
     number: int,
     group_id: str,
     delivery_count: int,
-    message: str | None = None,
+    message: str | None,
+    *,
+    is_limited: bool,
 ) -> Append:
     """Return the append that copies a record of the partition `source` into a dead letter topic.
 
-    Raises `RecordTooLargeError`.
+    If `is_limited`, raises `RecordTooLargeError` when that exceeds the topic's `max_message_bytes`.
     """
     headers = (
         *columns.headers[number],
         *letter_headers(source, columns.offsets[number], group_id, delivery_count, message),
     )
-    partition, batch = target.one(
-        columns.values[number], columns.keys[number], None, headers, columns.timestamps_ms[number], None
-    )
+    key, value = columns.keys[number], columns.values[number]
+    if key is None:
+        target.refuse_missing_key()
+    if is_limited:
+        target.check_size(len(key or b"") + len(value or b"") + header_size(headers))
+    partition = target.next_turn() if key is None else target.partition_of(key)
+    batch = target.seal([value], None if key is None else [key], columns.timestamps_ms[number], None, [headers])
     return Append(target.state.log_ids[partition], batch, target.state)

@@ -24,8 +24,8 @@ from kafkalite.system.clock import Deadline
 
 MIN_SECONDS: Final = 0.005
 """Records that are due within this time share a commit."""
-MAX_SECONDS: Final = 60.0
-"""A timer fires at least this often, since the wall clock may be set."""
+MAX_SECONDS: Final = 5.0
+"""A timer fires at least this often, since the wall clock may be set, or the machine suspended."""
 BUSY_SECONDS: Final = 1.0
 """How long a delivery waits for the store, and how long after a failure it is tried again."""
 MAX_QUEUES_PER_STEP: Final = 16

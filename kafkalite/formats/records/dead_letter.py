@@ -4,6 +4,7 @@ from typing import Final
 
 HEADER_PREFIX: Final = "_dlq.errors."
 """The prefix of a dead letter's headers, after KIP-1191: topic, partition, offset, group, delivery.count, message."""
+MAX_MESSAGE_LENGTH: Final = 4096
 
 
 def letter_headers(
@@ -15,5 +16,5 @@ def letter_headers(
         "group": group_id, "delivery.count": str(delivery_count),
     }  # fmt: skip
     if message is not None:
-        values["message"] = message
+        values["message"] = message if len(message) <= MAX_MESSAGE_LENGTH else message[: MAX_MESSAGE_LENGTH - 1] + "…"
     return [(HEADER_PREFIX + name, text.encode()) for name, text in values.items()]

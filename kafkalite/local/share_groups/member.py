@@ -28,6 +28,7 @@ from kafkalite.system.member_file import MemberFile, new_name
 from kafkalite.system.wakeup import Wait
 
 MAX_LETTERS_PER_COMMIT: Final = 500
+EXHAUSTED: Final = "its last delivery was not accepted: it was released or rejected, it timed out, or its worker died"
 UNDECIDED_MS: Final = 200
 """How long a member acquires nothing at or after a record of an open transaction before it tries again."""
 
@@ -258,11 +259,13 @@ class LocalShareMember:
             messages = {one.first: one.message for one in acknowledged if one.message is not None}
             for span in spans:
                 last = min(span.last, span.first + MAX_LETTERS_PER_COMMIT - 1)
-                letters = reader.letters(span.first, last, span.delivery_count, target, group_id, messages)
+                default = EXHAUSTED if span.delivery_count >= self._config.max_delivery_count else None
+                reasons = dict.fromkeys(range(span.first, last + 1), default) | messages
+                letters = reader.letters(span.first, last, span.delivery_count, target, group_id, reasons)
                 self._commit(ShareStep(letters={key: letters}), exchange)
                 for unsent in (one for one in letters if not one[2]):
                     what = f"offsets {unsent[0]} to {unsent[1]} of {_name(key)}"
-                    log().error("share group %r: %s have no dead letter: unreadable, or too large", group_id, what)
+                    log().error("share group %r: %s have no dead letter: they are unreadable", group_id, what)
 
 
 def report_archived(group_id: str, step: ShareStep) -> int:

@@ -13,7 +13,6 @@ from kafkalite.backend import AcquiredBatch, Fetched, Source
 from kafkalite.errors import (
     CorruptRecordError,
     OffsetOutOfRangeError,
-    RecordTooLargeError,
 )
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.formats.records.native import Columns
@@ -134,40 +133,29 @@ class SharePartitionReader:
         count: int,
         target: TopicEncoder[Any, Any],
         group_id: str,
-        messages: Mapping[int, str],
+        messages: Mapping[int, str | None],
     ) -> Letters:
         """Return the appends that copy these records, delivered `count` times, to the dead letter topic.
 
-        `messages` has the known reasons, by offset. A record that cannot be read, or is too large with its headers, has
-        no append.
+        `messages` has the reasons, by offset. A record that cannot be read has no append. One that exceeds the
+        topic's `max_message_bytes` is copied nevertheless, because it would be lost otherwise.
         """
+        source = self.share_partition.topic.name, self.share_partition.partition
         found: list[tuple[int, int, Sequence[Append]]] = []
         offset = first
         try:
             for _, columns in self._columns(first, last):
                 for number, at in enumerate(columns.offsets):
-                    found.append((offset, at, self._letter(columns, number, count, target, group_id, messages.get(at))))
+                    letter = dead_letter(
+                        target, source, columns, number, group_id, count, messages.get(at), is_limited=False
+                    )
+                    found.append((offset, at, [letter]))
                     offset = at + 1
         except CorruptRecordError:
             self._batch = None
         if offset <= last:
             found.append((offset, last, ()))
         return found
-
-    def _letter(
-        self,
-        columns: Columns,
-        number: int,
-        delivery_count: int,
-        target: TopicEncoder[Any, Any],
-        group_id: str,
-        message: str | None,
-    ) -> Sequence[Append]:
-        source = self.share_partition.topic.name, self.share_partition.partition
-        try:
-            return [dead_letter(target, source, columns, number, group_id, delivery_count, message)]
-        except RecordTooLargeError:
-            return ()
 
 
 def _fitting(columns: Columns, size: int, max_bytes: int) -> tuple[int, int]:

@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -115,7 +116,7 @@ def test_retries_end_with_their_group_or_their_records(store: Store, manual_cloc
     jobs.append_many(range(3))
     with store.share_group("g", jobs) as group:
         for job in group.poll(timeout=0):
-            group.release(job, delay=10 + job.value)
+            group.release(job, delay=timedelta(seconds=10 + job.value))
     assert rows(store) == 3
     if removal == "group":
         store.delete_group("g")

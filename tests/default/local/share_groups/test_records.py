@@ -1,6 +1,5 @@
 """The records of share groups: given up and taken to the dead letters, undecodable, damaged, removed."""
 
-import logging
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,6 +12,7 @@ from kafkalite import (
 )
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, UnknownTopicError
+from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage import catalog
 from kafkalite.storage.commit import Append
@@ -82,16 +82,13 @@ def test_a_thousand_dead_letters(store: Store) -> None:
     assert [record.value for record in dead.read()] == list(range(1200))
 
 
-def test_dead_letter_that_is_too_large_is_logged_and_holds_nothing_up(
-    store: Store, jobs: Topic[bytes, int], caplog: pytest.LogCaptureFixture
-) -> None:
+def test_dead_letter_that_is_too_large_is_stored_and_holds_nothing_up(store: Store, jobs: Topic[bytes, int]) -> None:
     small = store.topic("small", max_message_bytes=10)
     with store.share_group("g", [jobs], dead_letter=small) as group:
         group.reject(group.poll(1)[0])
         group.commit()
         assert group.archived_count == 1
-    assert "offsets 0 to 0 of topic 'jobs', partition 0 have no dead letter" in caplog.text
-    assert [record.levelno for record in caplog.records][-1] >= logging.WARNING
+    assert [letter.value for letter in small.read()] == [bytes(8)]
     assert len(drained(store, jobs)) == 9
 
 
@@ -227,3 +224,8 @@ def test_topic_created_anew_has_no_share_state_of_the_old_one(store: Store, jobs
     topic = store.topic("jobs", value=int)
     topic.append(7)
     assert drained(store, topic) == [(7, 1)]
+
+
+def test_a_long_reason_is_shortened() -> None:
+    message = dict(letter_headers(("t", 0), 0, "g", 1, "x" * 2**21))["_dlq.errors.message"].decode()
+    assert message == "x" * 4095 + "…"
