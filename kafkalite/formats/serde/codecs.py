@@ -1,13 +1,14 @@
 """Creates the functions that convert one type to and from bytes.
 
     a union of classes                         `_union_codec`, over a codec for each class
-    a Pydantic model, or a container of them   Pydantic
+    a model, a constraint, a container of them Pydantic
     anything else                              msgspec, which passes models in fields to Pydantic
 
 This module is imported when a typed serde is first used. It imports Pydantic only for a type that comes from Pydantic.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import datetime
 from enum import Enum
 from functools import lru_cache, partial
 from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
@@ -19,12 +20,17 @@ from kafkalite.formats.serde.base import type_name
 from kafkalite.formats.serde.hints import (
     bare,
     class_of,
+    expand,
+    generic_of,
+    is_constraint,
     is_model,
     is_typed_class,
     is_typed_dict,
+    is_union,
     members,
     needs_pydantic,
     unwrap,
+    walk,
 )
 
 TYPE_FIELD: Final = "type"
@@ -50,9 +56,11 @@ def make_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
 
 def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
     if (union := tagged_union(tp)) is not None:
+        _refuse(filter(is_constraint, _union_metadata(tp)), "move it from the union to its classes")
         return _union_codec(union, is_sorted)
     if needs_pydantic(tp):
         return _pydantic_codec(tp, is_sorted)
+    tp = expand(tp)  # msgspec does not know the aliases of typing_extensions
     order: Literal["deterministic"] | None = "deterministic" if is_sorted else None
     if tp is Any or tp is object:
         module = msgspec.json if is_json else msgspec.msgpack
@@ -60,19 +68,27 @@ def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
     decoder = msgspec.json.Decoder(tp, dec_hook=_decode_field)
     if isinstance(inspect.type_info(tp), inspect.CustomType):
         raise TypeError(f"msgspec does not support {type_name(tp)}")
-    hook = partial(_encode_field, is_sorted)
-    encode = msgspec.json.Encoder(order=order, enc_hook=hook).encode
+    _refuse(
+        filter(is_constraint, walk(tp, [], into_classes=True)),
+        "make the class that has it a Pydantic model or a Pydantic dataclass, or use msgspec.Meta",
+    )
+    encode = msgspec.json.Encoder(order=order, enc_hook=partial(_encode_field, is_sorted)).encode
 
     def encode_sorted(value: Any) -> bytes:
         try:
             return encode(value)
         except TypeError:  # msgspec sorts only dicts whose keys are strings
             plain = msgspec.to_builtins(
-                value, str_keys=True, order=order, enc_hook=lambda model: msgspec.json.decode(hook(model))
+                value, str_keys=True, order=order, enc_hook=lambda part: msgspec.json.decode(encode(part))
             )
             return encode(plain)
 
     return Codec(encode_sorted if is_sorted else encode, decoder.decode)
+
+
+def _refuse(ignored: Iterable[Any], fix: str) -> None:
+    for constraint in ignored:
+        raise TypeError(f"the constraint {type_name(constraint)} would be ignored: {fix}")
 
 
 _cached_codec = lru_cache(maxsize=1024)(_new_codec)
@@ -82,6 +98,8 @@ _cached_codec = lru_cache(maxsize=1024)(_new_codec)
 
 
 def _pydantic_codec(tp: Any, is_sorted: bool) -> Codec:
+    parts = walk(tp, [], into_classes=True)
+    _refuse((part for part in parts if type(part).__name__ in ("Meta", "Timezone")), "use one that Pydantic supports")
     adapter = _adapter(tp)
     # `round_trip` omits computed fields. Instead of warnings about wrong types, validation reports errors.
     dump = partial(adapter.serializer.to_json, by_alias=_uses_aliases(adapter), round_trip=True, warnings=False)
@@ -122,7 +140,14 @@ def _uses_aliases(adapter: Any) -> bool:
     return True
 
 
-def _encode_field(is_sorted: bool, value: Any) -> msgspec.Raw:
+def _encode_field(is_sorted: bool, value: Any) -> Any:
+    """Convert what msgspec does not know: models, and subclasses of scalars, such as NumPy's `float64`."""
+    if isinstance(value, str):
+        return str.__str__(value)  # the subclass may have its own
+    if isinstance(value, int | float):
+        return int(value) if isinstance(value, int) else float(value)
+    if isinstance(value, datetime):
+        return datetime.combine(value.date(), value.timetz())
     if not is_model(type(value)):
         raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
     return msgspec.Raw(make_codec(type(value), True, is_sorted).encode(value))
@@ -163,7 +188,7 @@ def json_fields(tp: Any) -> dict[str, Any] | None:
             (uses_aliases and field.serialization_alias) or name: _described(field.annotation)
             for name, field in cls.__pydantic_fields__.items()
         }
-    info: Any = inspect.type_info(bare(tp)) if is_typed_class(tp) else None
+    info: Any = inspect.type_info(expand(bare(tp))) if is_typed_class(tp) else None
     if info is None or getattr(info, "array_like", False):
         return None
     tag = {info.tag_field: inspect.LiteralType((info.tag,))} if getattr(info, "tag_field", None) else {}
@@ -228,6 +253,12 @@ def tagged_union(tp: Any) -> TaggedUnion | None:
     return TaggedUnion(TYPE_FIELD, found)
 
 
+def _union_metadata(tp: Any) -> list[Any]:
+    """Return the metadata of a union and of its nested unions, which no member has."""
+    tp, metadata = unwrap(tp)
+    return metadata + [one for part in get_args(tp) for one in _union_metadata(part)] if is_union(tp) else []
+
+
 def _tags(info: Any) -> tuple[Any, ...]:
     info = info.type if isinstance(info, inspect.Metadata) else info
     is_tag = isinstance(info, inspect.LiteralType) and {type(one) for one in info.values} <= {str, int}
@@ -258,6 +289,10 @@ def _clash(found: list[Member]) -> str | None:
     return None
 
 
+def _omits_defaults(value: Any) -> bool:
+    return msgspec.Struct in type(value).__mro__ and value.__struct_config__.omit_defaults
+
+
 def _union_codec(union: TaggedUnion, is_sorted: bool) -> Codec:
     """Write `{"type":"Paid",` before the fields of a class that has no discriminator, and remove it for reading."""
     field = union.field
@@ -277,13 +312,21 @@ def _union_codec(union: TaggedUnion, is_sorted: bool) -> Codec:
 
     def inherited(value: Any) -> tuple[Codec, bytes]:
         base = next((cls for cls in type(value).__mro__ if cls in by_class), None)
-        return tagged(value.get(field)) if base is None else by_class[base]
+        if base is not None:
+            return by_class[base]
+        found = [cls for cls in by_class if generic_of(cls) in type(value).__mro__]
+        if len(found) > 1:
+            raise ValueError(f"its type arguments are unknown: create it as {' or '.join(map(type_name, found))}")
+        return by_class[found[0]] if found else tagged(value.get(field))
 
     def encode(value: Any) -> bytes:
         codec, prefix = by_class.get(type(value)) or inherited(value)
         data = codec.encode(value)
         if not data.startswith(b"{"):
             raise ValueError(f"it is not written as a JSON object, so it cannot have a `{field}` field")
+        if not prefix and _omits_defaults(value) and field not in split(data):
+            name = value.__struct_fields__[value.__struct_encode_fields__.index(field)]
+            prefix = msgspec.json.encode({field: getattr(value, name)})[:-1] + b","
         if not prefix:
             return data
         return prefix[:-1] + b"}" if data == b"{}" else prefix + data[1:]

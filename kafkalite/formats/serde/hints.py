@@ -1,10 +1,31 @@
 """Recognizes the kinds of types by their attributes, so that no library has to be imported for it."""
 
-import typing
+from collections.abc import Iterator, Mapping
+from operator import is_
 from types import UnionType
-from typing import Annotated, Any, NewType, Union, get_args, get_origin
+from typing import Annotated, Any, NewType, TypeVar, Union, get_args, get_origin, get_type_hints
 
-_ALIAS: Any = getattr(typing, "TypeAliasType", ())  # `type X = ...`, from Python 3.12 on
+_DESCRIPTIONS = ("Unit", "DocInfo")
+"""The classes of annotated-types that constrain nothing."""
+
+
+def _is_alias(tp: Any) -> bool:
+    """Return whether `tp` comes from `type X = ...` or from typing_extensions, with or without arguments."""
+    return type(get_origin(tp) or tp).__name__ == "TypeAliasType"
+
+
+def expand(tp: Any, bound: Mapping[Any, Any] | None = None, outer: tuple[Any, ...] = ()) -> Any:
+    """Replace aliases with their values, and the type variables in `bound`. A recursive alias is replaced once."""
+    if bound and isinstance(tp, TypeVar):
+        return bound.get(tp, tp)
+    origin, args = get_origin(tp) or tp, get_args(tp)
+    if bound and is_model(tp):  # Pydantic's `Model[T]` is a class
+        args = getattr(tp, "__pydantic_generic_metadata__", {}).get("parameters", ())
+    new = tuple(expand(arg, bound, outer) for arg in args)
+    if _is_alias(tp) and origin not in outer:
+        return expand(origin.__value__, dict(zip(origin.__type_params__, new, strict=False)), (*outer, origin))
+    generic: Any = Union if is_union(tp) else origin
+    return tp if all(map(is_, args, new)) else generic[new if len(new) > 1 else new[0]]
 
 
 def unwrap(tp: Any) -> tuple[Any, list[Any]]:
@@ -16,8 +37,8 @@ def unwrap(tp: Any) -> tuple[Any, list[Any]]:
             metadata += more
         elif isinstance(tp, NewType):
             tp = tp.__supertype__
-        elif isinstance(tp, _ALIAS):
-            tp = tp.__value__
+        elif _is_alias(tp):
+            tp = expand(tp)
         else:
             return tp, metadata
 
@@ -60,9 +81,44 @@ def is_model(cls: Any) -> bool:
     return isinstance(cls, type) and hasattr(cls, "__pydantic_validator__")
 
 
+def generic_of(cls: Any) -> Any:
+    """Return `Model` for Pydantic's `Model[int]`, which is a subclass with equal instances. Other classes are kept."""
+    return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
+
+
 def needs_pydantic(tp: Any) -> bool:
-    """Return whether Pydantic converts `tp` as a whole: a model, a container of models, or a type with a `Field`."""
+    """Return whether Pydantic converts `tp` as a whole: it has a model or a constraint that is not inside a class."""
+    return any(is_model(class_of(part)) or is_for_pydantic(part) for part in walk(tp, [], into_classes=False))
+
+
+def is_for_pydantic(part: Any) -> bool:
+    """Return whether only Pydantic understands a type, such as `AwareDatetime`, or metadata, such as `Gt(0)`."""
+    if isinstance(part, type):
+        return part.__module__.startswith("pydantic.") and not is_model(part)
+    packages = {cls.__module__.partition(".")[0] for cls in type(part).__mro__}
+    is_hook = hasattr(type(part), "__get_pydantic_core_schema__")
+    return is_hook or (bool(packages & {"pydantic", "annotated_types"}) and type(part).__name__ not in _DESCRIPTIONS)
+
+
+def is_constraint(part: Any) -> bool:
+    """Like `is_for_pydantic`, but false for a `Field` that only describes, or names a discriminator."""
+    return is_for_pydantic(part) and getattr(part, "metadata", None) != [] and type(part).__name__ != "Discriminator"
+
+
+def walk(tp: Any, seen: list[Any], *, into_classes: bool) -> Iterator[Any]:
+    """Yield a type and the types and metadata in it. Pydantic's models are never entered."""
     tp, metadata = unwrap(tp)
-    if is_model(class_of(tp)) or any(type(one).__module__.startswith("pydantic.") for one in metadata):
-        return True
-    return not is_typed_class(tp) and any(map(needs_pydantic, get_args(tp)))
+    yield from metadata
+    if tp in seen:
+        return
+    seen.append(tp)
+    yield tp
+    cls, parts = class_of(tp), get_args(tp)
+    if is_typed_class(tp):
+        if is_model(cls) or not into_classes:
+            return
+        parts += tuple(get_type_hints(cls, include_extras=True).values())
+        defaults = [field.default for field in getattr(cls, "__dataclass_fields__", {}).values()]
+        yield from (one for one in defaults if type(one).__name__ == "FieldInfo")
+    for part in parts:
+        yield from walk(part, seen, into_classes=into_classes)

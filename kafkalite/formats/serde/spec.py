@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Generic, TypeVar, Union, cast,
 
 from kafkalite.errors import ConfigError, DeserializationError, KafkaliteError, SerializationError
 from kafkalite.formats.serde.base import BatchSerde, Made, Serde, brief, failed_read, failed_write, type_name
-from kafkalite.formats.serde.hints import is_union, unwrap
+from kafkalite.formats.serde.hints import expand, is_union, unwrap
 from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde, UuidSerde
 from kafkalite.formats.serde.typed import TypedSerde, is_json_spec, json
 
@@ -55,7 +55,7 @@ def resolve(spec: Any, /, validate: bool = True) -> BatchSerde[Any]:
 def _resolved(spec: Any) -> BatchSerde[Any]:
     if spec is None:
         return _DEFAULT
-    tp, metadata = unwrap(spec)  # metadata may be constraints, which plain serdes would ignore
+    tp, metadata = unwrap(expand(spec))  # metadata may be constraints, which plain serdes would ignore
     if not metadata and isinstance(tp, type) and tp in _PLAIN:
         return _PLAIN[tp]
     if not metadata and "uuid" in sys.modules and tp is sys.modules["uuid"].UUID:
@@ -220,6 +220,9 @@ def _unusable(spec: Any) -> ConfigError:
 
 
 def _shown(spec: Any) -> str:
+    spec = expand(spec)
+    if get_origin(spec) is Annotated:  # with its constraints, which the advice must keep
+        return f"Annotated[{', '.join(map(type_name, get_args(spec)))}]"
     return type_name(spec) if isinstance(spec, type) or get_args(spec) else brief(spec)
 
 
@@ -236,7 +239,7 @@ def _fix(spec: Any) -> str:
         return f"it has no method {missing[0]}(). {_USABLE}"
     if isinstance(spec, bytearray | memoryview) or spec is bytearray or spec is memoryview:
         return "use bytes."
-    return f"use kafkalite.json({type_name(spec)})." if _is_json_type(spec) else _USABLE
+    return f"use kafkalite.json({_shown(spec)})." if _is_json_type(expand(spec)) else _USABLE
 
 
 def _is_json_type(spec: Any) -> bool:

@@ -27,6 +27,7 @@ from kafkalite.formats.serde.base import NO_NAN, Made, Serde, failed_read, faile
 from kafkalite.formats.serde.hints import (
     bare,
     class_of,
+    generic_of,
     is_typed_class,
     is_typed_dict,
     is_union,
@@ -288,7 +289,7 @@ def _classes(tp: Any) -> frozenset[type] | None:
         return frozenset((dict,))
     if not isinstance(base, type) or isabstract(base):
         return None
-    return frozenset((base,))
+    return frozenset((base, generic_of(base)))
 
 
 def _refuse_nulls(codec: Converter, values: Sequence[Any], datas: Sequence[bytes]) -> None:
@@ -296,10 +297,14 @@ def _refuse_nulls(codec: Converter, values: Sequence[Any], datas: Sequence[bytes
     import msgspec  # noqa: PLC0415  (as in _make_codec)
 
     may_have_nan = codec.finds_nan and _may_hold_not_finite(values)
-    if may_have_nan and _holds_not_finite(msgspec.to_builtins(list(values), enc_hook=str)):
+    if may_have_nan and _holds_not_finite(msgspec.to_builtins(list(values), enc_hook=_float_or_text)):
         raise ValueError(NO_NAN)
     if b"null" in datas:
         raise ValueError("its JSON is null, which is reserved for Kafka's null: send None, with kafkalite.optional().")
+
+
+def _float_or_text(value: Any) -> float | str:
+    return float(value) if isinstance(value, float) else str(value)
 
 
 def _may_hold_not_finite(values: Sequence[Any]) -> bool:

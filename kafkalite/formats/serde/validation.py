@@ -5,18 +5,23 @@ Each check raises `ValueError`, which names the field with a path as msgspec wri
 
 import math
 import re
+from collections import deque
 from collections.abc import Iterator
-from datetime import datetime, time
+from datetime import datetime, time, timezone
 from decimal import Decimal
+from itertools import takewhile
+from operator import eq
 from typing import Any, Final
 
 import msgspec
 
 from kafkalite.formats.serde.base import NO_NAN, brief
 from kafkalite.formats.serde.codecs import Codec, explain
-from kafkalite.formats.serde.hints import is_model
+from kafkalite.formats.serde.hints import generic_of, is_model
 
 _MISSING: Final = msgspec.UNSET
+_CONTEXT: Final = 40
+"""The number of characters that an error shows before and after the first difference."""
 _MAY_BE_AMBIGUOUS: Final = re.compile(rb'true|false|\d[.eE]|[+-]\d\d:\d\d|"-0"')
 """Matches at least the JSON of every bool, float, UTC offset, and Decimal that has another spelling."""
 
@@ -32,8 +37,10 @@ def check_value(codec: Codec, value: Any, data: bytes) -> None:
         return
     for path, one, other in _differences(value, read, "$"):
         _check_finite(one, path)
+        is_time = isinstance(one, datetime) and isinstance(other, datetime)
+        fix = "Send whole microseconds in UTC" if is_time else "Send a value of the declared type"
         raise ValueError(
-            f"`{path}` is {_shown(one)}, but would be read back as {_shown(other)}. Send a value of the declared type, "
+            f"`{path}` is {_shown(one, other)}, but would be read back as {_shown(other, one)}. {fix}, "
             "or pass validate=False to store.topic() to accept the difference."
         )
 
@@ -46,8 +53,21 @@ def _check_finite(value: Any, path: str) -> None:
         _check_finite(part, path + step)
 
 
-def _shown(value: Any) -> str:
-    return "missing" if value is _MISSING else f"{type(value).__name__} {brief(value)}"
+def _shown(value: Any, other: Any) -> str:
+    """Shorten a value to the part where it starts to differ from another."""
+    if value is _MISSING:
+        return "missing"
+    text = _text(value)
+    start = max(0, sum(takewhile(bool, map(eq, text, _text(other)))) - _CONTEXT)
+    end = start + 2 * _CONTEXT
+    return f"{type(value).__name__} {'...' * (start > 0)}{text[start:end]}{'...' * (end < len(text))}"
+
+
+def _text(value: Any) -> str:
+    try:
+        return value.isoformat() if isinstance(value, datetime | time) else repr(value)
+    except Exception:  # noqa: BLE001  (a __repr__ may raise anything)
+        return brief(value)
 
 
 def _is_equal(one: Any, other: Any) -> bool:
@@ -61,20 +81,45 @@ def _differences(one: Any, other: Any, path: str) -> Iterator[tuple[str, Any, An
     """Yield the innermost parts that differ. A NaN equals a NaN, and classes without `==` are compared by fields."""
     if _is_equal(one, other):
         return
+    if _kind(one) is _kind(other) and isinstance(one, datetime | set | frozenset):
+        if _comparable(one) != _comparable(other):
+            yield path, one, other
+        return
     parts, other_parts = _parts(one), _parts(other)
-    if parts is None or other_parts is None or type(one) is not type(other):
+    if parts is None or other_parts is None or _kind(one) is not _kind(other):
         yield path, one, other
         return
     for step in parts | other_parts:
         yield from _differences(parts.get(step, _MISSING), other_parts.get(step, _MISSING), path + step)
+    if isinstance(one, dict) and len(one) != len(other):  # two keys are the same instant
+        yield path, one, other
+
+
+def _kind(value: Any) -> Any:
+    """Return the class whose instances can be equal to a value."""
+    if isinstance(value, frozenset):
+        return set
+    return next(
+        (base for base in (dict, list, tuple, set, datetime) if isinstance(value, base)), generic_of(type(value))
+    )
+
+
+def _comparable(value: Any) -> Any:
+    """Give times a fixed offset: in a repeated or skipped hour, they equal no time in another zone (PEP 495)."""
+    if isinstance(value, datetime) and (offset := value.utcoffset()) is not None:
+        return value.replace(tzinfo=timezone(offset), fold=0)
+    if isinstance(value, set | frozenset):
+        return len(value), frozenset(map(_comparable, value))
+    parts = _parts(value)
+    return value if parts is None else (_kind(value), *map(_comparable, parts.values()))
 
 
 def _parts(value: Any) -> dict[str, Any] | None:
     """Return the fields or items of a value by their step in a path, or `None` if it has no such parts."""
     cls = type(value)
     if isinstance(value, dict):
-        return {f"[{name!r}]": part for name, part in value.items()}
-    if isinstance(value, list | tuple):
+        return {f"[{_text(name)}]": part for name, part in value.items()}
+    if isinstance(value, list | tuple | deque):
         return {f"[{index}]": part for index, part in enumerate(value)}
     if is_model(cls):
         names = [*cls.__pydantic_fields__, *(getattr(value, "__pydantic_private__", None) or ())]
@@ -83,6 +128,8 @@ def _parts(value: Any) -> dict[str, Any] | None:
         names = list(cls.__dataclass_fields__)
     elif hasattr(cls, "__struct_fields__"):
         names = cls.__struct_fields__
+    elif hasattr(cls, "__attrs_attrs__"):
+        names = [field.name for field in cls.__attrs_attrs__]
     else:
         return None
     return {f".{name}": getattr(value, name, _MISSING) for name in names}
@@ -100,7 +147,7 @@ def check_key(codec: Codec, key: Any, data: bytes) -> None:
             other = codec.decode(msgspec.json.encode(variant))
         except Exception:  # noqa: BLE001, S112  (the field does not accept an int)
             continue
-        if other == key and codec.encode(other) != data:
+        if not any(_differences(key, other, "$")) and codec.encode(other) != data:
             raise _ambiguous(
                 f"`{path}` is {number!r}, which equals {int(number)}", "an int, or declare the field's type"
             )

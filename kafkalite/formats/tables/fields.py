@@ -90,7 +90,7 @@ def of_type(tp: Any) -> Description:
     """Describe the type of a serde."""
     if tagged_union(tp) is not None or hints.needs_pydantic(tp):
         return _described(NESTED, _class_fields(tp))
-    info = inspect.type_info(tp)
+    info = inspect.type_info(hints.expand(tp))
     return _described(_type_kind(info), _type_fields(info))
 
 
