@@ -12,6 +12,7 @@ from kafkalite.cli.app import FAILED, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
 from kafkalite.cli.output import note, print_facts, print_heading, print_json, print_table, size
+from kafkalite.model import INTERNAL_TOPICS
 
 LOST_COLUMNS = ("topic", "partition", "log", "first offset", "last offset")
 NUMBERS = LOST_COLUMNS[1:]
@@ -57,8 +58,9 @@ def facts(store: str, report: kafkalite.Report) -> dict[str, Any]:
 
 def lost_fact(one: Any) -> dict[str, Any]:
     """Convert a range of lost offsets to a JSON object."""
+    topic = INTERNAL_TOPICS[one.log_id] if one.log_id < len(INTERNAL_TOPICS) else one.topic
     return {
-        "topic": one.topic, "partition": one.partition, "log": one.log_id, "first_offset": one.first,
+        "topic": topic, "partition": one.partition, "log": one.log_id, "first_offset": one.first,
         "last_offset": one.last,
     }  # fmt: skip
 
