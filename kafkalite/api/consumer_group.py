@@ -383,9 +383,8 @@ class ConsumerGroup(Generic[K, V]):
                 raise
         if policy == "raise":
             self._requester = ANY_REQUESTER
-            raise DeserializationError(
-                f"{text}; reading continues with the next record. To avoid this error, pass {CHOICES}", error.record
-            ) from error
+            fix = "" if self.settings["dead_letter"] else f". To avoid this error, pass {CHOICES}"
+            raise DeserializationError(f"{text}; reading continues with the next record{fix}", error.record) from error
         log().warning("group %r: %s; %s", self.group_id, text, _ACTIONS[policy])
         self._settle(confirms=True)
 

@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any, NamedTuple
@@ -48,12 +49,29 @@ def failure_of(error: BaseException) -> Failure:
     """Describe an exception of the user's code, without the frame that caught it."""
     frames = error.__traceback__ and error.__traceback__.tb_next
     lines = "".join(traceback.format_exception(type(error), error, frames))
-    text = f"{type(error).__name__}: {error}".removesuffix(": ")
-    if isinstance(error, RetryAfter | DoNotRetry) and error.__cause__ is not None:
-        text += f" (from {type(error.__cause__).__name__}: {error.__cause__})"
-    delay = error.seconds if isinstance(error, RetryAfter) else None
+    leaves = sorted(_leaves(error), key=lambda one: not isinstance(one, DoNotRetry))
+    text = "; ".join(dict.fromkeys(map(_text_with_cause, leaves)))
+    delay = max((one.seconds for one in leaves if isinstance(one, RetryAfter)), default=None)
     is_deliberate = isinstance(error, RetryAfter | DoNotRetry) and error.__context__ is None
-    return Failure(text, "" if is_deliberate else f"\n{lines.rstrip()}", delay, isinstance(error, DoNotRetry))
+    return Failure(text, "" if is_deliberate else f"\n{lines.rstrip()}", delay, isinstance(leaves[0], DoNotRetry))
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    """Return the exceptions in a group and its subgroups, or else the exception itself."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for one in error.exceptions for leaf in _leaves(one)]
+    return [error]
+
+
+def _text_with_cause(error: BaseException) -> str:
+    cause = error.__cause__ if isinstance(error, RetryAfter | DoNotRetry) else None
+    return _text(error) if cause is None else f"{_text(error)} (from {_text(cause)})"
+
+
+def _text(error: BaseException) -> str:
+    with suppress(Exception):  # `__str__` is the user's code too
+        return f"{type(error).__name__}: {error}".removesuffix(": ")
+    return type(error).__name__
 
 
 def call(handler: Callable[..., object], *arguments: object) -> Outcome | Failure:
@@ -71,15 +89,14 @@ async def call_async(seconds: float | None, handler: Callable[..., Any], *argume
     try:
         async with limit:
             result = await handler(*arguments)
-    except asyncio.CancelledError as error:
-        task = asyncio.current_task()
-        if task is not None and task.cancelling():
-            raise
-        return failure_of(error)  # something that the handler awaited was canceled
-    except Exception as error:  # noqa: BLE001  (as above)
-        failure = failure_of(error)
-        return failure._replace(text=f"a timeout after job_timeout={seconds:g} s") if limit.expired() else failure
-    return _not_awaited(result) if inspect.iscoroutine(result) else Outcome.HANDLED
+    except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  (as above)
+        outcome: Outcome | Failure = failure_of(error)
+    else:
+        outcome = _not_awaited(result) if inspect.iscoroutine(result) else Outcome.HANDLED
+    if limit.expired():  # even if the handler suppressed the cancellation
+        failure = outcome if isinstance(outcome, Failure) else Failure("")
+        return failure._replace(text=f"a timeout after job_timeout={seconds:g} s")
+    return outcome
 
 
 def _not_awaited(result: object) -> Outcome:

@@ -1,7 +1,9 @@
 """A worker's link to its supervisor, and the flag that stops the worker."""
 
+import signal
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
@@ -20,6 +22,7 @@ class Link:
     def __init__(self, connection: Connection, words: Any) -> None:
         self.words = words
         self.is_stopping = False
+        self._is_interruptible = False
         self.group: ConsumerGroup[Any, Any] | ShareGroup[Any, Any] | None = None
         self._connection = connection
         self._responses: SimpleQueue[History | None] = SimpleQueue()
@@ -35,9 +38,29 @@ class Link:
         except (EOFError, OSError):
             self._responses.put(None)
             self.stop()
+            if self._is_interruptible:
+                signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
 
-    def stop(self, *_: object) -> None:
-        """Stop the worker after its in-flight records. This is also the handler of SIGTERM."""
+    @contextmanager
+    def interruptible(self) -> Iterator[None]:
+        """Raise `SystemExit` in this block of the main thread if the worker is stopped."""
+        self._is_interruptible = True
+        try:
+            if self.is_stopping:
+                raise SystemExit(0)
+            yield
+        finally:
+            self._is_interruptible = False
+
+    def terminate(self, *_: object) -> None:
+        """Handle SIGTERM."""
+        self.stop()
+        if self._is_interruptible:
+            self._is_interruptible = False  # a second SIGTERM must not interrupt the cleanup
+            raise SystemExit(0)
+
+    def stop(self) -> None:
+        """Stop the worker after its in-flight records."""
         self.is_stopping = True
         if self.group is not None:
             self.group.stop()

@@ -96,6 +96,10 @@ class Retrying(NamedTuple):
     history: History
 
 
+class Imported(NamedTuple):
+    """The worker has imported the main module."""
+
+
 class Ready(NamedTuple):
     """The worker has joined the group."""
 

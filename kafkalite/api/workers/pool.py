@@ -69,6 +69,7 @@ from kafkalite.api.workers.messages import (
     Failed,
     History,
     HistoryRequest,
+    Imported,
     Job,
     Joined,
     LogMessage,
@@ -79,6 +80,7 @@ from kafkalite.api.workers.messages import (
     position_text,
     seats,
 )
+from kafkalite.api.workers.share_work import TOPIC_SECONDS, with_current_topics
 from kafkalite.api.workers.worker import HANDLED_SIGNALS, main
 from kafkalite.backend import Backend, ShareConfig, ShareMember
 from kafkalite.config import SETTINGS
@@ -109,8 +111,6 @@ SLOW_JOB_MS: Final = 300_000
 """A job that is still running is logged this often."""
 CANCEL_SECONDS: Final = 5.0
 """How long an async handler may take to end after `job_timeout` has canceled it."""
-TOPIC_SECONDS: Final = 0.5
-"""How often to look for a topic that does not exist yet."""
 MAX_SUSPECTS: Final = 10_000
 """How many records of a share group are remembered as having been in flight when a worker died."""
 
@@ -355,6 +355,7 @@ class _Pool:
         watch_seconds: float,
     ) -> None:
         self._group = group
+        self._backend = backend
         self._admin = backend.admin
         self._job = job
         self._watch = watch
@@ -374,6 +375,8 @@ class _Pool:
         self._names: dict[int, tuple[str, int]] = {}
         self._signals: list[int] = []
         self._is_stopping = False
+        self._is_importable = False
+        """Whether any worker has imported the main module."""
         self._failure: WorkerError | None = None
 
     def run(self) -> Status:
@@ -472,6 +475,9 @@ class _Pool:
                 self._admin.renew_members(member_ids)
         except KafkaliteError as error:  # the next round tries again
             _log.debug("the workers' locks were not renewed: %s", error)
+            if isinstance(error, UnknownTopicError) and isinstance(config, ShareConfig):
+                with suppress(KafkaliteError):  # the topic may have been created again
+                    self._renewer = self._backend.share_member(with_current_topics(config, self._backend))
         else:
             self._renew_at = clock.monotonic() + seconds
 
@@ -509,6 +515,8 @@ class _Pool:
 
     def _handle_message(self, slot: _Slot, message: object) -> None:
         match message:
+            case Imported():
+                self._is_importable = True
             case Ready():
                 slot.is_ready, slot.failed_starts = True, 0
                 _log.info("worker %d is running (process %d)", slot.number, slot.process.pid)
@@ -571,12 +579,9 @@ class _Pool:
         if not slot.is_ready:
             slot.failed_starts += 1
             if slot.failed_starts >= MAX_FAILED_STARTS:
-                self._fail(
-                    f"worker {slot.number} {what} {MAX_FAILED_STARTS} times before it joined its group. See its "
-                    'output for the reason. A script must call run() under `if __name__ == "__main__":`, because each '
-                    "worker imports it",
-                    None,
-                )
+                text = f"{what} {MAX_FAILED_STARTS} times before it joined its group. See its output for the reason"
+                hint = '. A script must call run() under `if __name__ == "__main__":`, because each worker imports it'
+                self._fail(f"worker {slot.number} {text}{'' if self._is_importable else hint}", None)
         seconds = RESTART_BACKOFF.delay(slot.crashes)
         slot.due = clock.monotonic() + seconds
         if not self._is_stopping:
@@ -616,7 +621,8 @@ class _Pool:
 
     def _fail(self, text: str, place: RecordPosition | None, lines: str = "") -> None:
         if self._failure is None:
-            fix = f"fix the handler, or pass {CHOICES}; the next run delivers the record again"
+            choices = "on_error='skip'" if self._job.settings.get("dead_letter") else CHOICES
+            fix = f"fix the handler, or pass {choices}; the next run delivers the record again"
             self._failure = WorkerError(f"{text}: {fix}" if place else text, place)
             if lines:
                 self._failure.add_note(lines.lstrip())

@@ -2,22 +2,51 @@
 
 A record that fails is released with a delay, and any worker may receive it later. The group counts deliveries,
 including those that killed a worker, and archives a record at `max_delivery_count`.
+
+A member cannot outlive one of its topics. If one is deleted, the worker exits, and its successor finds them by name.
 """
 
 import logging
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite.api.handle import Owner
 from kafkalite.api.workers.attempt import Attempt, Failure
 from kafkalite.api.workers.link import Link
 from kafkalite.api.workers.messages import LETTERS, Job, position_text
-from kafkalite.backend import AcknowledgeType, ShareConfig, ShareEnds
-from kafkalite.errors import InvalidRecordStateError
+from kafkalite.backend import AcknowledgeType, Backend, ShareConfig, ShareEnds
+from kafkalite.errors import InvalidRecordStateError, UnknownTopicError
 from kafkalite.model import Record, ShareRecord
+from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
 if TYPE_CHECKING:
     from kafkalite.api.share_group import ShareGroup
+
+TOPIC_SECONDS: Final = 0.5
+"""How often to look for a topic that does not exist yet."""
+
+
+def with_current_topics(config: ShareConfig, backend: Backend) -> ShareConfig:
+    """Return a configuration with the topics that have its names now. Raises `UnknownTopicError`."""
+    find = backend.topics.get
+    sources = [one._replace(topic=find(one.topic.name)) for one in config.sources]
+    return config._replace(sources=sources, dead_letter=config.dead_letter and find(config.dead_letter.name))
+
+
+def _wait_for_topics(config: ShareConfig, backend: Backend, link: Link, *, may_wait: bool) -> ShareConfig:
+    """Return `with_current_topics` once they exist. No producer would create a dead letter topic, so that fails."""
+    is_logged = False
+    while not link.is_stopping:
+        try:
+            return with_current_topics(config, backend)
+        except UnknownTopicError as error:
+            if not may_wait or (config.dead_letter and config.dead_letter.name not in backend.topics.names()):
+                link.fail(f"a worker cannot join its group: {error}")
+            elif not is_logged:
+                link.log(logging.WARNING, f"waiting until a deleted topic is created again: {error}")
+            is_logged = True
+        clock.sleep(TOPIC_SECONDS)
+    raise SystemExit(0)
 
 
 class ShareWork:
@@ -28,6 +57,7 @@ class ShareWork:
         self._link = link
         config = job.subscription
         assert isinstance(config, ShareConfig)
+        config = _wait_for_topics(config, store._handle.backend, link, may_wait=job.handling.until is None)
         self.group: ShareGroup[Any, Any] = job.make_group(store, config, is_worker=True)
         self._acquisitions = self.group._acquisitions
         self._has_dead_letter = config.dead_letter is not None
@@ -51,8 +81,12 @@ class ShareWork:
             item = acquisitions.take()
             if item is None:
                 count = free if self._job.handling.concurrency > 1 else acquisitions.next_count()
-                if not acquisitions.fetch(count, self._ends, Deadline(None if may_wait else 0)):
-                    break
+                try:
+                    if not acquisitions.fetch(count, self._ends, Deadline(None if may_wait else 0)):
+                        break
+                except UnknownTopicError as error:
+                    self._link.log(logging.WARNING, f"leaving the group: {error}")
+                    self._link.stop()
             elif item.error is None:
                 return self._attempt(item.record)
             else:

@@ -10,15 +10,23 @@ handlers. Either way, an attempt reports its end through one queue.
 The `lifespan` is entered in the main thread before the worker joins the group, and is exited after it has left.
 
 After SIGTERM, or when the pipe to the supervisor closes, a worker finishes its in-flight records and exits. It ignores
-SIGINT, because Ctrl-C in a terminal reaches the supervisor too.
+SIGINT, because Ctrl-C in a terminal reaches the supervisor too. A stop interrupts the lifespan's startup.
+
+Python waits at exit for every thread that is not a daemon, and a handler may have left one that never ends. So once a
+worker has closed its store, it limits that wait.
 """
 
 import asyncio
+import atexit
 import contextvars
 import inspect
 import logging
+import os
 import pickle
 import signal
+import sys
+import threading
+import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import (
@@ -49,6 +57,7 @@ from kafkalite.api.workers.messages import (
     OFFSET,
     RETRIED,
     Ended,
+    Imported,
     Job,
     Ready,
     position_text,
@@ -60,14 +69,56 @@ from kafkalite.errors import ConfigError
 from kafkalite.system import clock
 
 HANDLED_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+EXIT_SECONDS: Final = 2.0
+"""How long leftover threads and tasks may delay a worker's exit."""
+CRASH_EXIT_SECONDS: Final = 0.5
+"""The same after a crash. It is less than the pool's `DEATH_SECONDS`, so that the next worker learns of the crash."""
 
 
 def main(connection: Connection, words: Any, job: bytes) -> None:
     """Run the process. Its supervisor has blocked the signals until this installs handlers for them."""
     link = Link(connection, words)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, link.stop)
+    signal.signal(signal.SIGTERM, link.terminate)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED_SIGNALS)
+    link.send(Imported())
+    with closing(asyncio.Runner()) as runner:  # closing it waits for leftover tasks, and for `asyncio.to_thread`
+        status = 0
+        try:
+            _run(link, job, runner)
+        except SystemExit as error:
+            status = (error.code or 0) if isinstance(error.code, int | None) else _report_crash()
+        except BaseException:  # noqa: BLE001  (reported now, because the exit may be forced)
+            status = _report_crash()
+        _limit_exit(CRASH_EXIT_SECONDS if status else EXIT_SECONDS, status)
+    sys.exit(status)
+
+
+def _report_crash() -> int:
+    traceback.print_exc()
+    return 1
+
+
+def _limit_exit(seconds: float, status: int) -> None:
+    """Exit from another thread, unless the main thread reaches the `atexit` functions in time. They run either way."""
+    exiting = threading.RLock()
+    atexit.register(exiting.acquire)  # it is called first, so only one thread calls the others
+
+    def force() -> None:
+        exiting.acquire()
+        try:
+            atexit._run_exitfuncs()  # these close the stores that the handler left open
+            sys.stdout.flush()
+            sys.stderr.flush()
+        finally:
+            os._exit(status)
+
+    timer = threading.Timer(seconds, force)
+    timer.daemon = True
+    timer.start()
+
+
+def _run(link: Link, job: bytes, runner: asyncio.Runner) -> None:
     with _failing_the_pool(link, "a worker cannot load its handler"):
         given: Job = pickle.loads(job)  # noqa: S301  (its own parent pickled it)
     if given.handling.begin is not None:
@@ -75,7 +126,7 @@ def main(connection: Connection, words: Any, job: bytes) -> None:
     with closing(given.connect()) as backend:
         worker = Worker(Handle(backend, read_only=False), given, link)
         if given.handling.is_async:
-            asyncio.run(worker.run_async())
+            worker.run_in(runner.get_loop())
         else:
             worker.run()
 
@@ -122,6 +173,9 @@ class Worker:
         self._running: set[Attempt] = set()
         self._ended: SimpleQueue[Attempt] = SimpleQueue()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._exit: BaseException | None = None
+        """The first `SystemExit` or `KeyboardInterrupt` that left the event loop."""
+        self._is_abandoning = False
         is_share_group = isinstance(job.subscription, ShareConfig)
         self._work = ShareWork(self, job, link) if is_share_group else ConsumerWork(self, job, link, self._finish)
 
@@ -131,7 +185,7 @@ class Worker:
         """Process records with a blocking handler."""
         stack = ExitStack()
         try:
-            with _failing_the_pool(self._link, "a worker's startup failed"):
+            with _failing_the_pool(self._link, "a worker's startup failed"), self._link.interruptible():
                 lifespan = _context_manager(self._handling.lifespan)
                 if not isinstance(lifespan, AbstractContextManager):
                     raise ConfigError("the lifespan is asynchronous, so the handler must be `async def` too")
@@ -141,19 +195,36 @@ class Worker:
             with _failing_the_pool(self._link, "a worker's shutdown failed"):
                 stack.close()
 
-    async def run_async(self) -> None:
-        """Process records with an `async def` handler."""
-        stack = AsyncExitStack()
+    def run_in(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Process records with an `async def` handler. Any task may stop the loop, but the shutdown still needs it."""
+        task = loop.create_task(self._run_async())
+        while not task.done():
+            try:
+                with suppress(asyncio.CancelledError):
+                    loop.run_until_complete(task)
+            except (SystemExit, KeyboardInterrupt) as error:
+                if self._exit is None:
+                    self._exit = error
+                    task.cancel()
+        if self._exit is not None:
+            raise self._exit
+
+    async def _run_async(self) -> None:
+        stack, what = AsyncExitStack(), "a worker's shutdown failed"
         try:
-            with _failing_the_pool(self._link, "a worker's startup failed"):
+            with _failing_the_pool(self._link, "a worker's startup failed"), self._link.interruptible():
                 lifespan = _context_manager(self._handling.lifespan)
                 if isinstance(lifespan, AbstractAsyncContextManager):
                     self._set_state(await stack.enter_async_context(lifespan))
                 else:
                     self._set_state(stack.enter_context(lifespan))
             await self._process_in_thread()
+        except asyncio.CancelledError:
+            if self._exit is None:  # a task group of the lifespan canceled this task, and raises when it is exited
+                what = "a background task of a worker's lifespan failed"
+            raise
         finally:
-            with _failing_the_pool(self._link, "a worker's shutdown failed"):
+            with _failing_the_pool(self._link, what):
                 await stack.aclose()
 
     def _set_state(self, state: object) -> None:
@@ -179,6 +250,7 @@ class Worker:
                 await asyncio.shield(member)
             except BaseException:  # the group has failed, or a handler has raised SystemExit
                 self._link.stop()
+                self._is_abandoning = True
                 for task in self._tasks:
                     task.cancel()
                 await asyncio.wait([member, *self._tasks])
@@ -191,7 +263,10 @@ class Worker:
     def _create_task(self, attempt: Attempt) -> None:
         async def handle() -> None:
             handling = self._handling
-            attempt.outcome = await call_async(handling.timeout, handling.handler, attempt.record, *self._state)
+            outcome = await call_async(handling.timeout, handling.handler, attempt.record, *self._state)
+            if self._is_abandoning and isinstance(outcome, Failure):  # the worker canceled it
+                return
+            attempt.outcome = outcome
             self._link.words[attempt.seat + HOLDS] = 0  # now: the next task may kill the process
 
         task = asyncio.create_task(handle(), name=position_text(attempt.record[:3]))

@@ -1,10 +1,13 @@
 """Handlers that do what a record's value says, and lifespans. Events go where those of `worker_handlers` go."""
 
 import asyncio
+import atexit
 import os
 import signal
+import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 
@@ -59,6 +62,8 @@ async def concurrent(record: Any) -> None:
             await asyncio.sleep(PATIENCE_S if values("began").count(record.value.decode()) == 1 else 0.3)
         case b"kill" | b"exit" | b"block":
             await _until(lambda: "bystander-1" in values("began"))
+        case b"slow":
+            await asyncio.sleep(2.6)
         case _:
             await asyncio.sleep(record.offset % 5 / 200)
     _act(record)
@@ -103,3 +108,76 @@ def failing_shutdown() -> Iterator[None]:
 
 
 async def without_yield() -> None: ...
+
+
+def exits_with_a_thread(record: Any) -> None:
+    if record.value == b"exit":
+        atexit.register(note, "atexit", record)
+        threading.Thread(target=time.sleep, args=(600,)).start()
+    blocking(record)
+
+
+async def exits_together(record: Any) -> None:
+    note("began", record)
+    try:
+        await _until(lambda: len(values("began")) == 3)
+    finally:
+        raise SystemExit(5)
+
+
+class UnprintableError(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError
+
+
+async def fails_oddly(record: Any) -> None:
+    note("began", record)
+    match record.value:
+        case b"thread":
+            await asyncio.to_thread(time.sleep, 600)
+        case b"cancel":
+            asyncio.current_task().cancel()  # type: ignore[union-attr]
+            await asyncio.sleep(0)
+        case b"unprintable":
+            raise UnprintableError
+        case b"suppress":
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(600)
+        case b"never":
+            raise ExceptionGroup("", [KeyError("x"), ExceptionGroup("", [kafkalite.DoNotRetry("declined")])])
+        case b"later":
+            raise ExceptionGroup("", [kafkalite.RetryAfter(0.02), kafkalite.RetryAfter(0.07)])
+
+
+async def noted_shutdown() -> AsyncIterator[None]:
+    yield
+    await asyncio.sleep(0)
+    _note("closed", "noted")
+
+
+def blocked_startup() -> Iterator[None]:
+    try:
+        _note("opened", "blocked")
+        time.sleep(600)
+        yield
+    finally:
+        _note("closed", "blocked")
+
+
+async def waiting_startup() -> AsyncIterator[None]:
+    try:
+        asyncio.get_running_loop().call_later(0.01, _note, "opened", "waiting")
+        await asyncio.sleep(600)
+        yield
+    finally:
+        _note("closed", "waiting")
+
+
+async def failing_background() -> AsyncIterator[None]:
+    async def fail() -> None:
+        await _until(lambda: bool(values("began")))
+        raise ConnectionError("lost")
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(fail())
+        yield

@@ -1,0 +1,95 @@
+"""Workers exit whatever their handlers leave behind, and unusual failures are reported as what they are."""
+
+import functools
+import os
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.api.workers import pool
+from tests.default.api.workers.test_pool import fill, store
+from tests.system.api.workers import scripted_handlers as handlers
+from tests.system.api.workers.test_async_and_lifespan import _event_directory, letters, run
+from tests.system.api.workers.worker_handlers import values
+
+__all__ = ["_event_directory", "store"]  # fixtures
+
+
+def test_a_thread_does_not_keep_a_crashed_worker_alive(store: kafkalite.Store) -> None:
+    fill(store, [b"exit", b"a"])
+    run(store, handlers.exits_with_a_thread, is_queue=True, attempts=1)
+    assert (values("handled"), values("atexit")) == (["a"], ["exit"])
+
+
+def test_several_tasks_exit_at_once(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> None:
+    fill(store, [b"a", b"b", b"c"])
+    run(store, handlers.exits_together, is_queue=True, attempts=1, concurrency=3, lifespan=handlers.noted_shutdown)
+    assert "exited with status 5 with 3 records in flight" in caplog.text
+    assert values("closed") == ["noted"] * 2
+
+
+def test_odd_failures_are_failed_attempts(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> None:
+    expected = {
+        b"thread": "a timeout after job_timeout=0.2 s",
+        b"suppress": "a timeout after job_timeout=0.2 s",
+        b"cancel": "CancelledError",
+        b"unprintable": "UnprintableError",
+        b"never": "DoNotRetry: declined; KeyError: 'x'",
+        b"later": "RetryAfter: 0.02 s; RetryAfter: 0.07 s",
+    }
+    fill(store, *([one] for one in expected))
+    status = run(store, handlers.fails_oddly, is_queue=False, attempts=2, concurrency=6, job_timeout=0.2)
+    assert {value: text.partition("recently with ")[2] for value, text in letters(store).items()} == expected
+    assert (values("began").count("never"), status.restarts) == (1, 0)
+    assert "retrying in 0.07 s" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("handler", "lifespan"),
+    [(handlers.blocking, handlers.blocked_startup), (handlers.concurrent, handlers.waiting_startup)],
+)
+def test_a_stop_interrupts_the_startup(store: kafkalite.Store, handler: Any, lifespan: Any) -> None:
+    group = store.consumer_group("g", fill(store, [b"a"]))
+    pool.run(group, handler, lifespan=lifespan, watch=lambda _: values("opened") and group.stop(), watch_seconds=0)
+    assert (len(values("closed")), values("began")) == (1, [])
+
+
+def test_a_failed_background_task_is_named(store: kafkalite.Store) -> None:
+    fill(store, [b"hang"])
+    with pytest.raises(kafkalite.WorkerError, match="background task of a worker's lifespan failed: ConnectionError"):
+        run(store, handlers.concurrent, is_queue=False, lifespan=handlers.failing_background)
+    assert letters(store) == {}
+
+
+def test_a_job_queue_continues_with_a_recreated_topic(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> None:
+    group = store.share_group("g", fill(store, [b"old"]), acquire_timeout_ms=100)
+
+    def script() -> Any:
+        while not values("handled"):
+            yield
+        store.delete_topic("jobs")
+        while "waiting until a deleted topic" not in caplog.text:
+            yield
+        fill(store, [b"slow"])  # it outlasts its lock, unless that is renewed
+        while "slow" not in values("handled"):
+            yield
+        group.stop()
+
+    steps = script()
+    pool.run_share_group(group, handlers.concurrent, concurrency=2, watch=lambda _: next(steps, None), watch_seconds=0)
+    assert values("began") == ["old", "slow"]
+
+
+def test_the_main_module_is_not_blamed_after_its_import(store: kafkalite.Store) -> None:
+    fill(store, [b"a"])
+    with pytest.raises(kafkalite.WorkerError, match=r"See its output for the reason$"):
+        run(store, handlers.blocking, is_queue=False, begin=functools.partial(os._exit, 7))
+
+
+def test_a_dead_letter_topic_that_was_passed_is_not_advised(store: kafkalite.Store) -> None:
+    fill(store, [b"bad-" + b"x" * 5000])
+    store.topic("dead").alter(max_message_bytes=1024)
+    with pytest.raises(kafkalite.WorkerError, match="does not fit the dead letter topic") as raised:
+        run(store, handlers.blocking, is_queue=False, attempts=1)
+    assert "dead_letter=" not in str(raised.value)
