@@ -117,6 +117,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "system.disk": "the only module that calls the system for files, maps and locks",
         "system.permissions": "sets modes and owners without following links",
         "replication.connection": "compares a local peer's user with its own",
+        "api.workers.worker": "exits although a handler has left threads running",
         "api.export": "flushes an exported file",
         "cli.sql": "checks whether standard input is a file",
         "cli.sql_shell": "reads XDG_STATE_HOME",

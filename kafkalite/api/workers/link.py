@@ -1,8 +1,7 @@
 """A worker's link to its supervisor, and the flag that stops the worker."""
 
-import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection
 from queue import SimpleQueue
@@ -19,12 +18,13 @@ if TYPE_CHECKING:
 class Link:
     """The pipe and the shared memory. One thread at a time may send; any thread or signal handler may call `stop`."""
 
-    def __init__(self, connection: Connection, words: Any) -> None:
+    def __init__(self, connection: Connection, words: Any, send_sigterm: Callable[[], None]) -> None:
         self.words = words
         self.is_stopping = False
         self._is_interruptible = False
         self.group: ConsumerGroup[Any, Any] | ShareGroup[Any, Any] | None = None
         self._connection = connection
+        self._send_sigterm = send_sigterm
         self._responses: SimpleQueue[History | None] = SimpleQueue()
         self._member_id = ""
         self._log_ids: dict[tuple[str, int, bytes], int] = {}
@@ -39,7 +39,7 @@ class Link:
             self._responses.put(None)
             self.stop()
             if self._is_interruptible:
-                signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+                self._send_sigterm()
 
     @contextmanager
     def interruptible(self) -> Iterator[None]:

@@ -40,6 +40,7 @@ from contextlib import (
     nullcontext,
     suppress,
 )
+from functools import partial
 from multiprocessing.connection import Connection
 from queue import Empty, SimpleQueue
 from typing import Any, Final
@@ -77,7 +78,7 @@ CRASH_EXIT_SECONDS: Final = 0.5
 
 def main(connection: Connection, words: Any, job: bytes) -> None:
     """Run the process. Its supervisor has blocked the signals until this installs handlers for them."""
-    link = Link(connection, words)
+    link = Link(connection, words, partial(signal.pthread_kill, threading.get_ident(), signal.SIGTERM))
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, link.terminate)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED_SIGNALS)
