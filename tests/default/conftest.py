@@ -20,6 +20,19 @@ from tests.kit.manual_clock import ManualClock
 HERE = Path(__file__).parent
 REAL_TIME = {"aio", "console", "registry", "remote", "server"}
 """Directories whose tests all count as marked `real_time`."""
+SLOW = {
+    "formats/records/test_batch.py", "formats/schemas/test_apis.py", "local/groups/test_assignors.py",
+    "local/groups/test_state_machine_simulation.py", "registry/test_remote.py", "replication/test_node.py",
+    "server/test_differential.py", "server/test_hostile.py", "server/test_rights.py", "sql/test_changes.py",
+    "sql/test_columns.py", "sql/test_insertion.py", "sql/test_persistent.py", "storage/maintenance/test_repair.py",
+    "storage/test_encoder.py", "test_lost_outcomes.py",
+}  # fmt: skip
+"""Modules with many cases of one feature. Their tests all count as marked `slow`."""
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.path.relative_to(HERE).as_posix() in SLOW:
+        item.add_marker(pytest.mark.slow)
 
 
 @pytest.fixture(autouse=True)

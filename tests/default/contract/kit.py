@@ -28,8 +28,8 @@ def case(name: str) -> object:
     marks = [pytest.mark.full] if name in ("replicated", "kafka") else []
     if name == "replicated":
         marks.append(pytest.mark.needs("etcd"))
-    if name == "plain":
-        marks.append(pytest.mark.slow)  # it waits for librdkafka's timers
+    if name in ("served", "plain"):
+        marks.append(pytest.mark.slow)  # they wait for librdkafka's timers
     if name not in LOCAL:
         marks.append(pytest.mark.real_time)
     return pytest.param(name, marks=marks)

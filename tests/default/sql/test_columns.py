@@ -96,7 +96,6 @@ OTHER_QUERIES = {
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-@pytest.mark.slow
 def test_a_result_does_not_depend_on_where_odd_records_are(store: kafkalite.Store, seed: int) -> None:
     """The reference is DuckDB, over a table that it builds from the same JSON with the right type."""
     rng = random.Random(seed)
