@@ -15,6 +15,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.workers import pool
+from kafkalite.api.workers.messages import MAX_KILLS
 from tests.default.api.workers.test_pool import fill
 from tests.default.contract.kit import over
 from tests.kit.manual_clock import until
@@ -137,10 +138,11 @@ def test_kills_under_concurrency_lose_nothing(store: kafkalite.Store, is_queue: 
     given = [[b"%d-%03d" % (number, at) for at in range(200)] for number in range(6)]
     fill(store, *given)
     chance, killed = random.Random(seed), set[int]()
+    kills = 4 if is_queue else MAX_KILLS - 1  # all may hit one record, which must not become a dead letter
 
     def watch(status: pool.Status) -> None:
         busy = [one.pid for one in status.workers if one.pid and one.in_flight and one.pid not in killed]
-        if busy and len(killed) < 4 and status.handled > 150 * (len(killed) + 1):
+        if busy and len(killed) < kills and status.handled > 150 * (len(killed) + 1):
             killed.add(pid := chance.choice(busy))
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
