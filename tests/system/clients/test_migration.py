@@ -147,12 +147,13 @@ def test_a_classic_member_that_was_replaced_cannot_commit(group: Group, kind: st
     group.settle("Classic")
     group.start("local")
     group.settle("Consumer")
+    group.settle("Consumer")  # now it has read after the rebalance too, and so has something to commit
     stale.signal(signal.SIGUSR1)
     stale.wait_stopped()
     group.running.remove(stale)
     group.settle("Consumer")
     stale.resume()
-    assert stale.wait_for("stale").startswith("stale refused")
+    assert stale.wait_for("stale").startswith("stale refused"), stale.lines[-10:]
 
 
 @pytest.mark.full
