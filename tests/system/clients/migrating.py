@@ -111,11 +111,13 @@ def _kafka_python(bootstrap: str) -> None:
             _report("lose", revoked)
 
     def poll() -> None:
-        for records in consumer.poll(timeout_ms=100).values():
+        for records in consumer.poll(timeout_ms=1000).values():
             for one in records:
                 say("read", time.monotonic_ns(), one.partition, one.value.decode())
 
     consumer.subscribe([EVENTS], listener=Listener())
+    # Without metadata, kafka-python 3.0 joins twice, and drops its assignment if `poll` times out in the second join.
+    consumer.partitions_for_topic(EVENTS)
     first = kafka.OffsetAndMetadata(0, "", -1)
     _run(poll, lambda: consumer.commit(dict.fromkeys(consumer.assignment(), first)), kafka.errors.KafkaError)
     _report("lose", consumer.assignment())
