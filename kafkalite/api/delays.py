@@ -6,6 +6,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from kafkalite.api.batches import decode_records
+from kafkalite.api.delivery import NO_OFFSET
 from kafkalite.api.positions import timestamp_of
 from kafkalite.backend import Fetched, Source, Writer
 from kafkalite.errors import ConfigError
@@ -50,7 +51,7 @@ def scheduled_records(
     source = Source(encoder.state, encoder.key_serde, encoder.value_serde)
     for row_key, row_value in rows:
         found = delayed.Scheduled.decode(row_value)
-        columns = Columns((-1,), (found.timestamp_ms,), (found.key,), (found.value,), (found.headers,))
+        columns = Columns((NO_OFFSET,), (found.timestamp_ms,), (found.key,), (found.value,), (found.headers,))
         partition = found.partition_in(encoder.key_partitions())
         record = next(decode_records(Fetched(source, partition, columns, -1, is_log_append_time=False)))
         yield ScheduledRecord(record.topic, partition, delayed.due_of(row_key), *record[3:])

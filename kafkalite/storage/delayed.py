@@ -127,7 +127,7 @@ def schedule(engine: Engine, snapshot: Snapshot, appends: Sequence[Append], repl
     result = []
     for append in appends:
         log_id, batch, topic, expected, due_ms = append
-        end = ends[log_id] if log_id in ends else ends.setdefault(log_id, snapshot.log_end_offset(log_id))
+        end = ends.setdefault(log_id, snapshot.log_end_offset(log_id))
         if not due_ms or topic is None:
             ends[log_id] += batch.count
             result.append(append)

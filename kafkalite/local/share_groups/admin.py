@@ -32,7 +32,7 @@ def share_groups(snapshot: Snapshot) -> list[str]:
 def topic_ids(snapshot: Snapshot, group_id: str) -> set[bytes]:
     """Return the topics that the group was assigned or has acquired records from, including deleted ones."""
     prefix = group_prefix(ShareSnapshot, group_id)
-    keys = [key for key, _ in snapshot.states(SHARE_LOG, prefix)]
+    keys = snapshot.state_keys(SHARE_LOG, prefix)
     keys += snapshot.locked_share_partitions(prefix)
     return {key[len(prefix) : len(prefix) + TOPIC_ID_SIZE] for key in keys} | {*assigned_topics(snapshot, group_id)}
 
@@ -95,5 +95,5 @@ def _forget(snapshot: WritableSnapshot, prefix: bytes) -> list[Append]:
     """Remove the locks, states and retries of all partitions whose keys have this prefix."""
     for key in snapshot.locked_share_partitions(prefix):
         snapshot.set_share_locks(key, None)
-    states = [(key, None) for key, _ in snapshot.states(SHARE_LOG, prefix)]
+    states = [(key, None) for key in snapshot.state_keys(SHARE_LOG, prefix)]
     return [Append(SHARE_LOG, internal.batch_of(states)), *retries.forget(snapshot, prefix)] if states else []
