@@ -37,7 +37,7 @@ from kafkalite.formats.schemas.fields import Struct
 from kafkalite.formats.schemas.message import decode, encode
 from kafkalite.formats.schemas.request_header import RequestHeader
 from kafkalite.remote import sasl
-from kafkalite.system import clock, disk
+from kafkalite.system import clock, disk, network
 from kafkalite.system.clock import Deadline
 
 Address = tuple[str, int]
@@ -324,7 +324,9 @@ class Connection:
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             if self._tls is not None:
                 try:
-                    connected = on_error.enter_context(self._tls.wrap_socket(connected, server_hostname=address[0]))
+                    with network.starting_tls():
+                        connected = self._tls.wrap_socket(connected, server_hostname=address[0])
+                    on_error.enter_context(connected)
                 except ssl.SSLCertVerificationError as error:
                     raise AuthenticationError(
                         f"the certificate of {address[0]}:{address[1]} is not trusted ({error.verify_message}): check "

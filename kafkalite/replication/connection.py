@@ -31,6 +31,7 @@ from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from kafkalite.replication.secret import Secret
+from kafkalite.system.network import starting_tls
 
 HELLO, REFUSED, TAIL, START, NEW, COPY = b"H", b"R", b"T", b"S", b"N", b"C"
 DATA, PING, BLOCKED, ACK, STATUS = b"D", b"P", b"B", b"A", b"Q"
@@ -112,7 +113,8 @@ class Connection:
 def connect(address: tuple[str, int], timeout: float, secret: Secret | None = None) -> Connection:
     """Connect to a host; each call on the connection then takes at most `timeout` seconds."""
     connected = socket.create_connection(address, timeout)
-    return Connection(connected if secret is None else secret.connecting.wrap_socket(connected), timeout)
+    with starting_tls():
+        return Connection(connected if secret is None else secret.connecting.wrap_socket(connected), timeout)
 
 
 def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Connection:
@@ -121,7 +123,8 @@ def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Co
     if secret is None:
         _refuse_other_user(accepted, ESTABLISHED)
     else:
-        accepted = secret.accepting.wrap_socket(accepted, server_side=True)
+        with starting_tls():
+            accepted = secret.accepting.wrap_socket(accepted, server_side=True)
     return Connection(accepted, timeout)
 
 

@@ -27,7 +27,7 @@ from kafkalite.server.authorizer import ClientIdentity
 from kafkalite.server.gate import Gate
 from kafkalite.server.limits import descriptors
 from kafkalite.server.server import ANYWHERE, listen
-from kafkalite.system import disk
+from kafkalite.system import disk, network
 
 MAX_CONNECTIONS: Final = 256
 CLOSING_CONNECTIONS: Final = 16
@@ -118,6 +118,11 @@ class HttpServer(ThreadingHTTPServer):
         with self._lock:
             for connection in list(self._connections):
                 self._hang_up(connection)
+
+    def get_request(self) -> Any:
+        """Accept a connection."""
+        with network.starting_tls():
+            return super().get_request()
 
     def process_request(self, request: Any, client_address: Any) -> None:
         """Start the connection's thread. At the limit, close another connection for it."""

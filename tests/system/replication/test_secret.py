@@ -1,9 +1,12 @@
 """Hosts that know each other by a secret, and what they refuse without one."""
 
 import contextlib
+import gc
+import select
 import socket
 import ssl
 import stat
+import struct
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -79,6 +82,22 @@ def test_a_message_of_a_stranger_is_not_read(secret: Secret, tmp_path: Path, str
         with pytest.raises(OSError), contextlib.closing(accept(listening.accept()[0], 10, secret)) as accepted:
             accepted.receive()
         greeting.result()
+
+
+@pytest.mark.parametrize("side", ["connecting", "accepting"])
+def test_a_connection_that_is_reset_before_the_handshake_is_closed(
+    secret: Secret, side: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A socket that is left to the garbage collector causes a `ResourceWarning`, which fails the test."""
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        ours = socket.create_connection(listening.getsockname())
+        with listening.accept()[0] as theirs:
+            theirs.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    select.select([ours], [], [], 10)
+    monkeypatch.setattr(socket, "create_connection", lambda *_: ours)
+    with pytest.raises(ConnectionResetError):
+        connect(("127.0.0.1", 1), 10, secret) if side == "connecting" else accept(ours, 10, secret)
+    gc.collect()
 
 
 def greet(address: tuple[str, int], secret: Secret | None) -> None:

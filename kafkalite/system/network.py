@@ -1,0 +1,22 @@
+"""Sockets: the differences between platforms, and between versions of Python."""
+
+import contextlib
+import socket
+import traceback
+from collections.abc import Iterator
+
+
+@contextlib.contextmanager
+def starting_tls() -> Iterator[None]:
+    """Close the TLS socket if a `wrap_socket` in this block fails.
+
+    If the peer has reset the connection, Python before 3.12.2 raises without closing it (python/cpython#113280). By
+    then it owns the descriptor, and only the traceback refers to it.
+    """
+    try:
+        yield
+    except OSError as error:
+        for frame, _ in traceback.walk_tb(error.__traceback__):
+            if frame.f_code.co_name == "_create" and isinstance(created := frame.f_locals.get("self"), socket.socket):
+                created.close()
+        raise
