@@ -17,7 +17,8 @@ from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.storage import catalog, segment, superblock
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.journal import Journal
-from kafkalite.storage.place import Place, resolve
+from kafkalite.storage.place import Place
+from kafkalite.storage.replacement import locate
 from kafkalite.storage.segment import Extent, Header
 from kafkalite.storage.superblock import State, Superblock
 from kafkalite.system import disk
@@ -129,7 +130,7 @@ def _describe_damage(at: int, beyond: Frame) -> str:
 @contextlib.contextmanager
 def open_journal(store: str) -> Iterator[OpenJournal]:
     """Open the journal of a store; raises `StoreNotFoundError`, `NotAStoreError`, `CorruptRecordError`."""
-    place = resolve(store)
+    place = locate(store)
     if not place.file.is_file():
         if place.path.exists() and not place.is_directory:
             raise NotAStoreError(f"{place.path} is not a regular file: pass a store's path")

@@ -57,6 +57,7 @@ from kafkalite.storage import superblock
 from kafkalite.storage.opening import new_copy
 from kafkalite.storage.place import resolve
 from kafkalite.storage.recovery import End
+from kafkalite.storage.replacement import locate
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
@@ -98,7 +99,7 @@ class Host:
             raise ConfigError(f"--name={name!r} is not in --peers={peers!r}: use the same --peers on all hosts")
         if len(self.members) < MIN_HOSTS:
             raise ConfigError(f"--peers={peers!r} has {len(self.members)} hosts: list at least {MIN_HOSTS}")
-        place = resolve(path)
+        place = locate(path)
         if not place.is_directory:
             raise UnsupportedError(
                 f"{place.path} is a single file, and only a directory can be replicated: copy its topics"

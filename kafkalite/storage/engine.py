@@ -41,6 +41,7 @@ from kafkalite.storage.frame import HEADER_SIZE as FRAME_HEADER_SIZE
 from kafkalite.storage.index import Positions
 from kafkalite.storage.leadership import Follows
 from kafkalite.storage.place import Place, resolve
+from kafkalite.storage.replacement import locate
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import background, disk, greenlets, lifecycle
 from kafkalite.system.clock import Deadline
@@ -678,7 +679,7 @@ def open_engine(
 
     Raises `StoreSettingsError` when the store has other settings than the ones given.
     """
-    place = resolve(target)
+    place = locate(target)
     wanted = dict(settings) | ({"durability": durability} if durability is not None else {})
     with _registry():
         engine = _known(place)

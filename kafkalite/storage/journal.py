@@ -1,52 +1,40 @@
-"""The journal: frames written at positions, read back from read-only maps, flushed, rolled, scanned.
+"""The journal: frames written at positions, read back, flushed, rolled, scanned.
 
-It knows nothing of offsets or the index. A segment is opened and mapped when it is first used. A map is never grown,
-and a segment in use is never truncated. Before a read, the file's size is checked: a process that touches a map beyond
-its file's end is killed.
+It knows nothing of offsets or the index. A segment is opened when it is first used, and is read without a map. On
+Windows, a map in any process would keep the cleaner from freeing space of the file, and a descriptor does not.
 
 Threads share the open segments without a lock. A thread that uses a descriptor holds its file, so it stays open even if
 the journal drops it.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
-from weakref import WeakValueDictionary, ref
+from typing import Final
+from weakref import WeakValueDictionary
 
-from kafkalite.errors import CorruptRecordError, StorePermissionError
+from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import frame, segment
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.segment import BYTE_MASK, NUMBER_SHIFT, Extent, Header, Mark, OpenSegment, Segments
 from kafkalite.system import clock, disk
 
-MAX_MAPS: Final = 128
-"""Segments that a process maps at one time, for all its stores: each needs a descriptor."""
+MAX_READERS: Final = 128
+"""Segments that a process keeps open for reading, for all its stores."""
 MAX_FILES: Final = 4
 """Segments of a store that stay open for writing."""
 COPY_BYTES: Final = 1 << 20
+GUESSED_BYTES: Final = 4096
+"""Bytes that are read for a frame of unknown size. A larger one takes a second read."""
+
+_Reader = tuple[int, int, int, disk.OpenFile]
+"""A segment that is open for reading: as `OpenSegment`, with the segment's size before the file."""
 
 
-class _Map(NamedTuple):
-    """A mapped segment, which ends at byte `end` of its file.
-
-    Python's map has a descriptor of its own. So `file` is not kept open for the map, and may be gone.
-    """
-
-    file: "ref[disk.OpenFile]"
-    end: int
-    data: memoryview
-
-    def file_size(self) -> int:
-        """Return the file's size, as `disk.file_size`; for a file that other processes may write to."""
-        file = self.file()
-        return disk.map_of(self.data).size() if file is None else disk.file_size(file.fd)
+class _Readers(dict[int, _Reader]):
+    """The segments of one journal that are open for reading, by number, oldest first."""
 
 
-class _Maps(dict[int, _Map]):
-    """The mapped segments of one journal, by number, oldest first."""
-
-
-_all_maps: WeakValueDictionary[int, _Maps] = WeakValueDictionary()
-"""The maps of all journals of this process."""
+_all_readers: WeakValueDictionary[int, _Readers] = WeakValueDictionary()
+"""Those of all journals of this process."""
 
 
 class Journal:
@@ -55,7 +43,7 @@ class Journal:
     def __init__(self, segments: Segments, store_id: bytes) -> None:
         self.segments = segments
         self.store_id = store_id
-        _all_maps[id(self)] = self._maps = _Maps()
+        _all_readers[id(self)] = self._readers = _Readers()
         self._files: dict[int, OpenSegment] = {}
         """Segments that are open for writing: the newest of those in use."""
 
@@ -78,7 +66,7 @@ class Journal:
 
     def begin_segment(self, header: Header) -> None:
         """Write the header of a prepared segment."""
-        self._maps.pop(header.number, None)
+        self._readers.pop(header.number, None)
         self.write(segment.position_of(header.number, 0), [header.encode()], segment.HEADER_SIZE)
 
     def next_header(self, size: int, era: int, tail: int, chain: int, *, number: int | None = None) -> Header:
@@ -102,8 +90,8 @@ class Journal:
         """
         at = start
         while at != end:
-            found = next(self.search(at), None)
-            if found is None or found.position != at:
+            found = self._frame_at(at)
+            if found is None:
                 raise CorruptRecordError(f"the frame at {at:#x}, appended and not flushed, no longer verifies")
             self.copy_over(at, found.end)
             at = found.end
@@ -125,7 +113,8 @@ class Journal:
         """Return the header of a segment; raises `CorruptRecordError`."""
         start = segment.position_of(number, 0)
         header = segment.decode_header(self.read(start, segment.HEADER_SIZE), self.store_id)
-        assert header is not None, "a map is made only of a segment with a valid header"
+        if header is None:
+            raise CorruptRecordError(f"segment {number} has no valid header anymore")
         return header
 
     def mark(self, header: Header, end: int, chain: int) -> Mark:
@@ -146,37 +135,45 @@ class Journal:
         disk.flush(fd)
 
     def read(self, position: int, length: int) -> bytes:
-        """Return a copy of `length` bytes; raises `CorruptRecordError` if the file does not have them (anymore)."""
-        at = position & BYTE_MASK
-        data = self._whole(position)[at : at + length].tobytes()
+        """Return `length` bytes of one segment; raises `CorruptRecordError` if it does not have them (anymore)."""
+        number, at = position >> NUMBER_SHIFT, position & BYTE_MASK
+        fd, start, size, _held = self._readers.get(number) or self._reader(number)
+        if at + length > size:
+            raise CorruptRecordError(f"segment {number} has no {length} bytes at byte {at}")
+        data = disk.read(fd, length, start + at)
         if len(data) != length:
-            raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} has no {length} bytes at byte {at}")
+            raise CorruptRecordError(f"segment {number} was truncated below its size of {size} bytes")
         return data
 
-    def _whole(self, position: int) -> memoryview:
-        """Return the map of the segment that a position lies in, after a check that the file is as long as the map."""
-        found = self._maps.get(position >> NUMBER_SHIFT) or self._map(position)
-        if found.file_size() < found.end:
-            raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} was truncated below its size while in use")
-        return found.data
+    def _room(self, position: int) -> int:
+        """Return the number of bytes from a position to the end of its segment."""
+        number = position >> NUMBER_SHIFT
+        return (self._readers.get(number) or self._reader(number))[2] - (position & BYTE_MASK)
 
-    def _map(self, position: int) -> _Map:
-        number = segment.number_of(position)
+    def _reader(self, number: int) -> _Reader:
         try:
-            fd, start, file = self._file(number)
+            fd, start, file = self.segments.open(number, write=False)
         except FileNotFoundError as error:
             raise CorruptRecordError(f"segment {number} is missing") from error
-        except StorePermissionError:
-            fd, start, file = self.segments.open(number, write=False)
         header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, start), self.store_id)
         if header is None or header.number != number:
             raise CorruptRecordError(f"segment {number} has no valid header")
-        if disk.file_size(fd) < start + header.size:
+        if disk.file_size(fd) < start + header.size and not segment.is_stub(fd):
             raise CorruptRecordError(f"segment {number} is shorter than its header's {header.size} bytes")
-        data = disk.map_read_only(fd, start, header.size)
         _make_room()
-        self._maps[number] = found = _Map(ref(file), start + header.size, data)
+        self._readers[number] = found = (fd, start, header.size, file)
         return found
+
+    def _frame_at(self, position: int) -> Frame | None:
+        """Return the valid frame at a position, or None."""
+        room = self._room(position)
+        if room < frame.HEADER_SIZE:
+            return None
+        data = self.read(position, min(room, GUESSED_BYTES))
+        magic, _, _, _, _, length, _, _ = frame.HEAD.unpack_from(data)
+        if magic == frame.MAGIC and len(data) < frame.HEADER_SIZE + length <= room:
+            data = self.read(position, frame.HEADER_SIZE + length)
+        return frame.decode(data, 0, position)
 
     # Replication
 
@@ -190,7 +187,7 @@ class Journal:
         following = self._following(position, end)
         if following is not None and position >= following.predecessor:
             return following.predecessor_chain if position == following.predecessor else None
-        found = frame.decode(self._whole(position), segment.byte_of(position), position)
+        found = self._frame_at(position)
         return found.previous if found else None
 
     def commits(self, position: int, end: int, most: int) -> tuple[int, bytes, int]:
@@ -234,23 +231,25 @@ class Journal:
 
     def frames(self, start: int, previous: int, end: int | None = None) -> Iterator[Frame]:
         """Yield frames in order from `start`, as long as each follows the one before. An END frame is the last one."""
-        number = segment.number_of(start)
-        data = self._whole(start)
-        at = segment.byte_of(start)
-        stop = len(data) if end is None else segment.byte_of(end)
-        while at < stop:
-            found = frame.decode(data, at, segment.position_of(number, at))
+        while end is None or start < end:
+            found = self._frame_at(start)
             if found is None or found.previous != previous:
                 return
             yield found
             if found.kind == frame.END:
                 return
-            previous, at = found.chain, segment.byte_of(found.end)
+            previous, start = found.chain, found.end
 
     def search(self, start: int) -> Iterator[Frame]:
         """Yield every valid frame of a segment from `start` on, whatever lies between."""
-        number = segment.number_of(start)
-        return valid_frames(self._whole(start), number, segment.byte_of(start))
+        while (room := self._room(start)) >= frame.HEADER_SIZE:
+            data, at = self.read(start, min(room, COPY_BYTES)), 0
+            while (hit := data.find(frame.MAGIC, at)) >= 0:
+                found = None if (start + hit) % frame.ALIGNMENT else self._frame_at(start + hit)
+                if found:
+                    yield found
+                at = found.end - start if found else hit + 1
+            start += max(at, len(data) - len(frame.MAGIC))
 
     def search_headless(self, extent: Extent) -> Iterator[Frame]:
         """Yield every valid frame in a range whose segment header is damaged."""
@@ -263,23 +262,23 @@ class Journal:
 
     def forget(self, number: int) -> None:
         """Close a segment that was removed."""
-        self._maps.pop(number, None)
+        self._readers.pop(number, None)
         self._files.pop(number, None)
 
     def close(self) -> None:
-        """Close all files. Threads that still read continue with the maps that they hold."""
+        """Close all files. Threads that still read continue with the files that they hold."""
         self.segments.root.close()
-        self._maps.clear()
+        self._readers.clear()
         self._files.clear()
 
 
 def _make_room() -> None:
-    """Unmap segments until there is room for one more.
+    """Close segments that were read, until there is room for one more.
 
-    The oldest map of the journal with the most maps goes first. Each journal keeps its newest map.
+    The oldest one of the journal with the most goes first. Each journal keeps its newest one.
     """
-    journals = [maps for reference in _all_maps.valuerefs() if (maps := reference()) is not None]
-    while sum(map(len, journals)) >= MAX_MAPS:
+    journals = [readers for reference in _all_readers.valuerefs() if (readers := reference()) is not None]
+    while sum(map(len, journals)) >= MAX_READERS:
         most = max(journals, key=len)
         if len(most) < 2:
             return

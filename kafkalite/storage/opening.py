@@ -39,7 +39,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
-from kafkalite.storage import catalog, checkpoint, frame, index, recovery, segment, superblock
+from kafkalite.storage import catalog, checkpoint, frame, index, recovery, replacement, segment, superblock
 from kafkalite.storage.index import Index
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import SUPERBLOCK_NAME, Place, resolve
@@ -78,14 +78,14 @@ def open_store(
     with disk.translated(f"cannot open {place.path}"):
         _check_location(place)
         while True:
-            fd = _open_file(place, create=create and not read_only, read_only=read_only)
+            fd = _find_file(place, create=create and not read_only, read_only=read_only)
             try:
                 if read_only and not disk.may_write(place.file):
                     return _open_unwritable(place, fd)
                 locks = Locks(fd)
                 locks.recover.take(OPEN_TIMEOUT)
                 try:
-                    if disk.identity(fd) == disk.path_identity(place.file):
+                    if replacement.is_current(place, fd):
                         return _open_locked(place, fd, locks, settings if create and not read_only else None)
                 finally:
                     locks.recover.release()
@@ -105,6 +105,19 @@ def _check_location(place: Place) -> None:
             f"{place.path} is on a network file system ({kind}), whose locks and maps cannot be relied on: "
             "use a local disk"
         )
+
+
+def _find_file(place: Place, *, create: bool, read_only: bool) -> int:
+    """Open the store's file. It is missing for a moment while the store is replaced, and must not be created then."""
+    while True:
+        before = disk.path_identity(place.file)
+        if replacement.finish(place):
+            continue
+        try:
+            return _open_file(place, create=create and before is None, read_only=read_only)
+        except (FileNotFoundError, NotAStoreError):
+            if not replacement.finish(place) and disk.path_identity(place.file) == before:
+                raise
 
 
 def _open_file(place: Place, *, create: bool, read_only: bool) -> int:

@@ -51,6 +51,16 @@ class Place(NamedTuple):
     def checkpoint(self) -> Path:
         return self.index.with_name(self.index.name + "-checkpoint")
 
+    @property
+    def replacement(self) -> Path:
+        """The path of a store while a vacuum or a repair builds it: see `storage.replacement`."""
+        return Path(f"{self.path}.replacing")
+
+    @property
+    def intent(self) -> Path:
+        """The file that exists while `replacement` takes the store's place."""
+        return Path(f"{self.path}.replacing-intent")
+
     def access(self) -> Access:
         """Return the mode, owner and group that all files of the store have. Raises `OSError` if there is no store."""
         if not self.is_directory:

@@ -563,7 +563,8 @@ def _begin_era(journal: Journal, scan: Scan, era: int) -> Header:
     journal.begin_segment(header)
     journal.flush(header.start, header.start)
     for removed in scan.removed:  # the cleaner may have been stopped before it did this
-        journal.segments.empty(removed.number)
+        with contextlib.suppress(BlockingIOError):  # the next rebuild tries again
+            journal.segments.empty(removed.number)
     entered = {known.number for known, _ in scan.entered} | {known.number for known in scan.removed}
     for extent in extents:
         if extent.number not in entered:

@@ -21,6 +21,9 @@ and frames follow at 96. In a directory a segment is the file NUMBER.segment (20
 segments are ranges, one after another after the superblock. The next segment is prepared ahead, filled with zeros, so
 a roll only writes.
 
+The space of a removed segment becomes a hole. If the file system has no holes, a directory store truncates the file
+to a stub instead, and a single file keeps the space. Nothing reads a removed segment beyond its header.
+
 An open store is accessed through descriptors, because a user may move it and create another store at its old path.
 `Root` keeps the directory or the single file open, and `Engine.here` finds its current path. A deleted store raises
 `StoreGoneError` at the next flush or roll. After each flush, `Root` reads only the descriptor's name, and checks the
@@ -116,6 +119,12 @@ def mark_of(header: Header, kind: Mark, end: int, chain: int) -> bytes:
     return _CHECKSUM.pack(hash64(fields + _END.pack(end, chain), kind))
 
 
+def is_stub(fd: int) -> bool:
+    """Return whether a file is a removed segment of a directory store, which may be shorter than its header says."""
+    data = disk.read(fd, UNIT, 0)
+    return len(data) == UNIT and data.startswith(MAGIC) and any(data[MARK_AT:HEADER_SIZE])
+
+
 def position_of(number: int, byte: int) -> int:
     """Return the position of a byte in a segment."""
     return number << NUMBER_SHIFT | byte
@@ -170,8 +179,11 @@ class Segments(Protocol):
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
         """Durably make room for a segment of `size` bytes that reads as zeros; an unfinished one is overwritten."""
 
-    def empty(self, number: int) -> None:
-        """Free the space of a segment's frames. Its header stays, and other processes may have it open."""
+    def empty(self, number: int) -> bool:
+        """Free the space of a marked segment's frames. Its header stays, and other processes may have it open.
+
+        Return False if the file system cannot. Raises `BlockingIOError` if a map prevents it at present.
+        """
 
     def remove(self, number: int) -> None:
         """Remove a segment, if the layout can."""
@@ -257,9 +269,10 @@ class DirectorySegments:
         try:
             header = decode_header(disk.read(fd, HEADER_SIZE, 0), self._store_id)
             number, size = int(path.stem), disk.file_size(fd)
+            is_short = header is not None and size < header.size and not is_stub(fd)
         finally:
             disk.close(fd)
-        if header and (header.number != number or size < header.size):
+        if header and (header.number != number or is_short):
             raise CorruptRecordError(
                 f"{path} says it is segment {header.number} of {header.size} bytes; the file has {size} bytes"
             )
@@ -297,10 +310,13 @@ class DirectorySegments:
         root = self.root.file()
         disk.flush_directory(self._directory, root.fd)
 
-    def empty(self, number: int) -> None:
+    def empty(self, number: int) -> bool:
         with contextlib.suppress(FileNotFoundError):  # removed before this was interrupted
             fd, _, _held = self.open(number, write=True)
-            disk.punch_hole(fd, UNIT, disk.file_size(fd))
+            size = disk.file_size(fd)
+            if size > UNIT and not disk.punch_hole(fd, UNIT, size) and is_stub(fd):
+                disk.truncate(fd, UNIT)
+        return True
 
     def remove(self, number: int) -> None:
         root = self.root.verified()
@@ -396,15 +412,15 @@ class SingleFileSegments:
             (disk.fill_with_zeros if zeros else disk.reserve)(file.fd, start, start + size)
             disk.flush(file.fd)
 
-    def empty(self, number: int) -> None:
+    def empty(self, number: int) -> bool:
         file = self.root.verified()
         extent = self._found.get(number) or {one.number: one for one in self.extents() if one.header}.get(number)
-        if extent is not None:
-            disk.punch_hole(file.fd, extent.start + UNIT, extent.start + extent.size)
+        return extent is None or disk.punch_hole(file.fd, extent.start + UNIT, extent.start + extent.size)
 
     def remove(self, number: int) -> None:
-        """Do nothing: a range in the middle of a file stays, and takes no space."""
-        self.empty(number)
+        """Only free its space, if possible: a range in the middle of a file stays."""
+        with contextlib.suppress(BlockingIOError):
+            self.empty(number)
 
     def remove_before(self, number: int) -> None:
         """Do nothing, as `remove`: the cleaner has emptied these segments."""

@@ -50,6 +50,7 @@ from kafkalite.storage.index import Index, Positions
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import Place, resolve
 from kafkalite.storage.recovery import End
+from kafkalite.storage.replacement import locate
 from kafkalite.storage.segment import Header
 from kafkalite.storage.superblock import State, Superblock
 from kafkalite.system import disk, permissions
@@ -84,6 +85,7 @@ class Part(NamedTuple):
 
     header: Header
     end: int
+    is_removed: bool = False
 
 
 def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | None = None) -> BackupReport:
@@ -131,7 +133,7 @@ def _place_of(target: str | os.PathLike[str]) -> Place:
     text = os.fspath(target)
     if not text or text == ":memory:" or text.startswith("kafka://"):
         raise ConfigError(f"a backup cannot go to {text!r}: pass the path of a file or a directory that does not exist")
-    return resolve(text)
+    return locate(text)
 
 
 def _refuse_existing(place: Place) -> None:
@@ -308,6 +310,9 @@ def _copy_journal(
     is_filled = engine.settings()["durability"] != "none"
     for part, (path, at) in zip(parts, _layout(staging, parts), strict=True):
         copier.segment(part, path, at, ends_journal=part is parts[-1], is_filled=is_filled)
+        if part.is_removed:  # on some file systems, extending a file allocates the space
+            with contextlib.suppress(BlockingIOError):
+                staging.segments(store_id).empty(part.header.number)
     if positions.durable < positions.tail and not _is_whole(staging, store_id, positions):
         raise StoreFailedError(
             f"{engine.place.path} has unflushed data that does not verify: close the store in all processes and open "
@@ -325,7 +330,7 @@ def parts_of(source: Journal, positions: Positions) -> list[Part]:
     for header, following in pairwise(headers):
         end, chain = following.predecessor, following.predecessor_chain
         is_removed = source.mark(header, end, chain) != segment.IN_USE
-        parts.append(Part(header, segment.HEADER_SIZE if is_removed else segment.byte_of(end)))
+        parts.append(Part(header, segment.HEADER_SIZE if is_removed else segment.byte_of(end), is_removed))
     return [*parts, Part(headers[-1], segment.byte_of(positions.tail))]
 
 

@@ -208,8 +208,7 @@ class Cleaner:
             return
         try:
             with CleanerLock(engine.here().file, shared=False, timeout=0):
-                delete_rows(engine)
-                free_segments(engine)
+                self._free(engine)
         except (KafkaliteError, OSError):  # the caller's records are removed in any case
             self._defer(LATER_SECONDS)
 
@@ -269,15 +268,32 @@ class Cleaner:
                 if not engine.is_following:
                     report = self._remove(engine, is_asked, progress)
             except StoreFullError:  # free what was removed so far, which may make room for the rest
-                delete_rows(engine)
-                free_segments(engine)
+                self._free(engine)
                 raise
-            delete_rows(engine)
-            freed = free_segments(engine)
+            freed = self._free(engine)
             _forget_producers(engine)
             with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
                 engine.locks.write.holding(DEFAULT_TIMEOUT, _record_cleaning, engine, started_ms)
         return report._replace(freed_bytes=freed)
+
+    def _free(self, engine: Engine) -> int:
+        """Free the rows and segments of removed records; return the freed bytes."""
+        delete_rows(engine)
+        space, path = free_segments(engine), engine.place.path
+        if space.blocked:
+            self._defer(LATER_SECONDS)
+            self._warn_once(f"{path} is mapped by another program, so its disk space is freed only after that ends")
+        if space.kept:
+            self._warn_once(
+                f"the file system of {path} cannot punch holes, so removed records stay in the file, and retention "
+                "does not bound its disk use: use a directory store, or close the store and run `kafkalite vacuum`"
+            )
+        return space.freed
+
+    def _warn_once(self, text: str) -> None:
+        if (text, "") not in self._warned:
+            self._warned.add((text, ""))
+            log().warning("%s", text)
 
     def _remove(self, engine: Engine, is_asked: bool, progress: Progress | None) -> CompactReport:
         """Run the steps that append to the journal."""

@@ -4,15 +4,14 @@ Repair holds the store's locks, so no other process has it open. First it reads 
 succeeds, only the index can be wrong. Repair rebuilds it if it does not match the journal; a torn tail is truncated as
 on any open. Otherwise it writes what `salvage` finds into a new store:
 
-    1  NAME.repairing is built next to the store: every batch at its offset, fillers where offsets are lost, and a last
+    1  NAME.replacing is built next to the store: every batch at its offset, fillers where offsets are lost, and a last
        commit of facts. It is flushed; the superblock, which makes it a store, is written last
     2  it is read back as a rebuild would read it
-    3  it is renamed to NAME.damaged-1 (or -2 …): complete, but not in its place yet
-    4  NAME and NAME.damaged-1 are exchanged in one step: now each has the right name
-    5  the damaged store's index is moved to it; the repaired store is opened once, which builds its own index
+    3  the damaged store becomes NAME.damaged-1 (or -2 …), and the new one takes its place (`storage.replacement`)
+    4  the repaired store is opened once, which builds its own index
 
-After a kill before step 4 the original store is in its place, after it the repaired one, with the other next to it.
-NAME.repairing is always an unfinished copy: the next repair removes it.
+After a kill, the next process finds the original store, or the repaired one with the original next to it. The next
+repair removes an unused NAME.replacing.
 
 The new journal continues the old one's segment numbers, and its era is one higher. So no position and no leader epoch
 is used twice.
@@ -38,7 +37,7 @@ from kafkalite.errors import (
     StoreNotFoundError,
     StoreVersionError,
 )
-from kafkalite.storage import frame, index, segment, superblock
+from kafkalite.storage import frame, index, replacement, segment, superblock
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.journal import Journal
@@ -165,19 +164,20 @@ def repair(path: str | os.PathLike[str], *, dry_run: bool = False, progress: Pro
         StoreLocationError: The store cannot be used safely at this location.
         StorePermissionError: This user may not write to the store.
         StoreFullError: There is not enough space for the repaired copy.
-        UnsupportedError: The file system cannot exchange two paths atomically.
     """
-    place = resolve(path)
+    place = replacement.locate(path)
     check_is_store(place)
-    with alone(place):
+    with alone(place) as release:
         report = _examine(place, progress)
         report.dry_run = dry_run
-        if report.outcome == "journal" or dry_run:
-            return _rebuild(place, report, progress)
+        if dry_run:
+            return _predict(place, report, progress)
+        if report.outcome == "journal":
+            _rebuild(place, report, progress, release)
         if report.outcome == "index":
             for derived in (place.index, place.index_lock):  # under the locks, so no process uses it
                 disk.unlink(derived)
-    if report.outcome == "index":
+    if not report.ok:
         open_once(place)
     return report
 
@@ -195,24 +195,27 @@ def check_is_store(place: Place) -> None:
 
 
 @contextlib.contextmanager
-def alone(place: Place) -> Iterator[None]:
-    """Provide a block in which no other process has the store open, or can open it."""
-    if not place.file.exists():
-        yield  # without its superblock no process can open it
-        return
-    fd = disk.open_file(place.file, write=True)
-    try:
-        if disk.link_count(fd) > 1:
-            raise StoreLocationError(f"{place.file} has several hard links: remove the others, or copy the store")
-        locks = Locks(fd)
-        locks.recover.take(LOCK_TIMEOUT)
-        is_alone = locks.open.try_alone()
-        if is_alone:
-            yield
-    finally:  # which releases both locks
-        disk.close(fd)
-    if not is_alone:
-        raise StoreBusyError(f"{place.path} is open in {_by_whom(place)}: close it there, then try again")
+def alone(place: Place) -> Iterator[Callable[[], None]]:
+    """Provide a block in which no other process has the store open, or can open it, and a function to end it early."""
+    with contextlib.ExitStack() as held:
+        if place.file.exists():  # without its superblock no process can open it
+            fd = disk.open_file(place.file, write=True)
+            held.callback(disk.close, fd)
+            if disk.link_count(fd) > 1:
+                raise StoreLocationError(f"{place.file} has several hard links: remove the others, or copy the store")
+            locks = Locks(fd)
+            locks.recover.take(LOCK_TIMEOUT)
+            held.callback(locks.recover.release)
+            held.callback(locks.open.release)
+            if not locks.open.try_alone():
+                held.close()
+                raise StoreBusyError(f"{place.path} is open in {_by_whom(place)}: close it there, then try again")
+            is_replaced = not replacement.is_current(place, fd)
+        else:
+            is_replaced = replacement.finish(place) or place.file.exists()
+        if is_replaced:
+            raise StoreBusyError(f"{place.path} was just replaced by another vacuum or repair: try again")
+        yield held.close
 
 
 def _by_whom(place: Place) -> str:
@@ -266,31 +269,40 @@ def open_once(place: Place) -> None:
 # A new store without the damage
 
 
-def _rebuild(place: Place, report: RepairReport, progress: Progress | None) -> RepairReport:
-    """Salvage into a new store next to the damaged one, and exchange the two. A dry run only salvages."""
-    if report.outcome != "journal":
-        return report
-    salvage = salvage_whole(place, progress)
-    if report.dry_run:
+def _predict(place: Place, report: RepairReport, progress: Progress | None) -> RepairReport:
+    """Salvage without writing anything."""
+    if report.outcome == "journal":
+        salvage = salvage_whole(place, progress)
         for _ in salvage.commits():
             pass
         salvage.closing()
         _fill_report(report, salvage)
-        return report
-    work = beside(place, ".repairing")
-    remove(work)
-    try:
+    return report
+
+
+def _rebuild(place: Place, report: RepairReport, progress: Progress | None, release: Callable[[], None]) -> None:
+    """Salvage into a new store next to the damaged one, which it then replaces."""
+    salvage = salvage_whole(place, progress)
+    with new_store(place) as work:
         build(work, salvage)
         _fill_report(report, salvage)
         prove(work)
         kept = _free_place(place)
-        disk.rename(work.path, kept.path)
-    except Exception:
-        remove(work)
-        raise
-    exchange_stores(place, kept)
+        replacement.replace(place, kept, release)
     report.kept = kept.path
-    return report
+
+
+@contextlib.contextmanager
+def new_store(place: Place) -> Iterator[Place]:
+    """Provide the empty place of a store's replacement. An error removes it, unless an intent file may need it."""
+    work = _like(place, place.replacement)
+    remove(work)
+    try:
+        yield work
+    except BaseException:
+        if not place.intent.exists():
+            remove(work)
+        raise
 
 
 def _fill_report(report: RepairReport, salvage: Salvage) -> None:
@@ -305,7 +317,11 @@ def _fill_report(report: RepairReport, salvage: Salvage) -> None:
 
 def beside(place: Place, suffix: str) -> Place:
     """Return a place next to the store's, in the same layout."""
-    return resolve(f"{place.path}{suffix}{os.sep if place.is_directory else ''}")
+    return _like(place, f"{place.path}{suffix}")
+
+
+def _like(place: Place, path: Path | str) -> Place:
+    return resolve(f"{path}{os.sep if place.is_directory else ''}")
 
 
 def _free_place(place: Place) -> Place:
@@ -332,26 +348,6 @@ def prove(work: Place) -> None:
     problems = [why] if found is None else check_journal(work, found, None).problems
     if problems:
         raise StoreFailedError(f"the repaired store does not read back: {problems[0]}; nothing was changed")
-
-
-def exchange_stores(place: Place, kept: Place) -> None:
-    """Exchange the damaged store and the repaired one, which is at `kept`, holding the locks of both."""
-    moved = [] if place.is_directory else [(place.index, kept.index), (place.index_lock, kept.index_lock)]
-    moved = [(old, new) for old, new in moved if old.exists()]
-    with alone(kept):
-        try:
-            for old, new in moved:
-                disk.link(old, new)
-            disk.exchange(place.path, kept.path)
-        except Exception:
-            for _, new in moved:
-                disk.unlink(new)
-            remove(kept)
-            raise
-        for old, _ in moved:
-            disk.unlink(old)
-        disk.flush_directory(place.path.parent)
-    open_once(place)
 
 
 def build(work: Place, salvage: Salvage, is_kept: Callable[[Rescued], bool] = lambda _: True) -> None:
@@ -473,7 +469,7 @@ def check_store(path: str | os.PathLike[str], *, progress: Progress | None = Non
         StorePermissionError: This user may not access the store.
         StoreLocationError: The store cannot be used safely at this location.
     """
-    place = resolve(path)
+    place = replacement.locate(path)
     try:
         engine = open_engine(path, create=False, read_only=True, durability=None, settings={})
     except (CorruptRecordError, StoreFailedError) as error:
@@ -489,7 +485,7 @@ def check_store(path: str | os.PathLike[str], *, progress: Progress | None = Non
 
 
 def _check_closed(place: Place, error: Exception, progress: Progress | None) -> Report:
-    found = _rebuild(place, RepairReport(place.path, dry_run=True, outcome="journal"), progress)
+    found = _predict(place, RepairReport(place.path, dry_run=True, outcome="journal"), progress)
     report = Report(found.segments, found.batches, found.records, found.bytes)
     report.cannot_open = str(error)
     report.problems = [str(error), *found.problems, *(f"damaged: {one}" for one in found.damages)]

@@ -14,8 +14,8 @@ begins after it, and a directory store removes the files before it. Last, the ro
 
 `worth_moving` and `worth_rewriting` decide, and do not use the disk.
 
-Space is freed by punching a hole even if the file is then removed, because another process's map would keep its blocks
-allocated.
+Space is freed by punching a hole even if the file is then removed, because another process's descriptor would keep its
+blocks allocated. If a map prevents the hole, the segment keeps its row and its file, so the next cleaning tries again.
 
 Step 3 appends the log's current state again, then raises its start past the old records. If another process writes in
 between, the later record wins. A rebuild ignores records before the start even if their segment still exists, because
@@ -65,6 +65,16 @@ class Usage(NamedTuple):
     """Live bytes of users' batches, frames included, by segment; segments without any are left out."""
     internal: Mapping[int, Collection[int]]
     """For each internal log, the segments with batches of it."""
+
+
+class Freed(NamedTuple):
+    """What became of the space of the segments without live batches, in bytes."""
+
+    freed: int = 0
+    blocked: int = 0
+    """A map prevents freeing it at present."""
+    kept: int = 0
+    """The file system cannot free it."""
 
 
 # Decisions
@@ -138,11 +148,11 @@ def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
 # Segments
 
 
-def free_segments(engine: Engine) -> int:
-    """Free the segments without live batches, after moving live batches out of others; return the freed bytes."""
+def free_segments(engine: Engine) -> Freed:
+    """Free the segments without live batches, after moving live batches out of others."""
     usage = _usage(engine)
     if not usage.sizes:
-        return 0
+        return Freed()
     live, rewritten = dict(usage.live), set[int]()
     if not engine.is_following:
         for number in _relocate(engine, worth_moving(usage.sizes, live, engine.settings()["cleaner_min_live_ratio"])):
@@ -155,10 +165,10 @@ def free_segments(engine: Engine) -> int:
         delete_rows(engine)
     occupied = [segments for log_id, segments in usage.internal.items() if log_id not in rewritten]
     dead = usage.sizes.keys() - live.keys() - set[int]().union(*occupied)
-    if dead:
-        engine.flush()  # makes the copies durable
-        _free(engine, dead)
-    return sum(usage.sizes[number] for number in dead)
+    if not dead:
+        return Freed()
+    engine.flush()  # makes the copies durable
+    return _free(engine, {number: usage.sizes[number] for number in sorted(dead)})
 
 
 def _usage(engine: Engine) -> Usage:
@@ -274,28 +284,33 @@ class _Chunk:
 # Freeing
 
 
-def _free(engine: Engine, dead: set[int]) -> None:
-    """Free segments; see the module."""
+def _free(engine: Engine, dead: Mapping[int, int]) -> Freed:
+    """Free segments, given with their sizes; see the module."""
     journal = engine.journal
     with engine.reading, engine.snapshot() as transaction:
         tail = index.read_positions(transaction).tail
     path = recovery.whole_path(journal, tail).headers
-    freed = [_Freed(header, following) for header, following in pairwise(path)]
-    beginning = list(takewhile(lambda one: one.header.number in dead or one.mark(engine), freed))
+    links = [_Link(header, following) for header, following in pairwise(path)]
+    beginning = list(takewhile(lambda one: one.header.number in dead or one.mark(engine), links))
     if beginning:
         beginning[-1].write_mark(engine, segment.FIRST)
-    for one in freed[len(beginning) :]:
+    for one in links[len(beginning) :]:
         if one.header.number in dead:
             one.write_mark(engine, segment.REMOVED)
-    for number in sorted(dead):
-        journal.segments.empty(number)
+    blocked, kept = dict[int, int](), 0
+    for number, size in dead.items():
+        try:
+            kept += 0 if journal.segments.empty(number) else size
+        except BlockingIOError:
+            blocked[number] = size
     first = beginning[-1].header if beginning else path[0]
     if first.predecessor:
-        journal.segments.remove_before(first.number)
-    _delete(engine, [index.SEGMENT_KEY.pack(index.SEGMENT, number) for number in sorted(dead)])
+        journal.segments.remove_before(min([first.number, *blocked]))
+    _delete(engine, [index.SEGMENT_KEY.pack(index.SEGMENT, number) for number in dead if number not in blocked])
+    return Freed(sum(dead.values()) - sum(blocked.values()) - kept, sum(blocked.values()), kept)
 
 
-class _Freed(NamedTuple):
+class _Link(NamedTuple):
     """A segment, and the next one, which says where it ended."""
 
     header: Header

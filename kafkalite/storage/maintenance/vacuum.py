@@ -1,24 +1,23 @@
 """Vacuum: shrink a single-file store to the size of its contents.
 
 The cleaner frees dead segments by punching holes, so the file keeps its length. A vacuum writes what was not removed
-into a new file next to the store, as a repair does, and reads it back. If that file is shorter, it exchanges the two
-names in one step, and removes the old file. After a kill before that step the store is unchanged. After a later kill
-the old file stays as NAME.replaced, which the next vacuum removes.
+into a new file next to the store, as a repair does, and reads it back. If that file is shorter, it replaces the old
+one (`storage.replacement`), which is then removed. After a kill, the next process finds one of the two in place. The
+next vacuum removes the other: NAME.replacing or NAME.replaced.
 """
 
 import os
 from typing import Final, NamedTuple
 
 from kafkalite.errors import CorruptRecordError
-from kafkalite.storage import segment
+from kafkalite.storage import replacement, segment
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.maintenance import repair
 from kafkalite.storage.maintenance.salvage import Progress, Rescued, Salvage
-from kafkalite.storage.place import Place, resolve
+from kafkalite.storage.place import Place
 from kafkalite.storage.removal import Removed
 from kafkalite.system import disk
 
-UNFINISHED: Final = ".vacuuming"
 REPLACED: Final = ".replaced"
 
 
@@ -53,20 +52,22 @@ def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) ->
         CorruptRecordError: The store is damaged. It is left unchanged.
         StoreFullError: There is not enough space for the new file.
         StorePermissionError: This user may not write to the store.
-        UnsupportedError: The file system cannot exchange two paths atomically.
     """
-    place = resolve(path)
+    place = replacement.locate(path)
     repair.check_is_store(place)
     before = disk.path_size(place.file)
     if place.is_directory:
         return VacuumReport(before, before)
     removed = _removed(place)
     old = repair.beside(place, REPLACED)
-    with repair.alone(place):
+    with repair.alone(place) as release, repair.new_store(place) as work:
         _remove(old)
-        _rewrite(place, old, Salvage(place, progress=progress), removed)
-        if disk.path_size(old.file) + segment.FIRST_SIZE < before:  # its first opening adds a segment
-            repair.exchange_stores(place, old)
+        _rewrite(place, work, Salvage(place, progress=progress), removed)
+        if disk.path_size(work.file) + segment.FIRST_SIZE >= before:  # its first opening adds a segment
+            repair.remove(work)
+            return VacuumReport(before, before)
+        replacement.replace(place, old, release)
+    repair.open_once(place)
     _remove(old)
     return VacuumReport(before, disk.path_size(place.file))
 
@@ -81,25 +82,18 @@ def _removed(place: Place) -> Removed:
         engine.close()
 
 
-def _rewrite(place: Place, target: Place, salvage: Salvage, removed: Removed) -> None:
-    """Write the store's contents to another path, all or nothing."""
+def _rewrite(place: Place, work: Place, salvage: Salvage, removed: Removed) -> None:
+    """Write the store's contents to another path, and read them back."""
 
     def is_live(one: Rescued) -> bool:
         end = one.base_offset + one.batch.last_offset_delta + 1
         return not removed.is_deleted(one.log_id) and end > removed.starts.get(one.log_id, 0)
 
-    work = repair.beside(place, UNFINISHED)
-    repair.remove(work)
-    try:
-        repair.build(work, salvage, is_live)
-        problems = [*salvage.problems, *map(str, [*salvage.damages, *salvage.lost, *salvage.torn])]
-        if problems:
-            raise CorruptRecordError(f"{place.path} is damaged: {problems[0]}; nothing was changed: repair it first")
-        repair.prove(work)
-        disk.rename(work.path, target.path)
-    except BaseException:
-        repair.remove(work)
-        raise
+    repair.build(work, salvage, is_live)
+    problems = [*salvage.problems, *map(str, [*salvage.damages, *salvage.lost, *salvage.torn])]
+    if problems:
+        raise CorruptRecordError(f"{place.path} is damaged: {problems[0]}; nothing was changed: repair it first")
+    repair.prove(work)
 
 
 def _remove(old: Place) -> None:
