@@ -22,8 +22,8 @@ MAX_READERS: Final = 128
 MAX_FILES: Final = 4
 """Segments of a store that stay open for writing."""
 COPY_BYTES: Final = 1 << 20
-GUESSED_BYTES: Final = 4096
-"""Bytes that are read for a frame of unknown size. A larger one takes a second read."""
+WINDOW_BYTES: Final = 8192
+"""Bytes that a scan reads at once. A larger frame takes a second read."""
 
 _Reader = tuple[int, int, int, disk.OpenFile]
 """A segment that is open for reading: as `OpenSegment`, with the segment's size before the file."""
@@ -164,16 +164,20 @@ class Journal:
         self._readers[number] = found = (fd, start, header.size, file)
         return found
 
-    def _frame_at(self, position: int) -> Frame | None:
-        """Return the valid frame at a position, or None."""
+    def _window(self, position: int) -> bytes:
+        """Return bytes from a position on, including all of a frame that begins there."""
         room = self._room(position)
         if room < frame.HEADER_SIZE:
-            return None
-        data = self.read(position, min(room, GUESSED_BYTES))
+            return b""
+        data = self.read(position, min(room, WINDOW_BYTES))
         magic, _, _, _, _, length, _, _ = frame.HEAD.unpack_from(data)
         if magic == frame.MAGIC and len(data) < frame.HEADER_SIZE + length <= room:
-            data = self.read(position, frame.HEADER_SIZE + length)
-        return frame.decode(data, 0, position)
+            return self.read(position, frame.HEADER_SIZE + length)
+        return data
+
+    def _frame_at(self, position: int) -> Frame | None:
+        """Return the valid frame at a position, or None."""
+        return frame.decode(self._window(position), 0, position)
 
     # Replication
 
@@ -231,8 +235,12 @@ class Journal:
 
     def frames(self, start: int, previous: int, end: int | None = None) -> Iterator[Frame]:
         """Yield frames in order from `start`, as long as each follows the one before. An END frame is the last one."""
+        data, base = b"", start
         while end is None or start < end:
-            found = self._frame_at(start)
+            found = frame.decode(data, start - base, start)
+            if found is None:
+                data, base = self._window(start), start
+                found = frame.decode(data, 0, start)
             if found is None or found.previous != previous:
                 return
             yield found

@@ -47,7 +47,8 @@ def segment(data: bytes, at: int, store_id: bytes) -> Segment | None:
     owner, number, size, before, chain, checksum = struct.unpack_from(">16x16sQQ16xQQQ", data, at)
     if hash64(data[at : at + 80]) != checksum or owner != store_id:
         return None
-    if at + size > len(data):
+    is_stub = at == 0 and len(data) >= 4096 and any(data[88:96])
+    if at + size > len(data) and not is_stub:
         raise Damaged(f"segment {number} is short")
     return Segment(data[at : at + size], number, (number << 32 | 96, checksum), (before, chain))
 

@@ -161,13 +161,13 @@ def test_more_buffers_than_the_system_takes_at_once(written: Written) -> None:
     assert written.journal.read(written.at, len(whole)) == whole
 
 
-def test_a_file_shrunk_under_its_map_is_an_error_and_not_a_dead_process(written: Written, path: Path) -> None:
+def test_a_file_shrunk_while_it_is_open_is_an_error_and_not_a_dead_process(written: Written, path: Path) -> None:
     position = written.put(b"value")
     assert written.journal.frame(position, batch(b"value").size)
     file = path if path.is_file() else path / f"{1:020d}.segment"
     os.truncate(file, 4096)
     with pytest.raises(CorruptRecordError, match="truncated"):
-        written.journal.read(position, 100)
+        written.journal.read(position, 4096)
     fresh = Journal(written.journal.segments, STORE_ID)
     with pytest.raises(CorruptRecordError, match="segment 1"):
         fresh.read(position, 100)
@@ -187,8 +187,19 @@ def test_a_segment_of_another_store_is_not_read(written: Written) -> None:
         stranger.header(1)
 
 
+@pytest.mark.parametrize("before_end", [0, 8, 16])
+def test_a_search_finds_frames_at_the_edge_of_what_it_reads_at_once(
+    written: Written, monkeypatch: pytest.MonkeyPatch, before_end: int
+) -> None:
+    positions = [written.put(frame.MAGIC * size) for size in (1, 3000, 1, 1)]
+    monkeypatch.setattr(journal, "COPY_BYTES", 1024 + 2)
+    for position in positions[2:]:
+        start = position - 1024 + before_end
+        assert [one.position for one in written.journal.search(start)] == [at for at in positions if at >= start]
+
+
 def test_more_segments_than_are_kept_open(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal, "MAX_MAPS", 2)
+    monkeypatch.setattr(journal, "MAX_READERS", 2)
     monkeypatch.setattr(journal, "MAX_FILES", 2)
     positions = []
     for _ in range(6):
@@ -199,12 +210,14 @@ def test_more_segments_than_are_kept_open(written: Written, monkeypatch: pytest.
             assert written.journal.frame(position, batch(b"value").size) is not None
     written.journal.flush(positions[0], written.at)
     written.journal.write_again(positions[0], written.at)
-    assert len(written.journal._maps) <= 2
+    assert len(written.journal._readers) <= 2
     assert len(written.journal._files) <= 2
 
 
-def test_all_stores_of_a_process_share_the_limit_of_maps(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal, "MAX_MAPS", 6)
+def test_all_stores_of_a_process_share_the_limit_of_open_segments(
+    written: Written, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journal, "MAX_READERS", 6)
     positions = []
     for _ in range(6):
         positions.append(written.put(b"value"))
@@ -212,7 +225,7 @@ def test_all_stores_of_a_process_share_the_limit_of_maps(written: Written, monke
     others = [Journal(resolve(written.path).segments(STORE_ID), STORE_ID) for _ in range(3)]
     for one in (written.journal, *others):
         assert all(one.frame(position, batch(b"value").size) is not None for position in positions)
-    assert sum(len(one._maps) for one in (written.journal, *others)) <= 6
+    assert sum(len(one._readers) for one in (written.journal, *others)) <= 6
     for one in others:
         one.close()
 
@@ -238,7 +251,7 @@ def test_a_file_that_another_thread_drops_stays_open_while_it_is_written(
         disk.close(fd)
 
 
-def test_a_mapped_segment_takes_one_descriptor(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_segment_that_is_read_takes_one_descriptor(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "MAX_FILES", 2)
     positions = []
     for _ in range(20):
@@ -249,6 +262,6 @@ def test_a_mapped_segment_takes_one_descriptor(written: Written, monkeypatch: py
     fresh = Journal(resolve(written.path).segments(STORE_ID), STORE_ID)
     for position in positions:
         assert fresh.frame(position, batch(b"value").size) is not None
-    assert len(fresh._maps) == 20
+    assert len(fresh._readers) == 20
     assert len(list(Path("/proc/self/fd").iterdir())) <= before + 20
     fresh.close()

@@ -147,46 +147,51 @@ def test_a_full_disk_at_every_level(tmp_path: Path, name: str, durability: str) 
 
 @pytest.mark.parametrize("name", LAYOUTS)
 def test_a_segment_cut_under_an_open_store_before_it_is_read(tmp_path: Path, name: str) -> None:
-    """The size is compared before each read: an error that names the segment, never SIGBUS; whole again, it is read."""
+    """An error that names the segment, unless all records are still there, and never SIGBUS; whole again, it is read."""
     path = tmp_path / name
     truth = small_store.make(path)
-    for is_mapped in (False, True):
+    for was_read in (False, True):
         for length in (*range(0, small_store.SEGMENT_SIZE, 512), 95, 97, 4095):
-            said = forked(lambda: cut_and_read(truth, length, is_mapped=is_mapped))  # noqa: B023  (called at once)
-            LEDGER.fault(f"read {name} {is_mapped}", length, "cut in use")
+            said = forked(lambda: cut_and_read(truth, length, was_read=was_read))  # noqa: B023  (called at once)
+            LEDGER.fault(f"read {name} {was_read}", length, "cut in use")
             LEDGER.dead(said.startswith("signal"))
-            assert said == "right", (length, is_mapped, said)
+            assert said == "right", (length, was_read, said)
     with kafkalite.connect(path) as store:
         assert small_store.contents(store) == truth.answer
         assert store.check().ok
 
 
-def cut_and_read(truth: small_store.Truth, length: int, *, is_mapped: bool) -> str:
+def cut_and_read(truth: small_store.Truth, length: int, *, was_read: bool) -> str:
     """Cut the newest segment, and read all: in a child."""
     last = extents_of(truth.path)[-1]
     file = truth.path if truth.path.is_file() else max(truth.path.glob("*.segment"))
     with kafkalite.connect(truth.path) as store:
-        if is_mapped and small_store.contents(store) != truth.answer:
+        if was_read and small_store.contents(store) != truth.answer:
             return "wrong: before"
         with damage.cut(file, last.start + length):
             try:
-                small_store.contents(store)
+                found = small_store.contents(store)
             except kafkalite.CorruptRecordError as error:
                 if "segment" not in str(error):
                     return f"wrong: {error}"
             else:
-                return "wrong: no error"
+                if not was_read or found != truth.answer:
+                    return "wrong: no error"
         return "right" if small_store.contents(store) == truth.answer else "wrong: after"
 
 
-def test_canary_a_segment_whose_size_is_not_compared(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Touched all the same, a map beyond its file's end kills the process: the child's death is seen."""
+def test_canary_a_segment_that_is_read_through_a_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A map that is touched beyond its file's end kills the process: the child's death is seen."""
     truth = small_store.make(tmp_path / "s")
-    monkeypatch.setattr(
-        Journal,
-        "read",
-        lambda self, at, size: (self._maps.get(at >> 32) or self._map(at)).data[at & BYTE_MASK :][:size].tobytes(),
-    )
-    assert forked(lambda: cut_and_read(truth, 0, is_mapped=True)) == "signal 7"
+    maps: dict[int, memoryview] = {}
+
+    def read(journal: Journal, at: int, size: int) -> bytes:
+        if at >> 32 not in maps:
+            fd, _, _held = journal.segments.open(at >> 32, write=False)
+            maps[at >> 32] = disk.map_read_only(fd, 0, disk.file_size(fd))
+        return maps[at >> 32][at & BYTE_MASK :][:size].tobytes()
+
+    monkeypatch.setattr(Journal, "read", read)
+    assert forked(lambda: cut_and_read(truth, 0, was_read=True)) == "signal 7"
     file = max((tmp_path / "s").glob("*.segment"))
     assert file.stat().st_size == 0  # the child died before it could put it back

@@ -62,9 +62,8 @@ def test_a_reader_at_the_end_goes_on_when_there_is_more(engine: Engine, topic: c
 
 def test_a_read_that_the_system_refuses_may_be_tried_again(engine: Engine, topic: catalog.TopicState) -> None:
     found = LogReader(engine, topic, 0, 0)
-    engine.journal._maps.clear()
-    no_map = Kind("no map", "map".__eq__, errno.EMFILE, looks=True)
-    with Injector(no_map, 1), pytest.raises(StoreFullError, match="ulimit -n"):
+    refused = Kind("refused", "read".__eq__, errno.EMFILE, looks=True)
+    with Injector(refused, 1), pytest.raises(StoreFullError, match="ulimit -n"):
         found.next_batch()
     fetched = found.next_batch()
     assert fetched is not None

@@ -1,5 +1,6 @@
 """Repair: each kind of damage gives exactly the right report."""
 
+import errno
 import os
 import shutil
 from pathlib import Path
@@ -7,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import NotAStoreError, RepairReport, StoreBusyError, StoreNotFoundError, UnsupportedError
+from kafkalite import NotAStoreError, RepairReport, StoreBusyError, StoreNotFoundError
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreLocationError
 from kafkalite.formats.records import native
@@ -493,18 +494,18 @@ def test_a_hard_link_is_refused(tmp_path: Path) -> None:
     assert_sound(path)
 
 
-def test_where_names_cannot_be_exchanged_the_store_stays_as_it_is(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_where_it_cannot_be_renamed_the_store_stays_as_it_is(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flip(path, batch_at(shop(path), LOG, 1) + BODY)
     before = image(path)
 
     def refuse(one: Path, other: Path) -> None:
-        raise UnsupportedError("this file system cannot")
+        raise PermissionError(errno.EACCES, "another program has it open")
 
-    monkeypatch.setattr(disk, "exchange", refuse)
-    with pytest.raises(UnsupportedError):
+    monkeypatch.setattr(disk, "rename_new", refuse)
+    with pytest.raises(kafkalite.StorePermissionError, match="another program has it open"):
         kafkalite.repair(path)
     assert image(path) == before
-    assert [file.name for file in path.parent.iterdir() if "repairing" in file.name or "damaged" in file.name] == []
+    assert [file.name for file in path.parent.iterdir() if "replacing" in file.name or "damaged" in file.name] == []
 
 
 # Killed, and failing

@@ -128,7 +128,7 @@ def test_a_store_in_use_and_a_damaged_one_stay_as_they_are(open_store: Open, tmp
     with pytest.raises(CorruptRecordError, match="repair it first"):
         kafkalite.vacuum(path)
     assert len(path.read_bytes()) == len(data)
-    assert [one.name for one in tmp_path.iterdir() if "vacuum" in one.name or "replaced" in one.name] == []
+    assert [one.name for one in tmp_path.iterdir() if ".replac" in one.name] == []
 
 
 def test_a_directory_store_needs_none(tmp_path: Path) -> None:
