@@ -152,7 +152,7 @@ class Journal:
 
     def _reader(self, number: int) -> _Reader:
         try:
-            fd, start, file = self.segments.open(number, write=False)
+            fd, start, file = self._files.get(number) or self.segments.open(number, write=False)
         except FileNotFoundError as error:
             raise CorruptRecordError(f"segment {number} is missing") from error
         header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, start), self.store_id)

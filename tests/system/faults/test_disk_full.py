@@ -12,6 +12,7 @@ import pytest
 import kafkalite
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.segment import BYTE_MASK
+from kafkalite.system import disk
 from tests.default.storage.kit import extents_of
 from tests.kit import damage, small_store
 from tests.kit.ledger import LEDGER
@@ -147,7 +148,7 @@ def test_a_full_disk_at_every_level(tmp_path: Path, name: str, durability: str) 
 
 @pytest.mark.parametrize("name", LAYOUTS)
 def test_a_segment_cut_under_an_open_store_before_it_is_read(tmp_path: Path, name: str) -> None:
-    """An error that names the segment, unless all records are still there, and never SIGBUS; whole again, it is read."""
+    """An error that names the segment, unless no record is cut, and never SIGBUS. Once whole, it is read."""
     path = tmp_path / name
     truth = small_store.make(path)
     for was_read in (False, True):

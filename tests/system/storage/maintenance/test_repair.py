@@ -9,6 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite import StoreBusyError
+from kafkalite.storage import replacement
 from tests.default.storage.kit import (
     LOG,
     Fault,
@@ -21,14 +22,16 @@ from tests.kit.ledger import LEDGER
 from tests.kit.procs import python
 
 
+def broken() -> OSError:
+    return OSError(5, "the disk is broken")
+
+
 def damaged_shop(path: Path) -> None:
     flip(path, batch_at(shop(path), LOG, 1) + BODY)
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(
-    ("name", "error"), [("s.klite", Killed), ("s", Killed), ("s.klite", lambda: OSError(5, "the disk is broken"))]
-)
+@pytest.mark.parametrize(("name", "error"), [(name, error) for name in ("s.klite", "s") for error in (Killed, broken)])
 def test_at_every_step_the_original_or_the_repaired_store_is_there(
     tmp_path: Path, name: str, error: Callable[[], BaseException], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -53,15 +56,16 @@ def test_at_every_step_the_original_or_the_repaired_store_is_there(
             LEDGER.fault("repair", f"{path.name} {step}", str(error))
         if done:
             break
+        replacement.locate(victim)
         here = {file.name: file.read_bytes() for file in small_store.journal_files(victim)}
         beside = victim.with_name(f"{victim.name}.damaged-1")
-        if here != journal:  # exchanged
+        if here != journal:  # replaced
             kept = {file.name: file.read_bytes() for file in small_store.journal_files(beside)}
             assert list(kept.values()) == list(journal.values())
         kafkalite.repair(victim)
         assert read(victim) == [b"0", b"4", b"both", b"last", b"1", b"3", b"5", b"both", b"last"]
         assert_sound(victim)
-        assert not list(place.glob("*.repairing*"))
+        assert not list(place.glob("*.replacing*"))
         shutil.rmtree(place)
     assert step > 15
 
