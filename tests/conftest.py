@@ -10,12 +10,14 @@
 Without `--full`, a run is a fixed sample: one layout for each case, the first case of a test marked `matrix`, nothing
 marked `full`, and the same seeds every time. `--full` runs all cases, with new seeds, on the real disk.
 
-`@pytest.mark.needs("root", "mount")` skips a test on a machine that lacks these. With CI=true that is an error.
+`@pytest.mark.needs("root", "mount")` skips a test on a machine that lacks these. With CI=true that is an error
+on Linux. It also takes the names of `CAPABILITIES`.
 """
 
+import contextlib
 import gc
+import importlib.util
 import os
-import pwd
 import random
 import re
 import shutil
@@ -37,6 +39,7 @@ import kafkalite
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.maintenance.check import check
 from kafkalite.system import disk
+from kafkalite.system.platform import native
 from tests.kit.ledger import Reporter
 
 SEED_VARIABLE = "KAFKALITE_SEED"
@@ -47,7 +50,7 @@ INHERITED = re.compile(
 )
 """Variables of the user's shell that change what the command line reads or prints."""
 FULL_TIMEOUT_S = 1200
-MEMORY = Path("/dev/shm")
+MEMORY = disk.memory_directory()
 LAYOUT_PARAMETERS = {"layout", "path", "place", "suffix"}
 """Names of fixtures and parameters that stand for the layout of a store."""
 
@@ -57,6 +60,36 @@ TRIALS = {
     "losetup": ("losetup", "--find"),
 }
 """Tools that a machine may have and forbid, as containers do: the command that shows whether they work."""
+
+
+def _punches_holes() -> bool:
+    with tempfile.TemporaryFile() as file:
+        file.write(bytes(1 << 20))
+        file.flush()
+        return native.punch_hole(file.fileno(), 0, 1 << 20)
+
+
+def _makes_symlinks() -> bool:
+    with tempfile.TemporaryDirectory() as directory, contextlib.suppress(OSError):
+        Path(directory, "link").symlink_to(directory)
+        return Path(directory, "link").is_symlink()
+    return False
+
+
+CAPABILITIES: dict[str, tuple[str, Callable[[], bool]]] = {
+    "fork": ("fork", lambda: hasattr(os, "fork")),
+    "signals": ("POSIX signals", lambda: hasattr(signal, "SIGSTOP")),
+    "modes": ("file owners and modes", lambda: hasattr(os, "geteuid")),
+    "limits": ("resource limits", lambda: importlib.util.find_spec("resource") is not None),
+    "terminal": ("pseudoterminals", lambda: hasattr(os, "openpty")),
+    "movable": ("renaming or deleting a store that is open", lambda: native.NAME != "Windows"),
+    "replication": ("replication", lambda: native.NAME != "Windows"),
+    "proc": ("Linux's /proc", lambda: native.NAME == "Linux"),
+    "holes": ("holes in files", _punches_holes),
+    "symlinks": ("symbolic links", _makes_symlinks),
+}
+"""What only some platforms have: its description, and the test for it."""
+IMPLIED = {"root": "modes", "nobody": "modes", "etcd": "replication"} | dict.fromkeys(TRIALS, "proc")
 
 hypothesis.settings.register_profile(
     "full",
@@ -74,9 +107,13 @@ hypothesis.settings.register_profile(
 @cache
 def has(tool: str) -> bool:
     """Whether the machine can do it: `root`, the user `nobody`, or a command that is there and works."""
+    if tool in CAPABILITIES:
+        return CAPABILITIES[tool][1]()
     if tool == "root":
         return os.geteuid() == 0
     if tool == "nobody":
+        import pwd
+
         return any(user.pw_name == "nobody" for user in pwd.getpwall())
     if tool in TRIALS:
         return all(map(shutil.which, TRIALS[tool][:1])) and _works(TRIALS[tool])
@@ -115,7 +152,7 @@ def isolate_from_the_shell() -> None:
 
 def has_much_memory() -> bool:
     """Whether a sample can keep its stores in memory, where a flush costs nothing."""
-    return MEMORY.is_dir() and os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > 4 << 30
+    return MEMORY is not None and shutil.disk_usage(MEMORY).free > 4 << 30
 
 
 def pytest_report_header() -> str:
@@ -170,10 +207,16 @@ def repetitions(items: list[pytest.Item]) -> Iterator[pytest.Item]:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Skip a test that needs what the machine lacks; in CI that is an error."""
     needed = [tool for marker in item.iter_markers("needs") for tool in marker.args]
+    implied = [IMPLIED[tool] for tool in needed if tool in IMPLIED]
+    for name in (*implied, *needed):
+        if name in CAPABILITIES and not has(name):
+            if os.environ.get("CI") == "true" and native.NAME == "Linux":
+                pytest.fail(f"needs {CAPABILITIES[name][0]}: on Linux in CI no test is left out", pytrace=False)
+            pytest.skip(f"needs {CAPABILITIES[name][0]}, which {native.NAME} lacks here")
     absent = [tool for tool in needed if not has(tool)]
     if absent:
         reason = f"needs {', '.join(absent)}, which this machine lacks or forbids"
-        if os.environ.get("CI") == "true":
+        if os.environ.get("CI") == "true" and native.NAME == "Linux":
             pytest.fail(f"{reason}: in CI no test is left out", pytrace=False)
         pytest.skip(reason)
 

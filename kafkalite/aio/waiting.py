@@ -1,6 +1,6 @@
-"""Waiting in a loop until a log grows: the loop watches the wake-up socket, and no thread waits.
+"""Waiting in a loop until a log grows: the loop watches the wake-up pipe, and no thread waits.
 
-All tasks of a loop that wait for one store share a socket, which exists while any of them waits, or a server runs. A
+All tasks of a loop that wait for one store share a pipe, which exists while any of them waits, or a server runs. A
 wake-up does not say which logs grew. So it wakes all tasks, and each checks again.
 """
 
@@ -11,6 +11,7 @@ from typing import Final
 
 from kafkalite.storage.engine import Engine
 from kafkalite.system.clock import Deadline
+from kafkalite.system.event_loop import when_readable
 from kafkalite.system.wakeup import Sleeper
 
 MANY_LOGS: Final = 100
@@ -28,6 +29,7 @@ class Watch:
         self._engine = engine
         self._waiting = 0
         self._sleeper: Sleeper | None = None
+        self._unwatch: Callable[[], object] = bool
         self._asleep: set[asyncio.Future[None]] = set()
 
     async def until(self, log_ids: Sequence[int], ready: Callable[[], bool], deadline: Deadline) -> bool:
@@ -56,29 +58,29 @@ class Watch:
             _wake(asleep)
 
     def abandon(self) -> None:
-        """Close the socket of a closed loop, whose tasks cannot do so any more."""
+        """Close the pipe of a closed loop, whose tasks cannot do so any more."""
         self._asleep.clear()
         if self._sleeper is not None:
             self._sleeper.close()
             self._sleeper = None
 
     def enter(self) -> Sleeper:
-        """Open the socket if necessary, and keep it until `leave`. Opening one costs more than waking a task."""
+        """Open the pipe if necessary, and keep it until `leave`. Opening one costs more than waking a task."""
         if self._sleeper is None:
             self._sleeper = sleeper = self._engine.wakeup.sleeper()
-            if sleeper.fileno() >= 0:
-                self.loop.add_reader(sleeper.fileno(), functools.partial(self._poked, sleeper))
+            if sleeper.receiver is not None:
+                self._unwatch = when_readable(self.loop, sleeper.receiver, functools.partial(self._poked, sleeper))
         self._waiting += 1
         return self._sleeper
 
     def leave(self) -> None:
-        """Close the socket if no other task needs it. A closed loop no longer watches it."""
+        """Close the pipe if no other task needs it. A closed loop no longer watches it."""
         self._waiting -= 1
         if self._waiting or self._sleeper is None:
             return
         sleeper, self._sleeper = self._sleeper, None
-        if sleeper.fileno() >= 0 and not self.loop.is_closed():
-            self.loop.remove_reader(sleeper.fileno())
+        if sleeper.receiver is not None and not self.loop.is_closed():
+            self._unwatch()
         sleeper.close()
 
     async def _sleep(self, seconds: float) -> None:

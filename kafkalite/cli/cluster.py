@@ -13,7 +13,7 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import FAILED, LazyGroup, examples
 from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
-from kafkalite.cli.serve import Access, raise_open_file_limit, start_registry
+from kafkalite.cli.serve import Access, start_registry
 from kafkalite.replication.etcd import existing_etcd
 from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.host import Host
@@ -21,6 +21,7 @@ from kafkalite.replication.member import parse_peers
 from kafkalite.replication.recovery import recover as recover_cluster
 from kafkalite.replication.secret import Secret, make_secret
 from kafkalite.replication.status import ask, summarize
+from kafkalite.system import disk
 
 RETRY_SECONDS = 0.5
 PEERS = "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
@@ -96,7 +97,7 @@ def run(
     store needs a user before the first start (`kafkalite user add`).
     """
     logging.basicConfig(format="%(asctime)s %(message)s")
-    raise_open_file_limit()
+    disk.raise_open_file_limit()
     host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: host.stop())

@@ -48,7 +48,8 @@ def info(store: str, *, as_json: bool) -> None:
     with open_store(store) as opened, open_journal(store) as journal:
         partitions = counts.partitions_of(opened, opened.topics())
         found = _facts(opened, journal, _positions(opened), partitions)
-        found |= {"state": state, "open_by": [{"pid": pid, "command": command} for pid, command in holders]}
+        open_by = [{"pid": pid, "command": command} for pid, command in holders] if disk.LISTS_PROCESSES else None
+        found |= {"state": state, "open_by": open_by}
         if as_json:
             output.print_json(found)
         else:
@@ -125,7 +126,7 @@ def _files(place: Place) -> dict[str, list[Path]]:
 def disk_bytes(path: Path) -> int:
     """Return the disk space of a file; 0 if it is missing."""
     try:
-        return path.stat().st_blocks * 512
+        return disk.used_bytes(path)
     except OSError:
         return 0
 
@@ -172,8 +173,8 @@ def _print_topics(partitions: Partitions) -> None:
         counts.print_topics(counts.by_topic(partitions))
 
 
-def _names(processes: Sequence[dict[str, Any]]) -> str:
-    if not disk.PROCESSES.is_dir():
+def _names(processes: Sequence[dict[str, Any]] | None) -> str:
+    if processes is None:
         return "unknown on this system"
     return "\n".join(f"{each['pid']} {each['command']}" for each in processes) or "no other process"
 

@@ -1,7 +1,6 @@
 """`kafkalite serve`: run a Kafka protocol server and a schema registry until SIGTERM or Ctrl-C."""
 
 import contextlib
-import resource
 import signal
 from collections.abc import Mapping
 from time import monotonic, sleep
@@ -19,6 +18,7 @@ from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import connect, is_url, settings_option, store_or_url_argument
 from kafkalite.cli.service import query_runner_class, showing_log
 from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
+from kafkalite.system import disk
 
 if TYPE_CHECKING:
     from kafkalite.registry import Registry
@@ -96,7 +96,7 @@ def serve(
         raise click.UsageError(f"{store} is already served: pass a path, or add --registry-port to run only a registry")
     runner_class = query_runner_class() if runs_sql else None
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    raise_open_file_limit()
+    disk.raise_open_file_limit()  # as Java does: it limits connections and group members
     screen = Console(stderr=True)
     with showing_log(screen), contextlib.ExitStack() as stack:
         access = Access(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
@@ -116,13 +116,6 @@ def serve(
             _watch(server, screen)
         except KeyboardInterrupt:
             output.note("stopping")
-
-
-def raise_open_file_limit() -> None:
-    """Raise the soft limit of open files to the hard one, as Java does: it limits connections and group members."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def start_registry(

@@ -68,9 +68,7 @@ def open_local(
 def _private_directory() -> Path:
     import tempfile
 
-    shared_memory = Path("/dev/shm")  # noqa: S108  (a private directory is created in it)
-    base = shared_memory if shared_memory.is_dir() and disk.may_write(shared_memory) else None
-    return Path(tempfile.mkdtemp(prefix="kafkalite-", dir=base))
+    return Path(tempfile.mkdtemp(prefix="kafkalite-", dir=disk.memory_directory()))
 
 
 class LocalBackend:

@@ -6,7 +6,6 @@ other. It holds no lock, and a forked child opens its own links.
 """
 
 import contextlib
-import select
 import socket
 import ssl
 from collections.abc import Iterator, Mapping
@@ -39,6 +38,7 @@ from kafkalite.formats.schemas.request_header import RequestHeader
 from kafkalite.remote import sasl
 from kafkalite.system import clock, disk, network
 from kafkalite.system.clock import Deadline
+from kafkalite.system.wakeup import is_readable
 
 Address = tuple[str, int]
 
@@ -108,9 +108,7 @@ class Link:
 
     def is_usable(self) -> bool:
         """Return whether an idle link is still authenticated, and the broker has not closed it."""
-        poll = select.poll()
-        poll.register(self._socket, select.POLLIN)
-        return not self.expiry.passed() and not poll.poll(0)
+        return not self.expiry.passed() and not is_readable(self._socket.fileno(), 0)
 
     def interrupt(self) -> None:
         """Make another thread's current call fail."""

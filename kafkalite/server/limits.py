@@ -10,7 +10,6 @@ Three rules bound the work of a request:
   queue behind large ones. A connection has one request in a pool at a time, so connections take turns.
 """
 
-import resource
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
@@ -18,6 +17,7 @@ from kafkalite.aio.threads import CHORES, COMMITS, READS, SCANS
 from kafkalite.config import MIB
 from kafkalite.formats.schemas.fields import Array, Struct, fields_of
 from kafkalite.storage.journal import MAX_MAPS
+from kafkalite.system import disk
 
 MAX_REQUEST_ITEMS: Final = 1 << 17
 """Items of a request that lists topics and partitions."""
@@ -114,6 +114,5 @@ class Descriptors(NamedTuple):
 
 def descriptors() -> Descriptors:
     """Divide the process's limit of open files (`ulimit -n`)."""
-    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    eighth = max(4, (limit - RESERVED_DESCRIPTORS) // 8)
+    eighth = max(4, (disk.open_file_limit() - RESERVED_DESCRIPTORS) // 8)
     return Descriptors(5 * eighth, 2 * eighth, eighth)

@@ -589,6 +589,8 @@ def close_store(opened: Opened, flush: Callable[[], None], quiet: Callable[[], A
                     opened.journal.close()
                     locks.open.release()
             if here is not None and is_sealed:
+                opened.page.close()  # Windows keeps a mapped file, and so its directory
+                disk.remove_files(here.run)
                 with contextlib.suppress(StorePermissionError):  # another user's, in a directory such as /tmp
                     disk.unlink(here.index_lock)
     except BaseException:
@@ -637,8 +639,6 @@ def _seal(place: Place, opened: Opened) -> bool:
             index_digest=_digest(place.index) if has_index else 0,
         ),
     )
-    if has_index:
-        disk.remove_files(place.run)
     return has_index
 
 

@@ -7,16 +7,16 @@ timeouts inside a process. Tests replace them here.
 
 import time
 from collections.abc import Callable
-from typing import Final
 
 from kafkalite.errors import ConfigError
 from kafkalite.system import greenlets
+from kafkalite.system.platform import native
 
-monotonic = time.monotonic
+monotonic = native.monotonic
 thread_cpu_seconds = time.thread_time
 wall_ns = time.time_ns
-_clock_ns = time.clock_gettime_ns
-_BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+boot_ns: Callable[[], int] = native.boot_ns
+"""The nanoseconds since boot, including suspended time."""
 holds_native_lock: Callable[[], bool] = bool
 """Set by `lifecycle`, which knows the locks."""
 
@@ -32,11 +32,6 @@ def sleep(seconds: float) -> None:
 def now_ms() -> int:
     """Return the milliseconds since 1970-01-01 UTC, as in Kafka's record timestamps."""
     return wall_ns() // 1_000_000
-
-
-def boot_ns() -> int:
-    """Return the nanoseconds since boot, including suspended time if the system counts it."""
-    return _clock_ns(_BOOT_CLOCK)
 
 
 def boot_ms() -> int:

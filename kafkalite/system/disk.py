@@ -1,26 +1,17 @@
-"""The only module that makes system calls for files, memory maps and locks.
+"""Files, memory maps and locks, on top of the system calls of `platform.native`.
 
 Every file operation of the engine goes through a function here, so a test can count the steps, make one fail, or kill
 the process at one. If set, `on_step` is called with the step's name before each step that changes anything, and
 `on_read_step` before each one that only opens, maps or reads a file. An exception from either hook is treated as a
 system error.
-
-macOS support is best effort and untested. A flush is `F_FULLFSYNC` there, and `struct flock` has a different layout. It
-has no /proc, so readers poll, and the index is rebuilt after every crash. Opening a store raises `UnsupportedError` if
-Python does not support OFD locks on the platform.
 """
 
 import contextlib
 import errno
-import functools
 import mmap
 import os
-import re
 import stat
-import struct
-import sys
 from collections.abc import Callable, Sequence
-from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple, cast
 
@@ -32,13 +23,7 @@ from kafkalite.errors import (
     StorePermissionError,
     UnsupportedError,
 )
-
-if sys.platform == "win32":  # pragma: no cover
-    raise UnsupportedError(
-        "kafkalite runs on Linux (and, best effort, macOS): Windows lacks the file locks that it requires"
-    )
-
-import fcntl  # not above: absent on Windows, where that sentence is what is to be read
+from kafkalite.system.platform import native
 
 on_step: Callable[[str], None] | None = None
 """A test hook, called with the name of each step that changes the disk, before it happens."""
@@ -46,9 +31,10 @@ on_read_step: Callable[[str], None] | None = None
 """A test hook, called with the name of each step that changes nothing but can still fail."""
 
 IOV_MAX: Final = 1024
-_pwritev: Callable[[int, Sequence[bytes | memoryview], int], int] = os.pwritev
+_pwritev: Callable[[int, Sequence[bytes | memoryview], int], int] = native.pwritev
 ZEROS: Final = bytes(1024 * 1024)
 PAGE: Final = mmap.PAGESIZE
+MAP_ALIGNMENT: Final = mmap.ALLOCATIONGRANULARITY
 NETWORK_FILE_SYSTEMS: Final = frozenset(
     (
         "nfs",
@@ -164,7 +150,7 @@ class Access(NamedTuple):
     @classmethod
     def of(cls, file: Path | str | int, directory: int | None = None) -> "Access":
         """Return the access of a file, by path or descriptor."""
-        status = os.stat(file, dir_fd=directory)
+        status = os.stat(file) if directory is None else native.stat_entry(directory, str(file))  # noqa: PTH116
         return cls(stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid)
 
     def mode_for(self, *, is_directory: bool) -> int:
@@ -173,16 +159,7 @@ class Access(NamedTuple):
         return mode | (mode & 0o444) >> 2 | self.mode & stat.S_ISGID if is_directory else mode
 
 
-def grant(fd: int, access: Access) -> None:
-    """Set the mode and group of an open file or directory, and as root its owner, as far as permitted."""
-    with contextlib.suppress(OSError):
-        os.fchown(fd, -1 if os.geteuid() else access.uid, access.gid)
-    status = os.fstat(fd)
-    mode = access.mode_for(is_directory=stat.S_ISDIR(status.st_mode))
-    if status.st_gid != access.gid:  # the group's permissions were not meant for this group
-        mode = mode & ~0o070 | (mode & 0o007) << 3
-    with contextlib.suppress(OSError):  # another user's file, or a file system without permissions
-        os.fchmod(fd, mode)
+grant = native.grant
 
 
 def open_file(
@@ -193,19 +170,18 @@ def open_file(
     With `create`, a missing file is created with that access, or else with `mode`. With `directory`, a descriptor, the
     file's name is resolved in that directory, even if it was moved. The same applies to `unlink` and `flush_directory`.
     """
-    flags = (os.O_RDWR if write else os.O_RDONLY) | os.O_CLOEXEC
-    name = path if directory is None else path.name
+    flags = os.O_RDWR if write else os.O_RDONLY
     with translated(f"cannot open {path}"):
         if not create:
             read_step(f"open {path.name}")
-            return os.open(name, flags, dir_fd=directory)
+            return native.open_file(path, flags, mode, directory)
         step(f"create {path.name}")
         if isinstance(create, Access):
             with contextlib.suppress(FileExistsError):
-                fd = os.open(name, flags | os.O_CREAT | os.O_EXCL, mode, dir_fd=directory)
+                fd = native.open_file(path, flags | os.O_CREAT | os.O_EXCL, mode, directory)
                 grant(fd, create)
                 return fd
-        return os.open(name, flags | os.O_CREAT, mode, dir_fd=directory)
+        return native.open_file(path, flags | os.O_CREAT, mode, directory)
 
 
 def close(fd: int) -> None:
@@ -241,7 +217,7 @@ def read(fd: int, size: int, position: int) -> bytes:
         parts = []
         while size > 0:
             read_step("read")
-            part = os.pread(fd, min(size, 1 << 30), position)
+            part = native.pread(fd, min(size, 1 << 30), position)
             if not part:
                 break
             parts.append(part)
@@ -253,10 +229,7 @@ def read(fd: int, size: int, position: int) -> bytes:
 def flush(fd: int) -> None:
     """Flush the file's data, and the metadata needed to read it, to disk. Raises `OSError` on failure."""
     step("flush")
-    if sys.platform == "darwin":  # pragma: no cover
-        fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
-    else:
-        os.fdatasync(fd)
+    native.flush(fd)
 
 
 def flush_directory(path: Path, directory: int | None = None) -> None:
@@ -264,11 +237,11 @@ def flush_directory(path: Path, directory: int | None = None) -> None:
     with translated("cannot flush a directory of the store"):
         step("flush directory")
         if directory is not None:
-            os.fsync(directory)
+            native.flush_directory(directory)
             return
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        fd = native.open_directory(path)
         try:
-            os.fsync(fd)
+            native.flush_directory(fd)
         finally:
             os.close(fd)
 
@@ -287,15 +260,8 @@ def fill_with_zeros(fd: int, start: int, end: int) -> None:
 def reserve(fd: int, start: int, end: int) -> None:
     """Allocate disk space for [start, end) without writing it. It reads as zeros."""
     step("reserve")
-    if hasattr(os, "posix_fallocate"):
-        os.posix_fallocate(fd, start, end - start)
-    else:  # pragma: no cover
+    if not native.reserve(fd, start, end):
         fill_with_zeros(fd, start, end)
-
-
-_PUNCH_HOLE: Final = 0x02 | 0x01
-"""FALLOC_FL_PUNCH_HOLE, which requires FALLOC_FL_KEEP_SIZE."""
-_CANNOT_PUNCH: Final = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 
 def punch_hole(fd: int, start: int, end: int) -> bool:
@@ -305,17 +271,7 @@ def punch_hole(fd: int, start: int, end: int) -> bool:
     """
     with translated("cannot free space of the store"):
         step("punch hole")
-        import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
-
-        call = getattr(ctypes.CDLL(None, use_errno=True), "fallocate64", None)
-        if call is None:  # pragma: no cover
-            return False
-        if call(fd, _PUNCH_HOLE, ctypes.c_int64(start), ctypes.c_int64(end - start)) == 0:
-            return True
-        number = ctypes.get_errno()
-        if number in _CANNOT_PUNCH:
-            return False
-        raise OSError(number, os.strerror(number))
+        return native.punch_hole(fd, start, end)
 
 
 def truncate(fd: int, size: int) -> None:
@@ -324,13 +280,8 @@ def truncate(fd: int, size: int) -> None:
         os.ftruncate(fd, size)
 
 
-def file_size(fd: int) -> int:
-    """Return the file's size without `fstat`.
-
-    On kernels with multigrain timestamps, a stat makes the next write update the inode's timestamp, so the following
-    flush must also commit the file system's journal. That adds 60 µs to a flush of 120 µs.
-    """
-    return os.lseek(fd, 0, os.SEEK_END)
+file_size = native.file_size
+known_path = native.known_path
 
 
 class OpenFile:
@@ -350,39 +301,31 @@ class OpenFile:
             close(self.fd)
 
 
+def _identity(status: os.stat_result) -> tuple[int, int]:
+    """Return 64 bits of each number, as in the superblock. ReFS has 128-bit file ids."""
+    mask = (1 << 64) - 1
+    return status.st_dev & mask, (status.st_ino ^ status.st_ino >> 64 << 32) & mask
+
+
 def identity(fd: int) -> tuple[int, int]:
     """Return the (device, inode) of an open file."""
-    status = os.fstat(fd)
-    return status.st_dev, status.st_ino
+    return _identity(os.fstat(fd))
 
 
 def path_identity(path: Path) -> tuple[int, int] | None:
     """Return the (device, inode) of the file at a path, or None."""
     try:
-        status = path.stat()
+        return _identity(path.stat())
     except (FileNotFoundError, NotADirectoryError):
         return None
-    return status.st_dev, status.st_ino
 
 
 def entry_identity(directory: int, name: str) -> tuple[int, int] | None:
     """Return the (device, inode) of an entry of an open directory, or None."""
     try:
-        status = os.stat(name, dir_fd=directory)
+        return _identity(native.stat_entry(directory, name))
     except FileNotFoundError:
         return None
-    return status.st_dev, status.st_ino
-
-
-def known_path(fd: int) -> str:
-    """Return the current path of an open file, even after a rename, or "" if the system does not report it.
-
-    This reads no timestamps, so unlike `fstat` it does not slow the next flush (see `file_size`).
-    """
-    try:
-        return os.readlink(f"/proc/self/fd/{fd}")  # noqa: PTH115  (for every flush: a Path takes twice as long)
-    except OSError:
-        return ""
 
 
 def is_at(fd: int, path: Path) -> bool:
@@ -408,14 +351,14 @@ def link_count(fd: int) -> int:
 def rename(source: Path, target: Path) -> None:
     with translated(f"cannot rename {source}"):
         step(f"rename {source.name}")
-        source.rename(target)
+        native.rename(source, target)
 
 
 def unlink(path: Path, directory: int | None = None) -> None:
     """Remove a file if it exists."""
     with translated(f"cannot remove {path}"), contextlib.suppress(FileNotFoundError):
         step(f"unlink {path.name}")
-        os.unlink(path if directory is None else path.name, dir_fd=directory)
+        native.unlink(path, directory)
 
 
 def make_directory(path: Path, mode: int = 0o775) -> None:
@@ -437,24 +380,20 @@ def remove_files(directory: Path, keep: str = "") -> None:
                 if entry.is_dir():
                     remove_files(entry)
                 else:
-                    entry.unlink()
+                    native.unlink(entry, None)
         directory.rmdir()
 
 
 def open_directory(path: Path) -> int:
     with translated(f"cannot open {path}"):
         read_step(f"open {path.name}")
-        return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        return native.open_directory(path)
 
 
 def names_in(directory: int) -> list[str]:
     """Return the names in an open directory."""
     with translated("cannot list a directory of the store"):
-        fd = os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=directory)
-        try:  # on a separate descriptor, because concurrent listings would share its position
-            return os.listdir(fd)  # noqa: PTH208  (a Path has no descriptor)
-        finally:
-            os.close(fd)
+        return native.names_in(directory)
 
 
 def may_write(path: Path) -> bool:
@@ -463,20 +402,18 @@ def may_write(path: Path) -> bool:
 
 def free_bytes(path: Path) -> int:
     """Return the bytes available to this user on the file system of `path`."""
-    status = os.statvfs(path)
-    return status.f_bavail * status.f_frsize
+    return native.space(path)[0]
 
 
 def total_bytes(path: Path) -> int:
     """Return the size of the file system of `path`, in bytes."""
-    status = os.statvfs(path)
-    return status.f_blocks * status.f_frsize
+    return native.space(path)[1]
 
 
 def used_bytes(path: Path) -> int:
     """Return the disk space that a file uses, in bytes, or 0 if it does not exist."""
     try:
-        return path.stat().st_blocks * 512
+        return native.used_bytes(path)
     except FileNotFoundError:
         return 0
 
@@ -487,10 +424,10 @@ Map = mmap.mmap
 
 
 def map_read_only(fd: int, start: int, size: int) -> memoryview:
-    """Return a read-only view of [start, start + size). The map is aligned to a page, which may exceed 4 KiB."""
+    """Return a read-only view of [start, start + size). The map is aligned to as much as 64 KiB."""
     with translated("cannot map a file of the store"):
         read_step("map")
-        before = start % PAGE
+        before = start % MAP_ALIGNMENT
         return memoryview(mmap.mmap(fd, before + size, access=mmap.ACCESS_READ, offset=start - before))[before:]
 
 
@@ -517,34 +454,12 @@ def map_shared(fd: int, size: int) -> Map:
         return mmap.mmap(fd, size)
 
 
-# Locks: open file description byte ranges (fcntl(2), F_OFD_SETLK)
+# Locks
 
-_KIND_AT: Final = 20 if sys.platform == "darwin" else 0
-_SET_LOCK: Final = getattr(fcntl, "F_OFD_SETLK", None)
-_GET_LOCK: Final = getattr(fcntl, "F_OFD_GETLK", None)
 LOCK_CONFLICTS: Final = (errno.EAGAIN, errno.EACCES)
-
-
-def _flock(kind: int, byte: int) -> bytes:
-    """Return a `struct flock` for one byte."""
-    if sys.platform == "darwin":  # pragma: no cover
-        return struct.pack("@qqihh", byte, 1, 0, kind, os.SEEK_SET)
-    return struct.pack("@hhqqi4x", kind, os.SEEK_SET, byte, 1, 0)
-
-
-def lock_call(fd: int, byte: int, *, exclusive: bool = True) -> Callable[[], object]:
-    """Return a reusable function that acquires the lock, or raises `OSError` with one of `LOCK_CONFLICTS`."""
-    if _SET_LOCK is None:  # pragma: no cover
-        raise UnsupportedError("this platform has no open-file-description locks (Linux has them since 3.15)")
-    kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
-    return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _flock(kind, byte))
-
-
-def unlock_call(fd: int, byte: int) -> Callable[[], object]:
-    """Return a function that releases the lock, and does nothing if it is not held."""
-    if _SET_LOCK is None:  # pragma: no cover
-        raise UnsupportedError("this platform has no open-file-description locks (Linux has them since 3.15)")
-    return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _flock(fcntl.F_UNLCK, byte))
+lock_call = native.lock_call
+unlock_call = native.unlock_call
+is_locked = native.is_locked
 
 
 def is_taken(take: Callable[[], object]) -> bool:
@@ -558,33 +473,23 @@ def is_taken(take: Callable[[], object]) -> bool:
     return True
 
 
-def is_locked(fd: int, byte: int) -> bool:
-    """Return whether another open file description holds a lock on the byte, without acquiring it."""
-    if _GET_LOCK is None:  # pragma: no cover
-        raise UnsupportedError("this platform has no open-file-description locks (Linux has them since 3.15)")
-    result = fcntl.fcntl(fd, _GET_LOCK, _flock(fcntl.F_WRLCK, byte))
-    return bool(struct.unpack_from("@h", result, _KIND_AT)[0] != fcntl.F_UNLCK)
-
-
 # The machine
 
-_OCTAL: Final = re.compile(rb"\\([0-7]{3})")
-_BTRFS_IOC_FS_INFO: Final = 0x8400941F
+LISTS_PROCESSES: Final = native.LISTS_PROCESSES
+open_file_limit = native.open_file_limit
+raise_open_file_limit = native.raise_open_file_limit
+process_state = native.process_state
+processes_with = native.processes_with
+pid_namespace = native.pid_namespace
+boot_id = native.boot_id
+mount_number = native.mount_number
+file_system_type = native.file_system_type
+memory_directory = native.memory_directory
+at_fork = native.at_fork
 
 
 def process_id() -> int:
     return os.getpid()
-
-
-def process_state(pid: int) -> str:
-    """Describe the state of a process for error messages, for example as running or stopped."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except OSError:
-        return "exited or owned by another user"
-    return {"T": "stopped", "t": "stopped by a debugger", "Z": "ended", "D": "waiting for its disk"}.get(
-        fields[0], "running"
-    )
 
 
 def is_stopped(pid: int) -> bool:
@@ -592,129 +497,19 @@ def is_stopped(pid: int) -> bool:
     return process_state(pid).startswith("stopped")
 
 
-PROCESSES: Final = Path("/proc")
-
-
-def processes_with(file: Path) -> list[tuple[int, str]]:
-    """Return the pid and command line of each process that has a file open and is visible to this user."""
-    try:
-        wanted = file.stat()
-    except OSError:
-        return []
-    pids = sorted(int(each.name) for each in PROCESSES.glob("[0-9]*"))
-    return [(pid, _command(pid)) for pid in pids if _has_open(pid, (wanted.st_dev, wanted.st_ino))]
-
-
-def _has_open(pid: int, wanted: tuple[int, int]) -> bool:
-    try:
-        for descriptor in (PROCESSES / str(pid) / "fd").iterdir():
-            with contextlib.suppress(OSError):  # closed in the meantime
-                found = descriptor.stat()
-                if (found.st_dev, found.st_ino) == wanted:
-                    return True
-    except OSError:  # the process belongs to another user, or has exited
-        pass
-    return False
-
-
-def _command(pid: int) -> str:
-    try:
-        words = (PROCESSES / str(pid) / "cmdline").read_bytes().split(b"\0")
-    except OSError:
-        return ""
-    return " ".join(word.decode("utf-8", "backslashreplace") for word in words if word)
-
-
-def boot_id() -> bytes:
-    """Return 16 bytes that change with every boot, or zeros if the system has no boot id."""
-    try:
-        return _read_boot_id()
-    except (OSError, ValueError):
-        return bytes(16)
-
-
-@cache
-def _read_boot_id() -> bytes:
-    return bytes.fromhex(Path("/proc/sys/kernel/random/boot_id").read_text().strip().replace("-", ""))
-
-
-def pid_namespace() -> int:
-    """Return the id of this process's PID namespace, or 0 if the system has none."""
-    try:
-        return Path("/proc/self/ns/pid").stat().st_ino
-    except OSError:
-        return 0
-
-
-def file_system_type(path: Path) -> str:
-    """Return the type of the file system that contains a real path, as mount(8) names it, or "" if unknown."""
-    try:
-        mounts = Path("/proc/self/mountinfo").read_bytes()
-    except OSError:
-        return ""
-    return type_in_mounts(mounts, path)
-
-
-def type_in_mounts(mounts: bytes, path: Path) -> str:
-    """Return `file_system_type` from the contents of /proc/self/mountinfo.
-
-    Mount points there are bytes in any encoding, with spaces and backslashes escaped in octal. If several mounts have
-    the same mount point, the last one wins.
-    """
-    target = os.fsencode(path) + b"/"
-    longest, found = 0, b""
-    for line in mounts.split(b"\n")[:-1]:
-        before, _, after = line.partition(b" - ")
-        mount_point = _OCTAL.sub(lambda code: bytes([int(code[1], 8)]), before.split(b" ")[4]).rstrip(b"/") + b"/"
-        if len(mount_point) >= longest and target.startswith(mount_point):
-            longest, found = len(mount_point), after.split(b" ")[0]
-    return os.fsdecode(found)
-
-
-def mount_number(fd: int) -> int:
-    """Return a number that changes when the file system of an open file is remounted, or 0 if unknown.
-
-    It is the inode of the directory in /sys/fs that Linux makes for each mounted ext4, XFS, F2FS or btrfs. All
-    containers and bind mounts see the same one. Unlike device numbers and mount ids, it is not reused in the same boot.
-    """
-    for directory in _directories_in_sysfs(fd):
-        with contextlib.suppress(OSError):
-            return directory.stat().st_ino
-    return 0
-
-
-def _directories_in_sysfs(fd: int) -> list[Path]:
-    """Return the directories in /sys/fs that may describe the file system of an open file."""
-    device = os.fstat(fd).st_dev
-    try:
-        block_device = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").readlink().name
-    except OSError:  # btrfs files have no block device number, so find the file system by its id
-        try:
-            found = fcntl.ioctl(fd, _BTRFS_IOC_FS_INFO, bytes(1024))[16:32].hex()
-        except OSError:
-            return []
-        return [Path(f"/sys/fs/btrfs/{found[:8]}-{found[8:12]}-{found[12:16]}-{found[16:20]}-{found[20:]}")]
-    return [Path("/sys/fs", kind, block_device) for kind in ("ext4", "xfs", "f2fs")]
-
-
 def random_bytes(size: int) -> bytes:
     return os.urandom(size)
 
 
-at_fork = os.register_at_fork
-
-
 def abandon(fd: int) -> None:
     """Detach from the parent's socket in a forked child. The descriptor stays allocated, since its owner closes it."""
-    nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+    nothing = os.open(os.devnull, os.O_RDWR)
     os.dup2(nothing, fd, inheritable=False)
     os.close(nothing)
 
 
 # Copies
 
-_NOT_COPIED_BY_THE_KERNEL: Final = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM)
-_RENAME_NOREPLACE: Final = 1
 _RENAME_EXCHANGE: Final = 2
 _AT_FDCWD: Final = -100
 
@@ -726,31 +521,17 @@ def copy_range(source: int, start: int, target: int, at: int, size: int) -> int:
     goes through memory.
     """
     step("copy")
-    if hasattr(os, "copy_file_range"):
-        try:
-            copied = os.copy_file_range(source, target, size, start, at)
-        except OSError as error:
-            if error.errno not in _NOT_COPIED_BY_THE_KERNEL:
-                raise
-        else:
-            if copied:  # 0 means end of file or no support; the read below distinguishes them
-                return copied
-    data = os.pread(source, min(size, len(ZEROS)), start)
-    return os.pwrite(target, data, at) if data else 0
+    if copied := native.copy_range(source, start, target, at, size):
+        return copied
+    data = native.pread(source, min(size, len(ZEROS)), start)
+    return native.pwritev(target, [data], at) if data else 0
 
 
 def rename_new(source: Path, target: Path) -> None:
     """Rename a file without replacing anything. Raises `FileExistsError` if the target exists."""
     step(f"rename {source.name}")
-    import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
-
-    call = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)
-    if call is not None:
-        if not call(_AT_FDCWD, os.fsencode(source), _AT_FDCWD, os.fsencode(target), _RENAME_NOREPLACE):
-            return
-        number = ctypes.get_errno()
-        if number not in (errno.EINVAL, errno.ENOSYS):  # not supported by the file system or kernel
-            raise OSError(number, os.strerror(number), os.fspath(target))
+    if native.rename_new(source, target):
+        return
     if target.exists():
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), os.fspath(target))
     source.rename(target)

@@ -182,15 +182,31 @@ class OpenLock:
     def __init__(self, fd: int) -> None:
         self._share = disk.lock_call(fd, FIRST_BYTE + OPEN, exclusive=False)
         self._exclusive = disk.lock_call(fd, FIRST_BYTE + OPEN)
-        self.release = disk.unlock_call(fd, FIRST_BYTE + OPEN)
+        self._unlock = disk.unlock_call(fd, FIRST_BYTE + OPEN)
+        self._is_shared = False
 
     def try_alone(self) -> bool:
-        """Make the lock exclusive, if no other process shares it."""
-        return disk.is_taken(self._exclusive)
+        """Make the lock exclusive, if no other process shares it.
+
+        Windows cannot convert a lock, so it is released first. RECOVER hides that from other processes.
+        """
+        was_shared = self._is_shared
+        self.release()
+        if disk.is_taken(self._exclusive):
+            return True
+        if was_shared:
+            self.share()
+        return False
 
     def share(self) -> bool:
         """Share the lock, also after holding it exclusively."""
-        return disk.is_taken(self._share)
+        self.release()
+        self._is_shared = disk.is_taken(self._share)
+        return self._is_shared
+
+    def release(self) -> None:
+        self._is_shared = False
+        self._unlock()
 
 
 class CleanerLock:
@@ -243,7 +259,7 @@ class Locks:
 
     def is_cleaning(self) -> bool:
         """Return whether any process holds CLEANER, without acquiring it."""
-        return disk.is_locked(self._fd, FIRST_BYTE + CLEANER)
+        return disk.is_locked(self._fd, FIRST_BYTE + CLEANER, also_shared=True)
 
     def close(self) -> None:
         """Refuse these locks from now on. The caller holds all `threads`."""

@@ -27,12 +27,14 @@ from typing import Final
 
 from kafkalite.errors import ClosedError, StorePermissionError
 from kafkalite.system import clock, disk
-from kafkalite.system.locks import FIRST_BYTE, FIRST_MEMBER
+from kafkalite.system.locks import FIRST_BYTE, FIRST_MEMBER, Lock
 
 DIRECTORY: Final = "members"
 HEARTBEAT, TIMEOUT, DEADLINE, PASSIVE, IN_FLIGHT, SCRATCH, CELLS = range(7)
 PAGE: Final = 4096
 MAX_TIMEOUT_MS: Final = 2**40
+LOCK_TIMEOUT: Final = 10.0
+"""On Windows, a process that tests a member's lock holds it for a moment."""
 _NAME_LENGTH: Final = 15
 
 
@@ -121,7 +123,8 @@ class MemberFiles:
             raise StorePermissionError("the store was opened for reading only: this user cannot be a member of a group")
         self._open_directory()
         try:
-            disk.lock_call(self._fd, _byte(name))()
+            if name not in self.own:
+                Lock("member's", disk.lock_call(self._fd, _byte(name))).take(LOCK_TIMEOUT)
             self.own[name] = file = self._create_file(name, session_timeout_ms)
         except BaseException:  # on a full disk, leave neither a partial file nor the lock
             self._open_directory()  # if the store is closed, its descriptor may have been reused

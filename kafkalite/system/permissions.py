@@ -1,41 +1,16 @@
-"""Applies a store's permissions to its existing files. `disk.open_file` does so for the files that it creates.
+"""Applies a store's permissions to its existing files. `disk.open_file` does so for the files that it creates."""
 
-Root does this in directories that another user controls. So nothing here follows a link.
-"""
-
-import contextlib
-import os
 import stat
 from pathlib import Path
 
 from kafkalite.system import disk
 from kafkalite.system.disk import Access
+from kafkalite.system.platform import native
 
 
-def correct(path: Path, access: Access, directory: int | None = None) -> None:
-    """Apply this access to a file, a socket or a directory tree, as far as permitted.
-
-    With `directory`, a descriptor, `path` is relative to it.
-    """
-    with contextlib.suppress(OSError, NotImplementedError):  # gone, or another user's
-        status = os.stat(path, dir_fd=directory, follow_symlinks=False)
-        is_directory = stat.S_ISDIR(status.st_mode)
-        wanted = access.mode_for(is_directory=is_directory), access.uid, access.gid
-        if not is_directory and (status.st_nlink > 1 or (status.st_mode & 0o777, *status[4:6]) == wanted):
-            return
-        if stat.S_ISSOCK(status.st_mode):
-            uid = -1 if os.geteuid() else access.uid
-            os.chown(path, uid, access.gid, dir_fd=directory, follow_symlinks=False)
-            os.chmod(path, wanted[0], dir_fd=directory, follow_symlinks=False)
-        elif is_directory or stat.S_ISREG(status.st_mode):
-            fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=directory)
-            try:
-                if os.path.samestat(status, os.fstat(fd)):
-                    disk.grant(fd, access)
-                    for name in os.listdir(fd) if is_directory else ():  # noqa: PTH208  (a Path has no descriptor)
-                        correct(Path(name), access, fd)
-            finally:
-                os.close(fd)
+def correct(path: Path, access: Access) -> None:
+    """Apply this access to a file or a directory tree, as far as permitted. This follows no link."""
+    native.grant_all(path, access)
 
 
 def is_foreign(path: Path, access: Access) -> bool:
@@ -44,7 +19,7 @@ def is_foreign(path: Path, access: Access) -> bool:
         found = Access.of(path)
     except FileNotFoundError:
         return False
-    if os.geteuid() in (0, found.uid):
+    if native.user_id() in (0, found.uid):
         return False
     return not disk.may_write(path) or bool(found.mode & ~access.mode & 0o066)
 

@@ -1,32 +1,27 @@
 """Waiting until a log grows, across processes, without polling.
 
-A process that waits binds a UNIX datagram socket in `run/`, sets the log's byte in the shared page, checks once more
-whether there are records, and sleeps on the socket for at most a second. A process that publishes reads the byte.
-Usually the byte is 0, and nothing else happens. If it is 1, the process clears it and sends a datagram to every socket
-in `run/`. The order makes sure that no wake-up is lost: bind, arm, check on one side; publish, disarm, send on the
-other. The one-second limit covers writers that are killed in between.
-
-The path of a socket has at most 108 bytes, and a store's directory may be longer. So the socket is named relative to a
-directory descriptor.
+A process that waits listens on an entry of `run/`: a named pipe, or on Windows a file with a UDP port. It sets the
+log's byte in the shared page, checks once more whether there are records, and sleeps for at most a second. A process
+that publishes reads the byte. Usually the byte is 0, and nothing else happens. If it is 1, the process clears it and
+notifies every entry of `run/`. The order makes sure that no wake-up is lost: listen, arm, check on one side; publish,
+disarm, notify on the other. The one-second limit covers writers that are killed in between.
 """
 
 import contextlib
-import itertools
+import select
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from kafkalite.errors import StoreFailedError
-from kafkalite.system import clock, disk, lifecycle, permissions
+from kafkalite.errors import KafkaliteError
+from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
+from kafkalite.system.platform import Receiver, native
 from kafkalite.system.shared_page import SharedPage
-
-if TYPE_CHECKING:
-    import socket
 
 MAX_SLEEP: Final = 1.0
 POLL_SLEEP: Final = 0.01
-_SUFFIX: Final = ".wait"
+_SUFFIX: Final = ".wake"
 
 Wait = Callable[[Iterable[int], Callable[[], bool], Deadline], object]
 """Sleep until one of these logs grows and the function returns True, or the deadline passes, as `Wakeup.wait` does."""
@@ -38,7 +33,6 @@ class Wakeup:
     def __init__(self, directory: Path | None, page: SharedPage) -> None:
         self.page = page
         self._directory = disk.OpenFile(disk.open_directory(directory)) if directory else None
-        self._numbers = itertools.count()
 
     def poke(self, log_ids: Iterable[int]) -> None:
         """Wake all readers that wait for one of these logs. Call this after publishing.
@@ -47,28 +41,20 @@ class Wakeup:
         """
         sleepers = [log_id for log_id in log_ids if self.page.disarm(log_id)]
         if sleepers:
-            with contextlib.suppress(OSError, ImportError, StoreFailedError):  # the commit has succeeded
+            with contextlib.suppress(OSError, ImportError, KafkaliteError):  # the commit has succeeded
                 self._poke_all()
 
     def _poke_all(self) -> None:
         directory = self._directory
         if directory is None:
             return
-        import socket  # noqa: PLC0415  (needed only for waiting and waking)
-
-        sender = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        try:
-            sender.setblocking(False)
-            for name in disk.names_in(directory.fd):
-                if not name.endswith(_SUFFIX):
-                    continue
-                with contextlib.suppress(OSError, StoreFailedError):  # the socket is gone, or has unread wake-ups
-                    try:
-                        sender.sendto(b"", _address(directory, name))
-                    except ConnectionRefusedError:  # its process was killed
+        for name in disk.names_in(directory.fd):
+            if name.endswith(_SUFFIX):
+                with contextlib.suppress(OSError, ValueError, KafkaliteError):  # it has just been removed
+                    if native.is_running(int(name.partition("-")[0])):
+                        native.notify(directory.fd, name)
+                    else:
                         disk.unlink(Path(name), directory.fd)
-        finally:
-            sender.close()
 
     def wait(self, log_ids: Iterable[int], ready: Callable[[], bool], deadline: Deadline) -> bool:
         """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline."""
@@ -87,61 +73,42 @@ class Wakeup:
 
     def sleeper(self) -> "Sleeper":
         """Return a `Sleeper` for callers that wait in their own way. `wait` shows how to use it."""
-        return Sleeper(self.page, *self._bind())
-
-    def _bind(self) -> "tuple[socket.socket | None, disk.OpenFile | None, str]":
-        directory = self._directory
-        if directory is None:
-            return None, None, ""
-        name = f"{disk.process_id()}-{next(self._numbers)}{_SUFFIX}"
-        receiver = None
-        try:
-            import socket  # noqa: PLC0415  (as above)
-
-            receiver = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-            receiver.bind(_address(directory, name))
-            permissions.correct(Path(name), disk.Access.of(directory.fd), directory.fd)
-        except (OSError, ImportError):  # no room for a socket, or the process has dropped its privileges: poll
-            if receiver is not None:
-                receiver.close()
-            return None, None, ""
-        return receiver, directory, name
+        return Sleeper(self.page, self._directory)
 
     def close(self) -> None:
         self._directory = None
 
 
-def _address(directory: disk.OpenFile, name: str) -> str:
-    return f"/proc/self/fd/{directory.fd}/{name}"
+def is_readable(fd: int, seconds: float) -> bool:
+    """Wait until a socket or a `Receiver` is readable, or return False after `seconds`."""
+    if not hasattr(select, "poll"):  # Windows, where `select` accepts any socket
+        return bool(select.select([fd], [], [], seconds)[0])
+    poll = select.poll()
+    poll.register(fd, select.POLLIN)
+    return bool(poll.poll(seconds * 1000))
 
 
 class Sleeper:
-    """A socket in `run/`, which becomes readable when an armed log has grown.
+    """An entry of `run/`, whose `receiver` becomes readable when an armed log has grown.
 
-    Repeat these steps: `arm`; check for records; sleep. Sleep with `sleep`, or in an event loop that watches `fileno`
-    for at most `max_sleep` seconds and then calls `drain`. At the end, `close`. Without a socket (`fileno` is -1),
-    sleeping is polling.
+    Repeat these steps: `arm`; check for records; sleep. Sleep with `sleep`, or in an event loop that watches `receiver`
+    for at most `max_sleep` seconds and then calls `drain`. At the end, `close`. Without a receiver, it polls.
     """
 
-    def __init__(
-        self, page: SharedPage, receiver: "socket.socket | None", directory: disk.OpenFile | None, name: str
-    ) -> None:
+    def __init__(self, page: SharedPage, directory: disk.OpenFile | None) -> None:
         self._page = page
-        self._receiver = receiver
         self._directory = directory
-        self._name = name
         self._owner = disk.process_id()
-        if receiver is not None:
-            receiver.setblocking(False)
+        self._name = f"{self._owner}-{disk.random_bytes(6).hex()}{_SUFFIX}"
+        self.receiver: Receiver | None = None
+        if directory is not None:
+            with contextlib.suppress(OSError, ImportError):  # no room, or the process has dropped its privileges
+                self.receiver = native.listen(directory.fd, self._name, disk.Access.of(directory.fd))
 
     @property
     def max_sleep(self) -> float:
         """The seconds after which to check again, with or without a wake-up."""
-        return POLL_SLEEP if self._receiver is None else MAX_SLEEP
-
-    def fileno(self) -> int:
-        """Return the socket's descriptor, or -1."""
-        return -1 if self._receiver is None else self._receiver.fileno()
+        return POLL_SLEEP if self.receiver is None else MAX_SLEEP
 
     def arm(self, log_ids: Iterable[int]) -> None:
         """Request a wake-up when one of these logs grows."""
@@ -151,24 +118,22 @@ class Sleeper:
     def sleep(self, seconds: float) -> None:
         """Sleep until a wake-up, for at most `seconds` and at most `max_sleep`."""
         seconds = min(seconds, self.max_sleep)
-        if self._receiver is None:
+        if self.receiver is None:
             clock.sleep(seconds)
-            return
-        self._receiver.settimeout(max(seconds, 1e-6))
-        with contextlib.suppress(TimeoutError):
-            self._receiver.recv(1)
+        elif is_readable(self.receiver.fileno(), seconds):
+            self.drain()
 
     def drain(self) -> None:
         """Read the wake-ups that have arrived."""
         with contextlib.suppress(BlockingIOError):
-            while self._receiver is not None:
-                self._receiver.recv(1)
+            while self.receiver is not None and self.receiver.recv(4096):
+                pass
 
     def close(self) -> None:
-        """Close the socket and remove its name. A forked child leaves the name: it is the parent's."""
-        if self._receiver is not None:
-            self._receiver.close()
+        """Close the receiver and remove its name. A forked child leaves the name: it is the parent's."""
+        if self.receiver is not None:
+            self.receiver.close()
         if self._directory is not None and self._owner == disk.process_id():
-            with contextlib.suppress(OSError, StoreFailedError):  # the next poke removes it
+            with contextlib.suppress(OSError, KafkaliteError):  # a poke removes it after this process has exited
                 disk.unlink(Path(self._name), self._directory.fd)
-        self._receiver = self._directory = None
+        self.receiver = self._directory = None

@@ -47,6 +47,10 @@ APPLICATIONS: Final = "sql mirror console"
 """These packages use only `PUBLIC`."""
 PUBLIC: Final = (PACKAGE, "errors", "model", "formats")
 
+PLATFORMS: Final = {
+    f"system.{name}": "the system calls of a platform" for name in ("linux", "darwin", "posix", "windows")
+}
+
 ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "lmdb": {
         "storage": "the index",
@@ -114,8 +118,9 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "uvicorn": {"console": "its server (extra `console`)"},
     "pytest": {"pytest_plugin": "its fixtures"},
     "os": {
-        "system.disk": "the only module that calls the system for files, maps and locks",
-        "system.permissions": "sets modes and owners without following links",
+        "system.disk": "files, maps and locks for all other modules",
+        "system.platform": "the type of a file's status",
+        **PLATFORMS,
         "replication.connection": "compares a local peer's user with its own",
         "api.workers.worker": "exits although a handler has left threads running",
         "api.export": "flushes an exported file",
@@ -126,8 +131,13 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "replication.etcd_process": "as `signal`",
     },
     "mmap": {"system.disk": "as `os`"},
-    "fcntl": {"system.disk": "as `os`"},
+    "fcntl": {"system.linux": "locks", "system.darwin": "locks, and flushes"},
+    "msvcrt": {"system.windows": "converts between handles and descriptors"},
+    "resource": {"system.posix": "the limit of open files"},
+    "sys.platform": {"system": "no other package knows the platform"},
     "open": {
+        "system.linux": "reads /proc",
+        "system.windows": "the files of wake-ups",
         "formats.protobuf.compiler": "the input and output of protoc, in a temporary directory",
         "system.disk": "as `os`",
         "replication.connection": "reads the system's table of sockets",
@@ -151,7 +161,9 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "storage.maintenance.check": "makes the index that it compares with the store's",
     },
     "socket": {
-        "system.wakeup": "processes wake each other with datagrams",
+        "system.windows": "processes wake each other with datagrams",
+        "system.event_loop": "receives them",
+        "system.network": "hides the differences between platforms",
         "remote.connection": "sends the extension APIs",
         "server": "clients connect to it",
         "replication": "hosts connect to each other",
@@ -177,7 +189,8 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "time": {
         "registry.json_constraints": "limits the CPU time for compiling patterns",
         "registry.api": "limits the CPU time of a compatibility check",
-        "system.clock": "the only module that reads the time",
+        "system.clock": "the clocks of all other modules",
+        **PLATFORMS,
         "cli": "prints durations",
         "sql": "`now()`, records from the future, the age of tombstones, and polling",
         "mirror": "looks for new topics now and then",
@@ -273,7 +286,9 @@ class _Checker:
                     yield node.lineno, "time", f"{owner}.{name}"
                 case ast.Attribute(value=ast.Name(id="os"), attr=name):
                     yield node.lineno, f"os.{name}", f"os.{name}"
-                case ast.Attribute(value=ast.Name(id="disk")):
+                case ast.Attribute(value=ast.Name(id="sys"), attr="platform"):
+                    yield node.lineno, "sys.platform", "sys.platform"
+                case ast.Attribute(value=ast.Name(id="disk" | "native")):
                     pass
                 case ast.Attribute(attr=name) if name in FILE_METHODS:
                     yield node.lineno, "open", f".{name}"
@@ -282,7 +297,7 @@ class _Checker:
 
     def _judge(self, module: str, what: str, shown: str, *, is_loaded: bool) -> str | None:
         """What is wrong with this use, if anything."""
-        top = what.partition(".")[0]
+        top = what if what in self.rules.allowed or what == "sys.platform" else what.partition(".")[0]
         if top == PACKAGE:
             return self._judge_import(module, what.removeprefix(f"{PACKAGE}."), is_loaded=is_loaded)
         if what in HARMLESS or (top in sys.stdlib_module_names and top not in self.rules.allowed):

@@ -58,7 +58,7 @@ def ours() -> list[str]:
 
 def sockets(store: aio.Store) -> list[str]:
     """The sockets of those who wait for this store."""
-    return [path.name for path in run_directory(store).glob("*.wait")]
+    return [path.name for path in run_directory(store).glob("*.wake")]
 
 
 def run_directory(store: aio.Store) -> Path:

@@ -203,7 +203,7 @@ async def test_a_lost_poke_costs_a_while_and_not_for_ever(path: Path) -> None:
 async def test_where_there_can_be_no_socket_it_polls(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         async with aio.connect(path) as store:
-            patch.setattr(engine_of(store._sync).wakeup, "_bind", lambda: (None, None, ""))
+            patch.setattr(engine_of(store._sync).wakeup, "_directory", None)
             topic = await store.topic("t")
             follow = asyncio.create_task(anext(topic.read(until=None)))  # type: ignore[arg-type]
             await turns(3)

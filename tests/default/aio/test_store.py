@@ -395,7 +395,7 @@ def test_a_loop_that_is_closed_under_its_tasks_leaves_no_socket(path: Path) -> N
         await store.close()
 
     asyncio.run(end())
-    assert list(path.parent.rglob("*.wait")) == []
+    assert list(path.parent.rglob("*.wake")) == []
     with kafkalite.connect(path) as again:
         assert b"3" in [record.value for record in again.topic("t").read()]
 

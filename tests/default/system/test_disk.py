@@ -38,6 +38,7 @@ MOUNTS = b"""\
 """As /proc/self/mountinfo has it: names are bytes; blanks and backslashes are octal."""
 
 
+@pytest.mark.needs("proc")
 @pytest.mark.parametrize(
     ("path", "kind"),
     [
@@ -54,7 +55,9 @@ MOUNTS = b"""\
     ],
 )
 def test_a_file_system_is_found_by_the_bytes_of_its_name(path: bytes, kind: str) -> None:
-    assert disk.type_in_mounts(MOUNTS, Path(os.fsdecode(path))) == kind
+    from kafkalite.system import linux
+
+    assert linux.type_in_mounts(MOUNTS, Path(os.fsdecode(path))) == kind
 
 
 def test_no_descriptor_stays_open_after_an_error(tmp_path: Path) -> None:
@@ -86,7 +89,7 @@ def test_a_single_file_works_with_larger_pages(tmp_path: Path, monkeypatch: pyte
                 raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
 
     monkeypatch.setattr(mmap, "mmap", Strict)
-    monkeypatch.setattr(disk, "PAGE", page)
+    monkeypatch.setattr(disk, "MAP_ALIGNMENT", page)
     path, values = tmp_path / "store.klite", [bytes([number]) * 50_000 for number in range(1, 20)]
     with kafkalite.connect(path) as store:
         for value in values:

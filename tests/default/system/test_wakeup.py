@@ -3,7 +3,7 @@
 import errno
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -26,7 +26,7 @@ def wakeups(tmp_path: Path) -> Iterator[tuple[Wakeup, Wakeup]]:
     directory.mkdir()
     found = Wakeup(directory, SharedPage(directory)), Wakeup(directory, SharedPage(directory))
     yield found
-    assert list(directory.glob("*.wait")) == []
+    assert list(directory.glob("*.wake")) == []
     for one in found:
         one.close()
         one.close()
@@ -118,22 +118,44 @@ def test_who_arms_while_another_looks_in_vain_is_not_forgotten() -> None:
     assert page.disarm(16)
 
 
-def test_a_socket_of_a_killed_process_is_swept_away(wakeups: tuple[Wakeup, Wakeup]) -> None:
-    receiver, directory, name = wakeups[0]._bind()
-    assert receiver is not None
-    assert directory is not None
-    receiver.close()
+def leave_behind(wakeups: Wakeup, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Return the entry of a sleeper whose process does not exist."""
+    with monkeypatch.context() as patch:
+        patch.setattr(disk, "process_id", lambda: 2**31 - 4)
+        sleeper = wakeups.sleeper()
+    sleeper.close()  # as in a forked child, which leaves the entry
+    return sleeper._name
+
+
+def test_the_entry_of_a_killed_process_is_removed(
+    wakeups: tuple[Wakeup, Wakeup], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    [entry] = tmp_path.rglob(leave_behind(wakeups[0], monkeypatch))
     wakeups[0].page.arm(16)
     wakeups[1].poke([16])
-    assert name not in disk.names_in(directory.fd)
+    assert not entry.exists()
 
 
-def test_a_socket_that_cannot_be_swept_away_is_no_error(wakeups: tuple[Wakeup, Wakeup]) -> None:
+@pytest.mark.needs("symlinks", "modes")
+@pytest.mark.parametrize("link", [Path.symlink_to, Path.hardlink_to, lambda new, old: old.rename(new)])
+def test_a_poke_writes_to_no_file_that_another_user_has_put_there(
+    wakeups: tuple[Wakeup, Wakeup], tmp_path: Path, link: Callable[[Path, Path], None]
+) -> None:
+    [directory] = tmp_path.iterdir()
+    (tmp_path / "victim").write_text("unchanged")
+    link(entry := directory / f"{disk.process_id()}-0.wake", tmp_path / "victim")
+    wakeups[0].page.arm(16)
+    wakeups[1].poke([16])
+    assert entry.read_text() == "unchanged"
+    entry.unlink()
+
+
+def test_an_entry_that_cannot_be_removed_is_no_error(
+    wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The commit that pokes is done by then."""
-    receiver, _, _ = wakeups[0]._bind()
-    assert receiver is not None
-    receiver.close()
     for _ in range(2):
+        leave_behind(wakeups[0], monkeypatch)
         wakeups[0].page.arm(16)
         with Injector(failing(errno.EIO, lasting=False), 1) as fault:
             wakeups[1].poke([16])
@@ -141,6 +163,7 @@ def test_a_socket_that_cannot_be_swept_away_is_no_error(wakeups: tuple[Wakeup, W
         with Injector(failing(errno.EIO, lasting=False), 1) as fault:
             wakeups[0].sleeper().close()
         assert fault.struck
+    monkeypatch.setattr(wakeup.native, "is_running", lambda _: False)
     wakeups[0].page.arm(16)
     wakeups[1].poke([16])
 

@@ -32,7 +32,7 @@ def follow_asleep(path: Path, board: Board, cell: int) -> None:
 
 def sockets(path: Path) -> set[str]:
     """The names of those who sleep, or did when they were killed."""
-    return {entry.name for entry in resolve(path).run.glob("*.wait")}
+    return {entry.name for entry in resolve(path).run.glob("*.wake")}
 
 
 def asleep(path: Path, count: int) -> None:

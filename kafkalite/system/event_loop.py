@@ -1,0 +1,25 @@
+"""asyncio on all platforms. The default event loop of Windows cannot watch a descriptor."""
+
+import asyncio
+import functools
+import socket
+from collections.abc import Callable
+from typing import cast
+
+from kafkalite.system.platform import Receiver
+
+
+def when_readable(
+    loop: asyncio.AbstractEventLoop, receiver: Receiver, call: Callable[[], None]
+) -> Callable[[], object]:
+    """Call a function after each wake-up that a receiver gets. Return a function that stops this."""
+
+    async def receive() -> None:
+        while await loop.sock_recv(cast("socket.socket", receiver), 1):
+            call()
+
+    try:
+        loop.add_reader(receiver.fileno(), call)
+    except NotImplementedError:
+        return loop.create_task(receive(), name="kafkalite-wake-ups").cancel
+    return functools.partial(loop.remove_reader, receiver.fileno())

@@ -1,0 +1,175 @@
+"""The module of this platform, as `native`: `linux`, `darwin` or `windows`.
+
+All three define the names of `Platform`, and only `system` imports them. They make system calls and raise `OSError`;
+test hooks and kafkalite's errors are in `disk`. Linux and macOS share `posix`.
+"""
+
+import os
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Protocol
+
+from kafkalite.errors import UnsupportedError
+
+if TYPE_CHECKING:
+    from kafkalite.system.disk import Access
+
+if sys.platform == "win32":
+    from kafkalite.system import windows as native
+elif sys.platform == "darwin":
+    from kafkalite.system import darwin as native
+elif sys.platform == "linux":
+    from kafkalite.system import linux as native
+else:
+    raise UnsupportedError(f"kafkalite runs on Linux, macOS and Windows, not on {sys.platform}")
+
+__all__ = ["Platform", "Receiver", "native"]
+
+
+class Receiver(Protocol):
+    """The receiving end of wake-ups: readable after `Platform.notify`. It never blocks."""
+
+    def fileno(self) -> int: ...
+
+    def recv(self, size: int, /) -> bytes:
+        """Return some of what has arrived, or raise `BlockingIOError`."""
+
+    def close(self) -> None: ...
+
+
+class Platform(Protocol):
+    """What a platform provides. With `directory`, a descriptor, the last name of a path is resolved in it."""
+
+    NAME: str
+    LISTS_PROCESSES: bool
+    """Whether `processes_with` can find any."""
+
+    # Files
+
+    def open_file(self, path: Path, flags: int, mode: int, directory: int | None, /) -> int:
+        """Open a file with the flags of `os.open`. Others may rename or delete it while it is open."""
+
+    def open_directory(self, path: Path, /) -> int: ...
+
+    def stat_entry(self, directory: int, name: str, /) -> os.stat_result: ...
+
+    def names_in(self, directory: int, /) -> list[str]: ...
+
+    def pread(self, fd: int, size: int, position: int, /) -> bytes: ...
+
+    def pwritev(self, fd: int, buffers: Sequence[bytes | memoryview], position: int, /) -> int: ...
+
+    def file_size(self, fd: int, /) -> int: ...
+
+    def flush(self, fd: int, /) -> None:
+        """Return when the data, and the metadata needed to read it, have left the drive's cache."""
+
+    def flush_directory(self, directory: int, /) -> None: ...
+
+    def reserve(self, fd: int, start: int, end: int, /) -> bool:
+        """Allocate a range that reads as zeros, or return False if the caller has to write them."""
+
+    def punch_hole(self, fd: int, start: int, end: int, /) -> bool:
+        """Return False if the file system cannot. Raises `BlockingIOError` if a memory map prevents it now."""
+
+    def copy_range(self, source: int, start: int, target: int, at: int, size: int, /) -> int:
+        """Copy up to `size` bytes in the kernel. Return the count, or 0 if the caller has to read and write them."""
+
+    def rename(self, source: Path, target: Path, /) -> None:
+        """Rename, replacing the target."""
+
+    def rename_new(self, source: Path, target: Path, /) -> bool:
+        """Rename, or raise `FileExistsError`. Return False if the file system cannot do that in one step."""
+
+    def unlink(self, path: Path, directory: int | None, /) -> None:
+        """Free the name now, and the space when the file is no longer open or mapped."""
+
+    def known_path(self, fd: int, /) -> str:
+        """Return the current path of an open file, even after a rename, or "" if it is unknown."""
+
+    def used_bytes(self, path: Path, /) -> int: ...
+
+    def space(self, path: Path, /) -> tuple[int, int]:
+        """Return the bytes that are available to this user on a file system, and its size."""
+
+    # Permissions
+
+    def user_id(self) -> int:
+        """Return the effective user id, or 0 if files have no owner and mode."""
+
+    def grant(self, fd: int, access: "Access", /) -> None:
+        """Set the mode and group of an open file or directory, and as root its owner, as far as permitted."""
+
+    def grant_all(self, path: Path, access: "Access", /) -> None:
+        """Apply `grant` to a file or a directory tree. Follow no link: another user may control the directory."""
+
+    # Locks of one byte, which belong to the open file and end with the process
+
+    def lock_call(self, fd: int, byte: int, /, *, exclusive: bool = True) -> Callable[[], object]:
+        """Return a function that acquires a lock, or raises EAGAIN or EACCES. `fd` must not hold the lock yet."""
+
+    def unlock_call(self, fd: int, byte: int, /) -> Callable[[], object]:
+        """Return a function that releases a lock, if it is held. It is C code, so that Ctrl-C cannot interrupt it."""
+
+    def is_locked(self, fd: int, byte: int, /, *, also_shared: bool = False) -> bool:
+        """Return whether another open file holds a lock. The check may make `lock_call` fail for a moment."""
+
+    # Wake-ups
+
+    def listen(self, directory: int, name: str, access: "Access", /) -> Receiver:
+        """Create an entry in a directory through which other processes can `notify`."""
+
+    def notify(self, directory: int, name: str, /) -> None:
+        """Make a `Receiver` readable, without blocking."""
+
+    # Processes
+
+    def at_fork(
+        self,
+        *,
+        before: Callable[[], object],
+        after_in_parent: Callable[[], object],
+        after_in_child: Callable[[], object] = ...,
+    ) -> None: ...
+
+    def open_file_limit(self) -> int:
+        """Return how many files and sockets an event loop of this process can use."""
+
+    def raise_open_file_limit(self) -> None:
+        """Raise that limit as far as permitted."""
+
+    def is_running(self, pid: int, /) -> bool:
+        """Return whether a process has this pid. It may be a later one."""
+
+    def process_state(self, pid: int, /) -> str:
+        """Describe a process for error messages. That of a suspended process begins with "stopped"."""
+
+    def processes_with(self, file: Path, /) -> list[tuple[int, str]]:
+        """Return the pid and command of each process that is known to have a file open."""
+
+    def pid_namespace(self) -> int:
+        """Return the id of this process's PID namespace, or 0."""
+
+    # The machine
+
+    def monotonic(self) -> float: ...
+
+    def boot_ns(self) -> int:
+        """Return the nanoseconds since boot, which are the same in all processes."""
+
+    def boot_id(self) -> bytes:
+        """Return 16 bytes that change with every boot, or zeros if they are unknown."""
+
+    def mount_number(self, fd: int, /) -> int:
+        """Return a number that changes when the file system of an open file is mounted again, or 0 if unknown."""
+
+    def file_system_type(self, path: Path, /) -> str:
+        """Return the type of the file system that contains a real path, as mount(8) names it, or "" if unknown."""
+
+    def memory_directory(self) -> Path | None:
+        """Return a directory whose files are kept in memory."""
+
+
+if TYPE_CHECKING:
+    _checked: Platform = native
