@@ -41,7 +41,7 @@ from struct import Struct
 from typing import Final, Literal, NamedTuple, Protocol
 
 from kafkalite.config import KIB
-from kafkalite.errors import ClosedError, CorruptRecordError, StoreGoneError
+from kafkalite.errors import ClosedError, CorruptRecordError, StoreGoneError, StorePermissionError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import superblock
 from kafkalite.system import disk
@@ -315,7 +315,10 @@ class DirectorySegments:
             fd, _, _held = self.open(number, write=True)
             size = disk.file_size(fd)
             if size > UNIT and not disk.punch_hole(fd, UNIT, size) and is_stub(fd):
-                disk.truncate(fd, UNIT)
+                try:
+                    disk.truncate(fd, UNIT)
+                except StorePermissionError as error:  # the file is open for writing, so a map is the reason
+                    raise BlockingIOError(str(error)) from error
         return True
 
     def remove(self, number: int) -> None:

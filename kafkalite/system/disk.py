@@ -21,7 +21,6 @@ from kafkalite.errors import (
     StoreFailedError,
     StoreFullError,
     StorePermissionError,
-    UnsupportedError,
 )
 from kafkalite.system.platform import native
 
@@ -61,6 +60,7 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
     )
 )
 
+_MAX_READ: Final = 1 << 30
 _READ_ONLY_ERRNOS: Final = (errno.EACCES, errno.EPERM, errno.EROFS)
 _FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _DESCRIPTOR_ERRNOS: Final = (errno.EMFILE, errno.ENFILE)
@@ -213,17 +213,20 @@ def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, w
 
 def read(fd: int, size: int, position: int) -> bytes:
     """Read `size` bytes at `position`, or fewer at the end of the file."""
-    with translated("cannot read a file of the store"):
-        parts = []
+    data = b""
+    try:  # not `translated`, which would double the time to read a small batch
         while size > 0:
-            read_step("read")
-            part = native.pread(fd, min(size, 1 << 30), position)
+            if on_read_step is not None:
+                on_read_step("read")
+            part = native.pread(fd, min(_MAX_READ, size), position)
             if not part:
                 break
-            parts.append(part)
+            data += part
             size -= len(part)
             position += len(part)
-        return b"".join(parts)
+    except OSError as error:
+        raise translate_error(error, "cannot read a file of the store") from error
+    return data
 
 
 def flush(fd: int) -> None:
@@ -267,11 +270,15 @@ def reserve(fd: int, start: int, end: int) -> None:
 def punch_hole(fd: int, start: int, end: int) -> bool:
     """Deallocate [start, end). It reads as zeros, and the file keeps its size.
 
-    Return False on a file system that cannot do this.
+    Return False on a file system that cannot do this. Raises `BlockingIOError` if a map of the file prevents it.
     """
-    with translated("cannot free space of the store"):
+    try:
         step("punch hole")
         return native.punch_hole(fd, start, end)
+    except BlockingIOError:
+        raise
+    except OSError as error:
+        raise translate_error(error, "cannot free space of the store") from error
 
 
 def truncate(fd: int, size: int) -> None:
@@ -541,28 +548,3 @@ def remove_directory(path: Path) -> None:
     """Remove an empty directory."""
     step(f"rmdir {path.name}")
     path.rmdir()
-
-
-def exchange(one: Path, other: Path) -> None:
-    """Swap two names on one file system atomically. Raises `UnsupportedError` if the file system cannot."""
-    step(f"exchange {one.name}")
-    import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
-
-    call = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)
-    number = errno.ENOSYS
-    if call is not None:
-        if not call(_AT_FDCWD, os.fsencode(one), _AT_FDCWD, os.fsencode(other), _RENAME_EXCHANGE):
-            return
-        number = ctypes.get_errno()
-    if number not in (errno.EINVAL, errno.ENOSYS):
-        raise OSError(number, os.strerror(number), os.fspath(one))
-    raise UnsupportedError(
-        f"the file system of {one} cannot swap two names atomically: copy the store to one that can (ext4, xfs, "
-        "btrfs, tmpfs) and repair it there"
-    )
-
-
-def link(existing: Path, name: Path) -> None:
-    """Create a hard link."""
-    step(f"link {existing.name}")
-    name.hardlink_to(existing)

@@ -40,7 +40,7 @@ def test_the_rules_refuse_what_windows_refuses(tmp_path: Path) -> None:
         rules.violations.clear()
 
 
-def test_vacuum(tmp_path: Path) -> None:
+def test_a_vacuum(tmp_path: Path) -> None:
     with windows_rules():
         before = test_vacuum.make(tmp_path / "s.klite")
         assert kafkalite.vacuum(tmp_path / "s.klite").bytes_after < before
@@ -48,7 +48,7 @@ def test_vacuum(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damaged", ["journal", "index"])
-def test_repair(path: Path, damaged: str) -> None:
+def test_a_repair(path: Path, damaged: str) -> None:
     damaged_shop(path) if damaged == "journal" else shop(path)
     if damaged == "index":
         os.truncate(resolve(path).index, 8192)

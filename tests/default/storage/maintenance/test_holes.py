@@ -44,7 +44,7 @@ def test_a_directory_store_needs_no_holes(
     rebuilt = copied(path, tmp_path, "rebuilt")
     with kafkalite.connect(rebuilt) as again:
         assert values(again) == KEPT
-    assert INDEPENDENT
+    assert [record[3] for record in independent_reader.read(rebuilt)["t", 0]] == KEPT
     flip(rebuilt, frames_of(rebuilt, 16)[0].position + 200)
     assert [(one.topic, one.first, one.last) for one in kafkalite.repair(rebuilt).lost] == [("t", 0, 0)]
 
@@ -71,13 +71,14 @@ def test_a_single_file_without_holes_warns_once_and_removed_records_stay_removed
 def test_a_hole_that_a_map_prevents_is_punched_later(
     open_store: Open, tmp_path: Path, manual_clock: ManualClock, caplog: pytest.LogCaptureFixture, name: str
 ) -> None:
-    def refuse(*_: int) -> bool:
-        raise BlockingIOError
+    def refuse(step: str) -> None:
+        if step == "punch hole":
+            raise BlockingIOError
 
     path = tmp_path / name
     store = filled(open_store, path)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(disk, "punch_hole", refuse)
+        patch.setattr(disk, "on_step", refuse)
         store.delete_topic("gone")
         manual_clock.advance(cleaner.LATER_SECONDS)
     assert used(path) > 6 * SEGMENT_BYTES
