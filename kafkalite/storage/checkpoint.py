@@ -60,7 +60,7 @@ def is_due(environment: Index, place: Place) -> bool:
         rows = index.rows(transaction, index.SEGMENTS, behind)
         growth: int = sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in rows)
         is_lost = last > 0 and index.get(transaction, ends_in) is None
-    least = max(MIN_GROWTH, disk.path_size(place.index))
+        least = max(MIN_GROWTH, environment.map.used_bytes())
     return is_lost or growth >= least
 
 

@@ -18,6 +18,9 @@ possible.
 Visibility is a position, not a flag: a batch is visible once it lies before `published`, which is atomic across any
 number of logs. Preconditions and sequences count all appended batches, published or not.
 
+If the index outgrows its map, the map is enlarged and the operations are appended again. But frames that the replicas
+have confirmed are final: then only the LMDB transaction is repeated.
+
 Ctrl-C is raised only once it is known whether the transaction committed. An operation is marked as done before it
 leaves the queue, so committing it again after an error appends it only once.
 """
@@ -50,7 +53,7 @@ from kafkalite.storage.journal import Journal
 from kafkalite.storage.leadership import Leadership
 from kafkalite.storage.producers import known_batch, next_state
 from kafkalite.storage.segment import BYTE_MASK
-from kafkalite.storage.snapshot import WritableSnapshot
+from kafkalite.storage.snapshot import Change, WritableSnapshot
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Locks, is_free_within
@@ -149,14 +152,16 @@ class _Group:
     """
 
     __slots__ = (
-        "batches", "buffers", "bytes", "catalog", "chain", "commits", "durable", "era", "failed", "flush_us",
-        "flushes", "position", "published", "records", "rows", "segment_size", "spare_size", "start",
+        "batches", "buffers", "bytes", "catalog", "chain", "changes", "commits", "durable", "era", "failed",
+        "flush_us", "flushes", "position", "published", "records", "rows", "segment_size", "spare_size", "start",
         "tail",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.buffers: list[bytes | memoryview] = []
         self.rows: list[tuple[bytes, bytes | None]] = []
+        self.changes: list[Change] = []
+        """What `decide` wrote into the transaction."""
         self.begin(NOWHERE)
 
     def begin(self, before: tuple[int, ...]) -> None:
@@ -180,6 +185,8 @@ class _Group:
         if self.rows:  # also without buffers: a roll leaves rows when its batch turns out to be a duplicate
             self.buffers.clear()
             self.rows.clear()
+        if self.changes:
+            self.changes.clear()
 
 
 class Committer:
@@ -287,33 +294,37 @@ class Committer:
         try:
             if self.leadership is not None:
                 self.leadership.check()
-            # A write transaction: committed at the block's end, aborted by an exception.
-            with self._begin(None, None, True) as transaction:
-                number = transaction.id()
-                if number != self._next or len(self._ends) >= CACHED_LOGS:
-                    self._refresh(transaction)
-                if self._flush_count[0] != group.flushes:
-                    group.merge_flushed(self._page.flushed())
-                count = self._build(transaction, group, operations)
-                if group.buffers:
-                    self._put(transaction, group)
+            try:
+                # A write transaction: committed at the block's end, aborted by an exception.
+                with self._begin(None, None, True) as transaction:
+                    number = transaction.id()
+                    if number != self._next or len(self._ends) >= CACHED_LOGS:
+                        self._refresh(transaction)
+                    if self._flush_count[0] != group.flushes:
+                        group.merge_flushed(self._page.flushed())
+                    count = self._build(transaction, group, operations)
+                    if group.buffers:
+                        self._put(transaction, group)
+            except lmdb.MapFullError as full:
+                if not self._is_confirmed(group):
+                    raise
+                self._index.enlarge_or_raise(full)
+                self._index.write(self._put_again, group)
             self._settle(operations, count)
             knows_all = group.buffers and group.catalog == self._settings_epoch
             self._next = number + 1 if knows_all else NEVER
             group.resume()
         except BaseException as error:
             is_appended = self._is_appended(group)
-            is_confirmed = self.leadership is not None and group.tail < group.position == group.published
+            is_confirmed = self._is_confirmed(group)
             if is_appended:
                 self._settle(operations, count)
             self._forget()
             if self.leadership is not None and is_confirmed and not is_appended:
                 error = self.leadership.fail(error)
             if isinstance(error, lmdb.Error) and not is_appended:
-                if isinstance(error, (lmdb.MapFullError, lmdb.MapResizedError)):
-                    self._enlarge_index()
-                    return  # `_append` tries again
-                raise self._index.translated(error) from error
+                self._index.enlarge_or_raise(error)
+                return  # `_append` tries again
             if isinstance(error, OutcomeUnknownError):
                 self._fail_unknown(operations, count, error)
                 return
@@ -323,11 +334,9 @@ class Committer:
         if not group.spare_size:
             self.wants_segment = (group.position & BYTE_MASK) > group.segment_size >> 1
 
-    def _enlarge_index(self) -> None:
-        try:
-            self._index.enlarge()
-        except lmdb.Error as error:
-            raise self._index.translated(error) from error
+    def _is_confirmed(self, group: _Group) -> bool:
+        """Return whether the replicas have confirmed the group's frames."""
+        return self.leadership is not None and group.tail < group.position == group.published
 
     def _settle(self, operations: Sequence[Operation], count: int) -> None:
         """Mark these operations as done: their transaction is committed."""
@@ -381,7 +390,8 @@ class Committer:
             add = self._add
             try:
                 if operation.decide is not None:
-                    operation.appends = operation.decide(WritableSnapshot(transaction, self._index.seen(transaction)))
+                    snapshot = WritableSnapshot(transaction, self._index.seen(transaction), group.changes)
+                    operation.appends = operation.decide(snapshot)
                     if isinstance(operation, Relocation):
                         add = self._add_copies
                 if operation.is_moved:
@@ -537,16 +547,18 @@ class Committer:
         return repeated
 
     def _put(self, transaction: lmdb.Transaction, group: _Group) -> None:
-        """Write the group's frames, then its rows and the new positions."""
+        """Write the group's frames, unless that is done, then its rows and the new positions."""
         end = group.position
-        try:
-            self._journal.write(group.start, group.buffers, end - group.start)
-        except OSError as error:
-            raise _append_failed(error) from error
-        if self.leadership is not None:
-            self.leadership.confirm(end, group.chain)
-            group.durable = group.published = end
-            self._page.set_flushed(end, 0)
+        if group.buffers:
+            try:
+                self._journal.write(group.start, group.buffers, end - group.start)
+            except OSError as error:
+                raise _append_failed(error) from error
+            group.bytes += end - group.start
+            if self.leadership is not None:
+                self.leadership.confirm(end, group.chain)
+                group.durable = group.published = end
+                self._page.set_flushed(end, 0)
         put = transaction.put
         for key, value in group.rows:
             if value is None:
@@ -555,7 +567,6 @@ class Committer:
                 put(key, value)
         if self.publishes_at_once:
             group.published = end
-        group.bytes += end - group.start
         put(
             index.POSITIONS,
             _pack_positions(
@@ -566,6 +577,13 @@ class Committer:
         )  # fmt: skip
         if disk.on_step is not None:
             disk.step("index commit")
+
+    def _put_again(self, transaction: lmdb.Transaction, group: _Group) -> None:
+        """Repeat the transaction of a group whose frames are confirmed."""
+        group.buffers.clear()
+        for change in group.changes:
+            change(transaction)
+        self._put(transaction, group)
 
 
 def _end_of(transaction: lmdb.Transaction, log_id: int, topic: TopicState | None) -> tuple[int, int]:

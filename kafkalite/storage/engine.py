@@ -41,7 +41,7 @@ from kafkalite.storage.frame import HEADER_SIZE as FRAME_HEADER_SIZE
 from kafkalite.storage.index import Positions
 from kafkalite.storage.leadership import Follows
 from kafkalite.storage.place import Place, resolve
-from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
+from kafkalite.storage.snapshot import Change, WritableSnapshot, Snapshot, WritableSnapshot
 from kafkalite.system import background, disk, greenlets, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import FIRST_BYTE, SERVER, is_free_within
@@ -365,12 +365,15 @@ class Engine:
 
     def announce_spare(self, number: int, size: int) -> bool:
         """Record that the next segment is prepared, or with size 0 that it is not; False if it is not the next one."""
-        with self.index.writing() as transaction:
+
+        def announce(transaction: lmdb.Transaction) -> bool:
             now = index.read_positions(transaction)
             is_next = segment.number_of(now.tail) + 1 == number
             if is_next and now.spare_size != size:
                 index.write_positions(transaction, now._replace(spare_size=size))
-        return is_next
+            return is_next
+
+        return self.index.write(announce)
 
     # Reading
 
@@ -428,7 +431,7 @@ class Engine:
         if self._needs_reopening or not self.is_open:
             self.use()
         opened = self.index
-        with opened.reading, self.snapshot() as transaction:  # a lock in a `with` is released even after Ctrl-C
+        with opened.reading, opened.snapshot() as transaction:  # a lock in a `with` is released even after Ctrl-C
             if self._schedule_changes[0] != self._seen_changes:
                 self._on_schedule_change()
             return function(Snapshot(transaction, opened.seen(transaction)), *args)
@@ -459,18 +462,9 @@ class Engine:
             self.use()
         return self.index.reading
 
-    def snapshot(self) -> AbstractContextManager[lmdb.Transaction]:
+    def snapshot(self) -> lmdb.Transaction:
         """Return a short read transaction on the index, under `reading`; raises `ClosedError`."""
-        transaction = self.index.snapshot()
-        return _Unlocked(transaction, self._refuse_changed) if self.is_read_only else transaction
-
-    def _refuse_changed(self) -> None:
-        now = superblock.read(self._opened.fd, str(self.place.path))
-        if now != self._opened.superblock:
-            raise StoreFailedError(
-                f"{self.place.path} was opened for writing by another process since this one opened it without write "
-                "permission, and so without locks: open it again"
-            )
+        return self.index.snapshot()
 
     # The catalog
 
@@ -523,16 +517,16 @@ class Engine:
         altered: TopicState,
         settings: Mapping[str, Any],
         partitions: int | None = None,
-        also: Callable[[lmdb.Transaction], None] = lambda _: None,
+        also: Change = lambda _: None,
     ) -> None:
         """Change settings of a topic for all processes, and raise its number of partitions to `partitions`.
 
         `also` is called in the same transaction. Raises `UnknownTopicError`, `InvalidPartitionsError`.
         """
 
-        def decide(snapshot: Snapshot) -> list[Append]:
+        def decide(snapshot: WritableSnapshot) -> list[Append]:
             catalog.revalidate(snapshot.lmdb_transaction, altered, -1)
-            also(snapshot.lmdb_transaction)
+            snapshot.write(also)
             return catalog_changes.alter_topic(snapshot, self.place.path, altered, settings, partitions)
 
         self.decide(decide)
@@ -648,22 +642,6 @@ class Engine:
         self.wakeup.close()
         self.member_files.close()
         disk.close(self._opened.fd)
-
-
-class _Unlocked:
-    """A snapshot of a store that was opened without locks. It fails at the end if the store was written meanwhile."""
-
-    def __init__(self, transaction: lmdb.Transaction, refuse_changed: Callable[[], None]) -> None:
-        self._transaction = transaction
-        self._refuse_changed = refuse_changed
-
-    def __enter__(self) -> lmdb.Transaction:
-        return self._transaction
-
-    def __exit__(self, kind: object, *_: object) -> None:
-        self._transaction.abort()
-        if kind is None:
-            self._refuse_changed()
 
 
 def open_engine(

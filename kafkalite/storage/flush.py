@@ -176,16 +176,12 @@ class Flusher:
 
     def _change(self, deadline: Deadline, change: Callable[..., Positions], *by: Any) -> None:
         """Change the positions, in one transaction under WRITE."""
-        self._locks.write.holding(deadline.timeout(), self._write_positions, change, by)
 
-    def _write_positions(self, change: Callable[..., Positions], by: Sequence[Any]) -> None:
-        try:
-            # A write transaction: committed at the block's end, aborted by an exception.
-            with self._index.begin(None, None, True) as transaction:
-                index.write_positions(transaction, change(index.read_positions(transaction), *by))
-                disk.step("index commit")
-        except lmdb.Error as error:
-            raise self._index.translated(error) from error
+        def write(transaction: lmdb.Transaction) -> None:
+            index.write_positions(transaction, change(index.read_positions(transaction), *by))
+            disk.step("index commit")
+
+        self._locks.write.holding(deadline.timeout(), self._index.write, write)
 
 
 def _is_durable(positions: Positions, end: int) -> bool:

@@ -219,8 +219,7 @@ class Follower:
             return
         parts = [self._parts[number] for number in range(count)]
         spare = next((part.header.size for part in list(self._parts)[count:] if part.header), None)
-        while not self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._write, parts, spare):
-            self._engine.index.enlarge()
+        self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._write, parts, spare)
         for _ in parts:
             self._parts.popleft()
         self.published = parts[-1].end
@@ -228,31 +227,30 @@ class Follower:
         if spare is None and segment.byte_of(self.published.position) > self._size >> 1:
             self._engine.prepare_later()
 
-    def _write(self, parts: Sequence[_Part], spare: int | None) -> bool:
-        """Write the rows of these parts, in one transaction; return False if the index outgrew its map."""
-        environment, indexed = self._engine.index, self._indexed
-        try:
-            with environment.begin(write=True) as transaction:
-                number = transaction.id()
-                now = index.read_positions(transaction)
-                self._update_key_indexes(transaction, now.catalog)
-                for part in parts:
-                    now = self._add_part(transaction, part, now)
-                self._update_key_indexes(transaction, now.catalog)
-                (end, chain), size = parts[-1].end, now.spare_size if spare is None else spare
-                now = now._replace(tail=end, chain=chain, durable=end, published=end, spare_size=size)
-                index.write_positions(transaction, now)
-                disk.step("index commit")
-        except BaseException as error:
+    def _write(self, parts: Sequence[_Part], spare: int | None) -> None:
+        """Write the rows of these parts, in one transaction."""
+        indexed = self._indexed
+
+        def write(transaction: lmdb.Transaction) -> int:
             self._indexed = indexed
-            if isinstance(error, (lmdb.MapFullError, lmdb.MapResizedError)):
-                return False
-            if isinstance(error, lmdb.Error):
-                raise environment.translated(error) from error
+            now = index.read_positions(transaction)
+            self._update_key_indexes(transaction, now.catalog)
+            for part in parts:
+                now = self._add_part(transaction, part, now)
+            self._update_key_indexes(transaction, now.catalog)
+            (end, chain), size = parts[-1].end, now.spare_size if spare is None else spare
+            now = now._replace(tail=end, chain=chain, durable=end, published=end, spare_size=size)
+            index.write_positions(transaction, now)
+            disk.step("index commit")
+            return transaction.id()
+
+        try:
+            number = self._engine.index.write(write)
+        except BaseException:
+            self._indexed = indexed
             raise
         if not number % index.READER_CHECK_INTERVAL:
-            environment.check_readers(number)
-        return True
+            self._engine.index.check_readers(number)
 
     def _add_part(self, transaction: lmdb.Transaction, part: _Part, now: Positions) -> Positions:
         if part.header is not None:

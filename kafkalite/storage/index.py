@@ -46,36 +46,28 @@ compares the file's inode with the one in the shared page.
 import contextlib
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import starmap
 from pathlib import Path
 from struct import Struct
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple, cast
 
 import lmdb
 import msgpack
 
 from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError
 from kafkalite.log import log
+from kafkalite.storage.index_map import IndexMap
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import Flushed, SharedPage
 
 SCHEMA: Final = 7
-MAP_SIZE: Final = 1 << 34
-"""Minimum address space reserved by an open index. A process has 2^47 bytes, enough for 8,000 stores."""
-BUILD_MAP_SIZE: Final = 1 << 40
-"""Address space for an index while it is built, when it cannot be enlarged."""
-GROWTH: Final = 4
-"""When an index outgrows its map, the new map is this many times as large as the index."""
-MAX_READERS: Final = 1024
-LOCK_FILE_SIZE: Final = 128 + 64 * MAX_READERS
-"""LMDB's header, and a cache line for each reader."""
 READER_CHECK_INTERVAL: Final = 64
 """Transactions between two checks of the readers. Until a check, a killed reader costs 30 KB a transaction."""
 MAX_HELD_BYTES: Final = 256 << 20
 """Free bytes of the index that a stopped reader may keep from reuse; beyond that, appends wait for its process."""
 READER_PAUSE: Final = 0.02
-ENLARGE_TIMEOUT: Final = 60.0
 
 LOGS: Final = b"\x01"
 TOPICS: Final = b"\x02"
@@ -109,6 +101,9 @@ SEGMENT_ROW: Final = Struct(">QI")
 POSITIONS_ROW: Final = Struct(">QQQQBIQQQQQQQQQ")
 OFFSET_MAX: Final = 2**63 - 1
 NO_TIMESTAMP: Final = -(2**63)
+
+T = TypeVar("T")
+Args = TypeVarTuple("Args")
 
 
 class Positions(NamedTuple):
@@ -185,7 +180,9 @@ class Index:
 
     Reads go through `with index.reading, index.snapshot() as transaction`. The lock `reading` is held as long as the
     transaction lasts, so a fork can wait until there is none. It appears in the `with` statement itself, because only C
-    code is sure to release a lock when Ctrl-C interrupts. Writes go through `writing`, under WRITE.
+    code is sure to release a lock when Ctrl-C interrupts. Writes go through `write`, under WRITE.
+
+    Either may enlarge the map (`index_map`), which invalidates open transactions: never begin one inside a snapshot.
     """
 
     def __init__(self, path: Path, *, read_only: bool = False, create: bool = False) -> None:
@@ -194,27 +191,11 @@ class Index:
         lifecycle.register_lock(self.reading)
         self.copying = threading.RLock()
         """Held during `copy`. Calls that must wait until no transaction is open take it after `reading`."""
-        if not read_only:
-            _reserve_lock_file(path)
         try:
-            self.env = lmdb.open(
-                str(path),
-                subdir=False,
-                map_size=BUILD_MAP_SIZE if create else max(MAP_SIZE, GROWTH * disk.path_size(path)),
-                max_readers=MAX_READERS,
-                sync=False,
-                metasync=False,
-                writemap=False,
-                max_dbs=0,
-                mode=0o600,
-                max_spare_txns=0,
-                create=create,
-                readonly=read_only,
-                lock=not read_only,
-                readahead=False,
-            )
+            self.map = IndexMap(path, read_only=read_only, create=create)
         except lmdb.Error as error:
-            raise self.translated(error) from error
+            raise _translated(path, error) from error
+        self.env = self.map.env
         self.begin = self.env.begin
         self.is_closed = False
         self._page: SharedPage | None = None
@@ -227,35 +208,42 @@ class Index:
             if self.is_closed:
                 return
             try:
-                with self.begin() as transaction:
+                with contextlib.suppress(StoreFailedError), self.snapshot() as transaction:
                     self._last = self.seen(transaction) if transaction.get(POSITIONS) else None
             finally:
                 self.is_closed = True
-                self.env.close()
+                self.map.close()
 
     def abandon(self) -> None:
         """In a forked child: close what belongs to the parent. The fork waited until no transaction was open."""
         self.is_closed = True
-        self.env.close()
+        self.map.close()
+
+    def verify_snapshots(self, verify: Callable[[], None]) -> None:
+        """With `read_only`, which takes no locks: call `verify` before and after each snapshot."""
+        self.begin = cast("Any", partial(_Verified, self.env, verify))
 
     def last_positions(self) -> Positions | None:
         """Return the journal's positions when this was closed; None while it is open."""
         return self._last if self.is_closed else None
 
     def translated(self, error: lmdb.Error) -> Exception:
-        """Return LMDB's error as one of kafkalite's. A full disk shows as EIO or as a failed write."""
-        if isinstance(error, lmdb.MapFullError) or disk.free_bytes(self.path.parent) < 1 << 20:
-            return StoreFullError(f"the disk of {self.path.parent} is full: free space, then try again ({error})")
-        return StoreFailedError(f"the index {self.path} failed: {error}; close the store everywhere and open it again")
+        """Return LMDB's error as one of kafkalite's."""
+        return StoreFailedError(self.map.failure) if self.map.failure else _translated(self.path, error)
 
-    def enlarge(self) -> None:
-        """Map more address space: the index outgrew the map, in this process or another. Raises `lmdb.Error`."""
+    def enlarge_or_raise(self, error: lmdb.Error) -> None:
+        """After a transaction failed: enlarge the map if it was too small, so that the caller can repeat the
+        transaction. Otherwise raise the error as one of kafkalite's.
+        """
+        if not isinstance(error, (lmdb.MapFullError, lmdb.MapResizedError)):
+            raise self.translated(error) from error
         with self.reading, self.copying:  # no read transaction of this process may be open
             if self.is_closed:
                 raise self._closed()
-            info = self.env.info()
-            size = GROWTH * disk.PAGE * (info["last_pgno"] + 1)
-            self.env.set_mapsize(max(size, 2 * info["map_size"]))
+            if self.map.failure:
+                raise self.translated(error) from error
+            if isinstance(error, lmdb.MapFullError) or self.map.used_bytes() > self.map.size():
+                self.map.enlarge()  # otherwise another thread was faster
 
     def positions(self) -> Positions:
         """Return the journal's positions; raises `ClosedError`."""
@@ -296,39 +284,38 @@ class Index:
             transaction.abort()
             self.copying.release()
 
-    @contextlib.contextmanager
-    def writing(self) -> Iterator[lmdb.Transaction]:
-        """Provide a write transaction, under WRITE, committed at the end of the block. Raises kafkalite's errors for
-        LMDB's.
+    def write(self, change: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
+        """Return `change(transaction, *args)`, once its write transaction is committed. Under WRITE.
+
+        If the map is too small, the transaction is aborted and `change` is called again, even after it has returned. So
+        it must not change what it depends on, except in the transaction. Raises kafkalite's errors for LMDB's.
         """
-        try:
-            with self.begin(write=True) as transaction:
-                yield transaction
-        except lmdb.Error as error:
-            raise self.translated(error) from error
+        while True:
+            try:
+                with self.begin(write=True) as transaction:
+                    return change(transaction, *args)
+            except lmdb.Error as error:
+                self.enlarge_or_raise(error)
 
     def snapshot(self) -> lmdb.Transaction:
         """Return a read transaction, under `reading`. Keep it short: the index cannot reuse a page that it may still
         see.
         """
-        if self.is_closed:
-            raise self._closed()
-        try:
-            return self.begin()
-        except lmdb.MapResizedError:
-            return self._begin_enlarged()
-
-    def _begin_enlarged(self) -> lmdb.Transaction:
-        """Begin after another process let the index outgrow this map: enlarge the map between two commits."""
-        deadline = Deadline(ENLARGE_TIMEOUT)
-        while True:
+        while not self.is_closed:
             try:
-                self.enlarge()
                 return self.begin()
-            except lmdb.InvalidParameterError as error:  # another thread is appending
-                if deadline.passed():
-                    raise self.translated(error) from error
-                clock.sleep(READER_PAUSE)
+            except lmdb.Error as error:
+                try:
+                    self.enlarge_or_raise(error)
+                except StoreFullError as full:  # that error promises that nothing was appended, but a flush also reads
+                    raise StoreFailedError(str(full)) from full
+        raise self._closed()
+
+    def row_count(self) -> int:
+        """Return the number of rows in all tables."""
+        with self.reading, self.snapshot() as transaction:
+            count: int = transaction.stat()["entries"]
+            return count
 
     def _readers(self) -> list[Reader]:
         """Return the read transactions of all processes."""
@@ -380,18 +367,33 @@ class Index:
         self.env.sync(True)
 
 
-def _reserve_lock_file(index: Path) -> None:
-    """Write LMDB's lock file in full. LMDB would make it sparse and write it through a map, which kills the process
-    when the disk is full.
-    """
-    path = index.with_name(index.name + "-lock")
-    fd = disk.open_file(path, write=True, create=disk.Access.of(index) if index.exists() else True)
-    try:
-        with disk.translated(f"cannot write {path}"):
-            if disk.file_size(fd) < LOCK_FILE_SIZE:
-                disk.fill_with_zeros(fd, disk.file_size(fd), LOCK_FILE_SIZE)
-    finally:
-        disk.close(fd)
+def _translated(path: Path, error: lmdb.Error) -> Exception:
+    """Return LMDB's error as one of kafkalite's. A full disk shows as EIO or as a failed write."""
+    if isinstance(error, lmdb.MemoryError):
+        return StoreFullError(
+            f"there is not enough memory for the index {path}: free memory, or raise the limit (ulimit -v), then try "
+            f"again ({error})"
+        )
+    if disk.free_bytes(path.parent) < 1 << 20:
+        return StoreFullError(f"the disk of {path.parent} is full: free space, then try again ({error})")
+    return StoreFailedError(f"the index {path} failed: {error}; close the store everywhere and open it again")
+
+
+class _Verified:
+    """A read transaction that holds no lock. `verify` raises, before and after it, if the index may have changed."""
+
+    def __init__(self, env: lmdb.Environment, verify: Callable[[], None]) -> None:
+        verify()
+        self._transaction = env.begin()
+        self._verify = verify
+
+    def __enter__(self) -> lmdb.Transaction:
+        return self._transaction
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        self._transaction.abort()
+        if error is None or isinstance(error, Exception):  # a change may have caused the error
+            self._verify()
 
 
 def get(transaction: lmdb.Transaction, key: bytes) -> bytes | None:

@@ -152,36 +152,33 @@ class Builder:
         self._journal = journal
         self._log_ids = log_ids
         self._partition_of = partition_of
-        self._next = [starts.get(log_id, 0) for log_id in log_ids]
+        self._next = dict(starts)
         self._partition = 0
 
-    def step(self, transaction: lmdb.Transaction) -> bool:
-        """Index the next batches; return False after the last log."""
-        deadline = Deadline(WRITE_SECONDS)
-        while self._partition < len(self._log_ids):
-            if self._take(transaction, self._partition, deadline):
-                return True
-            self._partition += 1
-        return False
+    def step(self, target: index.Index) -> bool:
+        """Index the next batches, in one transaction; return False after the last log."""
+        self._partition, reached = target.write(self._take, self._partition, WRITE_SECONDS)
+        self._next.update(reached)
+        return self._partition < len(self._log_ids)
 
     def finish(self, transaction: lmdb.Transaction) -> None:
         """Index all that is left, and what was appended since. May be called again, in another transaction."""
-        reached, self._partition = list(self._next), 0
-        while self.step(transaction):
-            pass
-        self._next = reached
+        self._take(transaction, 0, None)
 
-    def _take(self, transaction: lmdb.Transaction, partition: int, deadline: Deadline) -> bool:
-        """Index batches of one log; return whether some may be left because the deadline has passed."""
-        log_id = self._log_ids[partition]
-        start = max(self._next[partition], index.log_bounds(transaction, log_id)[0])
-        while (row := index.batch_at(transaction, log_id, start)) is not None:
-            for key, value in self._rows(partition, log_id, row).items():
-                transaction.put(key, value)
-            self._next[partition] = start = row.last_offset + 1
-            if deadline.passed():
-                return True
-        return False
+    def _take(self, transaction: lmdb.Transaction, first: int, timeout: float | None) -> tuple[int, dict[int, int]]:
+        """Index batches from partition `first` on; return the partition to continue with, and the offsets reached."""
+        deadline = Deadline(timeout)
+        reached: dict[int, int] = {}
+        for partition in range(first, len(self._log_ids)):
+            log_id = self._log_ids[partition]
+            start = max(self._next.get(log_id, 0), index.log_bounds(transaction, log_id)[0])
+            while (row := index.batch_at(transaction, log_id, start)) is not None:
+                for key, value in self._rows(partition, log_id, row).items():
+                    transaction.put(key, value)
+                reached[log_id] = start = row.last_offset + 1
+                if deadline.passed():
+                    return partition, reached
+        return len(self._log_ids), reached
 
     def _rows(self, partition: int, log_id: int, row: BatchRow) -> dict[bytes, bytes]:
         """Return the rows of a batch. An unreadable batch has none: reads and `check` report it."""
@@ -217,13 +214,11 @@ def derive(target: index.Index, journal: Journal, starts: Mapping[int, int]) -> 
     """Write this table into an index that has all others. `starts` has the logs whose rows it already has, up to an
     offset; rows of other logs do not count.
     """
-    with target.writing() as transaction:
-        _delete_others(transaction, starts)
+    target.write(_delete_others, starts)
+    with target.reading, target.snapshot() as transaction:
         builder = Builder(journal, sorted(log_ids(transaction)), starts=starts)
-    is_left = True
-    while is_left:
-        with target.writing() as transaction:
-            is_left = builder.step(transaction)
+    while builder.step(target):
+        pass
 
 
 def _delete_others(transaction: lmdb.Transaction, kept: Collection[int]) -> None:

@@ -467,15 +467,14 @@ def _end_in_index(place: Place) -> tuple[int, int] | None:
     except StoreFailedError:  # not an LMDB file
         return None
     try:
-        pages = environment.env.info()["last_pgno"] + 1
-        if disk.path_size(place.index) < pages * environment.env.stat()["psize"]:
+        if disk.path_size(place.index) < environment.map.used_bytes():
             return None  # touching the missing part would kill the process
         with environment.reading, environment.snapshot() as transaction:
             row = index.get(transaction, index.POSITIONS)
-    except lmdb.Error:
+    except (lmdb.Error, StoreFailedError):
         return None
     finally:
-        environment.env.close()  # not `Index.close`, which reads pages
+        environment.abandon()  # not `Index.close`, which reads pages
     if row is None or len(row) != index.POSITIONS_ROW.size:
         return None
     tail, chain, *_ = index.POSITIONS_ROW.unpack(row)

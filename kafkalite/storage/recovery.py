@@ -267,12 +267,14 @@ class Derivation:
         """For each log whose key index in the checkpoint still counts, the offset up to which its keys are indexed."""
         self.frame_count = 0
         self.start: End | None = None
-        with target.writing() as transaction:
+        with target.reading, target.snapshot() as transaction:
             if index.get(transaction, index.POSITIONS) is not None:
                 self._resume_from(transaction)
+        if self.start is not None:
+            target.write(_delete_changing_rows)
 
     def _resume_from(self, transaction: lmdb.Transaction) -> None:
-        """Load a checkpoint's rows, and delete from it those that may still change."""
+        """Load a checkpoint's rows."""
         positions = index.read_positions(transaction)
         self.start = End(positions.tail, positions.chain)
         for table in (index.BATCHES, index.LOGS):
@@ -288,9 +290,6 @@ class Derivation:
         self.indexed = {log_id: end for log_id, end in self.ends.items() if log_id in indexed}
         facts = [row for table in CATALOG_TABLES for row in index.rows(transaction, table)]
         self._catalog.append((self.ends.get(CATALOG_LOG, 0) - 1, facts))
-        for table in (*CATALOG_TABLES, index.SEGMENTS, index.LOCKS, index.MEMBERS, index.POSITIONS):
-            for key, _ in list(index.rows(transaction, table)):
-                transaction.delete(key)
 
     def add(self, found: Frame) -> Envelope:
         """Add one BATCH frame; returns its batch's envelope. Raises `CorruptRecordError` when offsets go back."""
@@ -357,35 +356,41 @@ class Derivation:
             self._rows[index.PRODUCER_KEY.pack(index.PRODUCER, log_id, producer_id)] = state.encode()
         self._rows.update(self._catalog_rows())
         self.write()
-        with self._target.writing() as transaction:
-            removed = Removed(transaction)
-            for log_id, missing in self._missing.items():
-                for first, end, position in missing:
-                    if end > removed.starts.get(log_id, 0) and not removed.is_deleted(log_id):
-                        raise _gap(log_id, first, end, position)
-            for (log_id, producer_id), state in self._producers.items():
-                offset = state.batches[-1][2] if state.batches else state.last_offset
-                if offset < removed.starts.get(log_id, 0):  # its later batches may be gone already
-                    transaction.delete(index.PRODUCER_KEY.pack(index.PRODUCER, log_id, producer_id))
-            for log_id, start in removed.starts.items():
-                if index.log_end(transaction, log_id)[0] < start:  # its last rows are gone, so no row has its end
-                    delete_batches(transaction, log_id, 0, start)
-            for log_id in removed.starts.keys() | self._copied:
-                index.raise_timestamps(transaction, log_id, is_sorted=log_id not in self._copied)
-        self._delete_old_states(removed.starts)
-
-    def _delete_old_states(self, starts: Mapping[int, int]) -> None:
-        """Delete the state rows whose record lies before its log's start: it was rewritten later, or removed."""
+        starts = self._target.write(self._apply_removals)
         next_key = index.STATE
         while next_key:
-            with self._target.writing() as transaction:
-                keys = [key for key, _ in islice(index.rows(transaction, index.STATE, next_key), ROWS_PER_TRANSACTION)]
-                for key in keys:
-                    row = transaction.pop(_OFFSETS + key[1:])
-                    offset = self._checkpoint_ends[key[1]] - 1 if row is None else int.from_bytes(row)
-                    if offset < starts.get(key[1], 0):
-                        transaction.delete(key)
-            next_key = keys[-1] + b"\0" if len(keys) == ROWS_PER_TRANSACTION else b""
+            next_key = self._target.write(self._delete_old_states, starts, next_key)
+
+    def _apply_removals(self, transaction: lmdb.Transaction) -> Mapping[int, int]:
+        """Correct the rows for what was removed; return the log start offsets."""
+        removed = Removed(transaction)
+        for log_id, missing in self._missing.items():
+            for first, end, position in missing:
+                if end > removed.starts.get(log_id, 0) and not removed.is_deleted(log_id):
+                    raise _gap(log_id, first, end, position)
+        for (log_id, producer_id), state in self._producers.items():
+            offset = state.batches[-1][2] if state.batches else state.last_offset
+            if offset < removed.starts.get(log_id, 0):  # its later batches may be gone already
+                transaction.delete(index.PRODUCER_KEY.pack(index.PRODUCER, log_id, producer_id))
+        for log_id, start in removed.starts.items():
+            if index.log_end(transaction, log_id)[0] < start:  # its last rows are gone, so no row has its end
+                delete_batches(transaction, log_id, 0, start)
+        for log_id in removed.starts.keys() | self._copied:
+            index.raise_timestamps(transaction, log_id, is_sorted=log_id not in self._copied)
+        return removed.starts
+
+    def _delete_old_states(self, transaction: lmdb.Transaction, starts: Mapping[int, int], first: bytes) -> bytes:
+        """Delete the state rows whose record lies before its log's start: it was rewritten later, or removed.
+
+        Begins at the key `first`, and returns the key to continue with, which is empty at the end.
+        """
+        keys = [key for key, _ in islice(index.rows(transaction, index.STATE, first), ROWS_PER_TRANSACTION)]
+        for key in keys:
+            row = transaction.pop(_OFFSETS + key[1:])
+            offset = self._checkpoint_ends[key[1]] - 1 if row is None else int.from_bytes(row)
+            if offset < starts.get(key[1], 0):
+                transaction.delete(key)
+        return keys[-1] + b"\0" if len(keys) == ROWS_PER_TRANSACTION else b""
 
     def _catalog_rows(self) -> dict[bytes, bytes | None]:
         """Return the rows that the records of log 0 set, from the log's start on. Its last records determine that
@@ -413,15 +418,25 @@ class Derivation:
 
     def write(self, positions: Positions | None = None) -> None:
         """Write the gathered rows; with `positions`, also the row that makes this an index in use."""
-        with self._target.writing() as transaction:
+
+        def write_rows(transaction: lmdb.Transaction) -> None:
             _put_all(transaction, self._rows)
             for log_id, first, last in self._replaced:
                 delete_batches(transaction, log_id, first, last)
             if positions is not None:
                 index.write_positions(transaction, positions)
+
+        self._target.write(write_rows)
         self._rows.clear()
         self._state_bytes = 0
         self._replaced.clear()
+
+
+def _delete_changing_rows(transaction: lmdb.Transaction) -> None:
+    """Delete from a checkpoint the rows that may still change."""
+    for table in (*CATALOG_TABLES, index.SEGMENTS, index.LOCKS, index.MEMBERS, index.POSITIONS):
+        for key, _ in list(index.rows(transaction, table)):
+            transaction.delete(key)
 
 
 def delete_batches(transaction: lmdb.Transaction, log_id: int, first: int, end: int) -> None:

@@ -5,7 +5,8 @@ lock. A snapshot, and every iterator that it returns, is valid only until `fn` r
 cannot reuse a page that a snapshot may still see.
 """
 
-from collections.abc import Iterable, Iterator
+from operator import methodcaller
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 
 import lmdb
@@ -13,6 +14,9 @@ import lmdb
 from kafkalite.storage import catalog, index, internal, key_index
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState
+
+Change = Callable[[lmdb.Transaction], object]
+"""Writes rows. It may be called again, in another transaction."""
 
 
 class Snapshot:
@@ -150,7 +154,17 @@ class WritableSnapshot(Snapshot):
     What is set stays even if the operation is refused afterward, so set it last.
     """
 
-    __slots__ = ()
+    __slots__ = ("_changes",)
+
+    def __init__(self, transaction: lmdb.Transaction, positions: Positions, changes: list[Change]) -> None:
+        self.lmdb_transaction = transaction
+        self.positions = positions
+        self._changes = changes
+
+    def write(self, change: Change) -> None:
+        """For `storage` only: write rows now, and again if the transaction has to be repeated."""
+        change(self.lmdb_transaction)
+        self._changes.append(change)
 
     def set_share_locks(self, key: bytes, value: bytes | None) -> None:
         """Replace the acquisition locks of a share partition; None removes them."""
@@ -162,6 +176,6 @@ class WritableSnapshot(Snapshot):
 
     def _set(self, row: bytes, value: bytes | None) -> None:
         if value is None:
-            self.lmdb_transaction.delete(row)
+            self.write(methodcaller("delete", row))
         else:
-            self.lmdb_transaction.put(row, value)
+            self.write(methodcaller("put", row, value))

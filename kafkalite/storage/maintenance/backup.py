@@ -272,9 +272,8 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
         tail = positions.tail
         # The segment that the source has prepared is not copied.
         whole = positions._replace(durable=tail, published=tail, flush_failed=0, spare_size=0)
-        with environment.writing() as transaction:
-            index.write_positions(transaction, whole)
-            disk.step("index commit")
+        disk.step("index commit")
+        environment.write(index.write_positions, whole)
         environment.sync()
     finally:
         environment.close()

@@ -203,7 +203,7 @@ class Cleaner:
         engine = self._engine()
         if engine is None:
             return
-        if engine.index.env.stat()["entries"] > MAX_INLINE_ROWS:
+        if engine.index.row_count() > MAX_INLINE_ROWS:
             self._defer(0)
             return
         try:
@@ -334,8 +334,7 @@ class Cleaner:
 
 
 def _record_cleaning(engine: Engine, time_ms: int) -> None:
-    with engine.index.writing() as transaction:
-        index.set_cleaned(transaction, CATALOG_LOG, index.Cleaned(time_ms=time_ms))
+    engine.index.write(index.set_cleaned, CATALOG_LOG, index.Cleaned(time_ms=time_ms))
 
 
 def _retain(engine: Engine, topic: _Cleanable) -> tuple[dict[int, int], int]:
@@ -404,20 +403,18 @@ def _forget_producers(engine: Engine) -> None:
     if not begun:
         return
     end = segment.position_of(numbers[begun - 1], 0)
-    next_key = index.PRODUCERS
 
-    def forget_some() -> None:
+    def forget_some(transaction: lmdb.Transaction, first: bytes) -> bytes:
         """Delete the rows under WRITE, so that none of these producers can append concurrently."""
-        nonlocal next_key
-        with engine.index.writing() as transaction:
-            rows = list(islice(index.rows(transaction, index.PRODUCERS, next_key), ROWS_PER_STEP))
-            idle = [key for key, value in rows if _is_idle(transaction, key, value, end, oldest_ms)]
-            for key in idle:
-                transaction.delete(key)
-            next_key = rows[-1][0] + b"\0" if len(rows) == ROWS_PER_STEP else b""
+        rows = list(islice(index.rows(transaction, index.PRODUCERS, first), ROWS_PER_STEP))
+        idle = [key for key, value in rows if _is_idle(transaction, key, value, end, oldest_ms)]
+        for key in idle:
+            transaction.delete(key)
+        return rows[-1][0] + b"\0" if len(rows) == ROWS_PER_STEP else b""
 
+    next_key = index.PRODUCERS
     while next_key:
-        engine.locks.write.holding(DEFAULT_TIMEOUT, forget_some)
+        next_key = engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, forget_some, next_key)
 
 
 def _is_idle(transaction: lmdb.Transaction, key: bytes, value: bytes, end: int, oldest_ms: int) -> bool:

@@ -426,8 +426,7 @@ class _Log:
         self._engine.commit(Relocation(group), waits=False)
 
     def _remember(self) -> None:
-        with self._engine.index.writing() as transaction:
-            index.set_cleaned(transaction, self._id, index.Cleaned(self._clean_end, self._horizon_ms))
+        self._engine.index.write(index.set_cleaned, self._id, index.Cleaned(self._clean_end, self._horizon_ms))
 
 
 def _is_full(group: Sequence[Copy]) -> bool:

@@ -32,12 +32,7 @@ def build(
             return
         delete_stale(engine)
         builder = Builder(engine.journal, topic.log_ids, partition_of)
-
-        def step() -> bool:
-            with engine.index.writing() as transaction:
-                return builder.step(transaction)
-
-        while engine.locks.write.holding(DEFAULT_TIMEOUT, step):
+        while engine.locks.write.holding(DEFAULT_TIMEOUT, builder.step, engine.index):
             pass
         switch_on(builder.finish)
 
@@ -47,16 +42,15 @@ def delete_stale(engine: Engine) -> None:
     with engine.reading, engine.snapshot() as transaction:
         removed = Removed(transaction)
 
-    def delete() -> None:
-        with engine.index.writing() as transaction:
-            for key in keys:
-                row = index.get(transaction, key)
-                if row is not None and removed.effect(key, row) is None:
-                    transaction.delete(key)
+    def delete(transaction: lmdb.Transaction) -> None:
+        for key in keys:
+            row = index.get(transaction, key)
+            if row is not None and removed.effect(key, row) is None:
+                transaction.delete(key)
 
     start: bytes | None = index.KEYS
     while start is not None:
         with engine.reading, engine.snapshot() as transaction:
             keys, start = removed.stale_key_rows(transaction, start)
         if keys:
-            engine.locks.write.holding(DEFAULT_TIMEOUT, delete)
+            engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, delete)

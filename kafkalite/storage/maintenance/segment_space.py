@@ -27,6 +27,8 @@ from itertools import islice, pairwise, takewhile
 from struct import Struct
 from typing import Final, NamedTuple
 
+import lmdb
+
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import envelope
 from kafkalite.storage import catalog, index, internal, recovery, segment
@@ -121,18 +123,19 @@ def delete_rows(engine: Engine) -> None:
 def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
     """Delete rows, a few milliseconds at a time: each LMDB call may have to wait for busy threads of this process."""
 
-    def delete_some() -> None:
+    def delete_some(transaction: lmdb.Transaction, at: int) -> int:
         deadline = Deadline(WRITE_SECONDS)
-        with engine.index.writing() as transaction:
-            while left:
-                transaction.delete(left.pop())
-                if deadline.passed():
-                    break
-            disk.step("index commit")
+        while at < len(keys):  # the last row of a log goes last: it records where the log ends
+            transaction.delete(keys[at])
+            at += 1
+            if deadline.passed():
+                break
+        disk.step("index commit")
+        return at
 
-    left = list(reversed(keys))  # the last row of a log goes last: it records where the log ends
-    while left:
-        engine.locks.write.holding(DEFAULT_TIMEOUT, delete_some)
+    done = 0
+    while done < len(keys):
+        done = engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, delete_some, done)
 
 
 # Segments

@@ -337,10 +337,10 @@ def test_rows_of_the_index_that_are_absurd(tmp_path: Path) -> None:
         for position in (0, 1, 1 << 32, 1 << 32 | 0xFFFFFFFF, 2**63, 2**64 - 1, 3 << 32 | 96):
             for length in (0, 61, 2**32 - 1):
                 key = index.BATCH_KEY.pack(index.BATCH, 16, 0)
-                with engine_of(store).index.writing() as transaction:
+                with engine_of(store).index.begin(write=True) as transaction:
                     kept = transaction.replace(key, index.BATCH_ROW.pack(position, length, 0))
                 said = read_first(store)
-                with engine_of(store).index.writing() as transaction:
+                with engine_of(store).index.begin(write=True) as transaction:
                     transaction.put(key, kept)
                 assert said in ("CorruptRecordError", "nothing"), (position, length, said)
                 LEDGER.fault("index row", f"{position:x} {length}", "absurd")

@@ -126,10 +126,10 @@ def test_member_of_a_share_group_whose_process_died_does_not_count(store: kafkal
     dead = ShareGroupMemberMetadata(
         group_id="g", member_id="share-0001-0000000000000007-1", subscribed_topic_names=("t",)
     )
-    with engine_of(store).index.writing() as transaction:
+    with engine_of(store).index.begin(write=True) as transaction:
         transaction.put(MEMBERS + dead.key(), dead.value())
     assert describe_group(engine_of(store), "g").members == ()
-    with store.share_group("g", ["t"]), engine_of(store).index.writing() as transaction:
+    with store.share_group("g", ["t"]), engine_of(store).index.begin(write=True) as transaction:
         assert transaction.get(MEMBERS + dead.key()) is None
 
 

@@ -180,7 +180,7 @@ def test_a_record_that_compaction_has_removed_meanwhile_has_a_later_one(store: S
     append_later(
         topic, native.encode([b"2"], keys=[b"b"], offset_deltas=[1], base_timestamp=0)
     )  # as compaction leaves it
-    with engine_of(store).index.writing() as transaction:
+    with engine_of(store).index.begin(write=True) as transaction:
         transaction.put(row_key(topic._state.log_ids[0], b"a"), ROW.pack(0))
     items = topic.items()
     topic.append(b"3", key=b"a")

@@ -115,7 +115,7 @@ def test_locks_are_no_part_of_what_is_checked_and_damage_to_them_frees(store: St
     group.poll(3)
     group._is_entered = False
     assert store.check().ok
-    with engine_of(store).index.writing() as transaction:
+    with engine_of(store).index.begin(write=True) as transaction:
         [(row, value)] = index.rows(transaction, b"\x09")
         transaction.put(row, value[:-2])
     assert drained(store, jobs) == [(value, 1) for value in range(10)]

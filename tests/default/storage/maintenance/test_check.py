@@ -44,7 +44,7 @@ def test_what_was_looked_at_is_counted(store: kafkalite.Store) -> None:
 
 def change(store: kafkalite.Store, key: bytes, value: bytes | None) -> None:
     engine = engine_of(store)
-    with engine.locks.write.threads, engine.index.writing() as transaction:
+    with engine.locks.write.threads, engine.index.begin(write=True) as transaction:
         if value is None:
             transaction.delete(key)
         else:

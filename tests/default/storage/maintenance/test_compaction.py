@@ -394,7 +394,7 @@ def test_a_compacted_topic_can_be_copied(path: Path, open_store: Open, tmp_path:
 
 def forget(store: kafkalite.Store) -> None:
     """That a topic was compacted, so that it is again."""
-    with engine_of(store).index.writing() as transaction:
+    with engine_of(store).index.begin(write=True) as transaction:
         index.set_cleaned(transaction, LOG, index.Cleaned())
 
 

@@ -128,7 +128,7 @@ def test_check_sees_a_row_that_is_wrong(path: Path, key: bytes) -> None:
         topic = store.topic("t", key_index=True)
         topic.append_many([b"1", b"2"], keys=[b"a", b"a"])
         assert store.check().ok
-        with engine_of(store).index.writing() as transaction:
+        with engine_of(store).index.begin(write=True) as transaction:
             transaction.put(key_index.row_key(topic._state.log_ids[0], key), key_index.ROW.pack(0))
         (problem,) = store.check().problems
         assert problem.startswith("index, keys: the row")

@@ -136,7 +136,7 @@ def test_an_index_that_ends_who_reads_it_is_built_anew(path: Path, monkeypatch: 
 def test_an_index_with_a_wrong_row_is_built_anew(path: Path) -> None:
     shop(path)
     store = kafkalite.connect(path)
-    with engine_of(store).index.writing() as transaction:
+    with engine_of(store).index.begin(write=True) as transaction:
         transaction.put(index.topic_key("ghost"), b"\x80")
     abandon(store)  # the machine runs on: the index is trusted
     report = kafkalite.repair(path)
