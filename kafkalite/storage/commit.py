@@ -354,7 +354,9 @@ class Committer:
 
     def _is_appended(self, group: _Group) -> bool:
         """After an interrupt, still under WRITE: whether the group's transaction was committed."""
-        return group.position != group.tail and self._index.positions().tail == group.position
+        if group.position == group.tail or self._index.map.failure:
+            return False
+        return self._index.positions().tail == group.position
 
     def _forget(self) -> None:
         self._next = NEVER

@@ -679,7 +679,10 @@ def open_engine(
 
 
 def _known(place: Place) -> Engine | None:
-    identity = disk.path_identity(place.file)
+    try:
+        identity = disk.path_identity(place.file)
+    except PermissionError:  # opening the store says which permission is missing
+        return None
     engine = _engines.get(identity) if identity else None
     if engine is not None:
         engine.use()

@@ -8,6 +8,7 @@ Threads share the open segments without a lock. A thread that uses a descriptor 
 the journal drops it.
 """
 
+import sys
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary, ref
@@ -20,6 +21,8 @@ from kafkalite.system import clock, disk
 
 MAX_MAPS: Final = 128
 """Segments that a process maps at one time, for all its stores: each needs a descriptor."""
+ADDRESS_SPACE_SHARE: Final = 4
+"""Under `ulimit -v`, the segments that a process maps take at most one part in this many."""
 MAX_FILES: Final = 4
 """Segments of a store that stay open for writing."""
 COPY_BYTES: Final = 1 << 20
@@ -173,8 +176,8 @@ class Journal:
             raise CorruptRecordError(f"segment {number} has no valid header")
         if disk.file_size(fd) < start + header.size:
             raise CorruptRecordError(f"segment {number} is shorter than its header's {header.size} bytes")
+        _make_room(header.size)
         data = disk.map_read_only(fd, start, header.size)
-        _make_room()
         self._maps[number] = found = _Map(ref(file), start + header.size, data)
         return found
 
@@ -273,15 +276,18 @@ class Journal:
         self._files.clear()
 
 
-def _make_room() -> None:
-    """Unmap segments until there is room for one more.
+def _make_room(size: int) -> None:
+    """Unmap segments until there is room for one more, of `size` bytes.
 
-    The oldest map of the journal with the most maps goes first. Each journal keeps its newest map.
+    The oldest map of the journal with the most maps goes first. Each journal keeps its newest map, unless address space
+    is short.
     """
     journals = [maps for reference in _all_maps.valuerefs() if (maps := reference()) is not None]
-    while sum(map(len, journals)) >= MAX_MAPS:
+    room = (disk.address_space_limit() or sys.maxsize) // ADDRESS_SPACE_SHARE - size
+    while True:
         most = max(journals, key=len)
-        if len(most) < 2:
+        is_short = sum(len(one.data) for maps in journals for one in list(maps.values())) > room
+        if not (most and is_short) and (len(most) < 2 or sum(map(len, journals)) < MAX_MAPS):
             return
         for number in list(most)[:1]:  # another thread may have closed it meanwhile
             most.pop(number, None)

@@ -20,6 +20,7 @@ slots. Otherwise damage to the new slot would revive the old seal, and truncate 
 import contextlib
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from types import MappingProxyType
@@ -39,7 +40,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
-from kafkalite.storage import catalog, checkpoint, frame, index, recovery, segment, superblock
+from kafkalite.storage import catalog, checkpoint, frame, index, recovery, segment, superblock, unwritable
 from kafkalite.storage.index import Index
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import SUPERBLOCK_NAME, Place, resolve
@@ -47,7 +48,7 @@ from kafkalite.storage.recovery import End, Recovered
 from kafkalite.storage.segment import Header
 from kafkalite.storage.superblock import State, Superblock
 from kafkalite.system import clock, disk, member_file, permissions
-from kafkalite.system.locks import Locks
+from kafkalite.system.locks import RECOVER, Locks, shared_lock
 from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, left_behind
 
 NO_BOOT_ID: Final = bytes(16)
@@ -75,13 +76,13 @@ def open_store(
     place: Place, *, create: bool, read_only: bool, settings: Mapping[str, Any] = MappingProxyType({})
 ) -> Opened:
     """Open, join, recover or create the store at a place; a new store gets these settings."""
-    with disk.translated(f"cannot open {place.path}"):
+    with disk.translated(f"cannot open {place.path}"), unwritable.explained(place, read_only=read_only):
         _check_location(place)
         while True:
             fd = _open_file(place, create=create and not read_only, read_only=read_only)
             try:
-                if read_only and not disk.may_write(place.file):
-                    return _open_unwritable(place, fd)
+                if read_only and unwritable.applies(place):  # no process opens or closes the store meanwhile
+                    return shared_lock(fd, RECOVER).holding(OPEN_TIMEOUT, _open_unwritable, place, fd)
                 locks = Locks(fd)
                 locks.recover.take(OPEN_TIMEOUT)
                 try:
@@ -533,23 +534,16 @@ def _derive(place: Place, found: Superblock) -> Recovered:
 
 
 def _open_unwritable(place: Place, fd: int) -> Opened:
-    """Open a sealed store whose files this user may only read, without locks. A changed superblock reveals a change."""
+    """Open a sealed store whose files this user may only read; see `unwritable`."""
+    if not unwritable.is_readable(place):
+        raise PermissionError(f"cannot read {place.path}")
     found = superblock.read(fd, str(place.path))
     if found is None or found.state is not State.SEALED or not is_trusted(place, fd, found):
-        raise StorePermissionError(
-            f"{place.file} is read-only, but the store was copied or not closed cleanly, so opening it requires write "
-            "access. Grant the permission, or copy it to a writable location"
-        )
-    return Opened(
-        fd,
-        Locks(fd),
-        Index(place.index, read_only=True),
-        _open_journal(place, fd, found),
-        SharedPage(None),
-        None,
-        found,
-        is_read_only=True,
-    )
+        raise unwritable.LocksNeededError(unwritable.obstacle(fd, found))
+    environment = Index(place.index, read_only=True)
+    environment.verify_snapshots(partial(unwritable.refuse_changed, place, fd, found))
+    journal = _open_journal(place, fd, found)
+    return Opened(fd, Locks(fd), environment, journal, SharedPage(None), None, found, is_read_only=True)
 
 
 def close_unused(opened: Opened) -> None:

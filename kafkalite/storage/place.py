@@ -90,10 +90,10 @@ def resolve(target: str | os.PathLike[str]) -> Place:
     if not text:
         raise ConfigError("the path '' is empty: pass a file, a directory, or ':memory:'")
     path = Path(os.path.realpath(text))
-    if "://" in text or not path.exists():
+    if "://" in text or not os.path.exists(path):  # noqa: PTH110  (`Path.exists` raises if access is denied)
         _refuse_non_path(text)
     # In this order, the answer stays the same if another process creates the store meanwhile.
-    if path.is_dir() if path.exists() else text.endswith(os.sep) or not path.suffix:
+    if path.is_dir() if os.path.exists(path) else text.endswith(os.sep) or not path.suffix:  # noqa: PTH110
         return Place(path, path / SUPERBLOCK_NAME, path / "index", path / "run", is_directory=True)
     return Place(
         path, path, path.with_name(path.name + "-index"), path.with_name(path.name + "-run"), is_directory=False
