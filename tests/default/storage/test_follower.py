@@ -1,6 +1,7 @@
 """Copies of a store that follow a leader. The connection between them is a plain call."""
 
 import contextlib
+import itertools
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -12,7 +13,9 @@ import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.errors import NotLeaderError, OutcomeUnknownError, UnsupportedError
-from kafkalite.storage import index, key_index, segment
+from kafkalite.storage import catalog_changes, index, key_index, segment
+from kafkalite.storage.commit import Append
+from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.leadership import write_leader
@@ -168,7 +171,7 @@ def test_commit_that_other_hosts_have_is_not_repeated_when_the_index_fails(
     def fail(step: str) -> None:
         steps.append(step)
         if steps.count("index commit") == 2:  # the follower's was the first
-            raise lmdb.MapFullError("full")
+            raise lmdb.DiskError("full")
 
     monkeypatch.setattr(disk, "on_step", fail)
     with pytest.raises(OutcomeUnknownError):
@@ -178,6 +181,38 @@ def test_commit_that_other_hosts_have_is_not_repeated_when_the_index_fails(
     topic.append(b"after", partition=1)
     assert [one.value for one in second.topic("t").read(1)] == [b"once", b"after"]
     assert contents(first) == contents(second)
+
+
+def test_a_leader_whose_map_is_full_after_the_confirmation_stays_the_leader(
+    copies: list[Store], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = copies
+    leader = Leader(engine_of(first), 1, Follower(engine_of(second)))
+    topic = first.topic("keys")
+    topic.append(b"early", key=b"a")
+    sizes = [engine_of(store).index.map.size() for store in copies]
+    is_full = itertools.cycle((True, False))
+
+    def fail(step: str) -> None:
+        if step == "index commit" and next(is_full):  # the first attempt of the follower, and of the leader
+            raise lmdb.MapFullError("full")
+
+    def decide(snapshot: WritableSnapshot) -> list[Append]:
+        snapshot.set_share_member(b"member", b"kept")
+        snapshot.write(key_index.Builder(engine_of(first).journal, state.log_ids).finish)
+        return catalog_changes.alter_topic(snapshot, first.path, state, {"key_index": True}, None)
+
+    state = engine_of(first).topic("keys")
+    with monkeypatch.context() as patch:
+        patch.setattr(disk, "on_step", fail)
+        engine_of(first).decide(decide)
+        topic.append(b"once", key=b"b")
+    assert engine_of(first).committer.leadership is leader
+    assert engine_of(first).read(Snapshot.share_members, b"") == [(b"member", b"kept")]
+    for store, size in zip(copies, sizes, strict=True):
+        assert engine_of(store).index.map.size() == 4 * size
+        assert [one.value for one in store.topic("keys").read()] == [b"early", b"once"]
+        assert getattr(store.topic("keys").get(b"a"), "value", None) == b"early"
 
 
 def test_commit_that_the_next_leader_lacks_is_cut(copies: list[Store]) -> None:

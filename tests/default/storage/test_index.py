@@ -4,6 +4,7 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import Mock
 
 import lmdb
 import pytest
@@ -181,13 +182,13 @@ def test_a_hundred_thousand_partitions_of_which_few_are_used(path: Path) -> None
 
 
 def test_a_failure_of_lmdb_says_what_to_do(environment: Index, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(StoreFailedError, match="open it again"), environment.writing():
-        raise lmdb.CorruptedError("page")
-    with pytest.raises(StoreFullError, match="free space"), environment.writing():
-        raise lmdb.MapFullError("map")
+    with pytest.raises(StoreFailedError, match="open it again"):
+        environment.write(Mock(side_effect=lmdb.CorruptedError("page")))
+    with pytest.raises(StoreFullError, match="ulimit -v"):
+        environment.write(Mock(side_effect=lmdb.MemoryError("page")))
     monkeypatch.setattr(disk, "free_bytes", lambda _: 0)
-    with pytest.raises(StoreFullError, match="free space"), environment.writing():
-        raise lmdb.DiskError("input/output error")
+    with pytest.raises(StoreFullError, match="free space"):
+        environment.write(Mock(side_effect=lmdb.DiskError("input/output error")))
 
 
 def test_what_is_not_an_index_is_refused(tmp_path: Path) -> None:
