@@ -9,7 +9,6 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar, TypeVarTuple
@@ -41,7 +40,7 @@ from kafkalite.storage.frame import HEADER_SIZE as FRAME_HEADER_SIZE
 from kafkalite.storage.index import Positions
 from kafkalite.storage.leadership import Follows
 from kafkalite.storage.place import Place, resolve
-from kafkalite.storage.snapshot import Change, WritableSnapshot, Snapshot, WritableSnapshot
+from kafkalite.storage.snapshot import Change, Snapshot, WritableSnapshot
 from kafkalite.system import background, disk, greenlets, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import FIRST_BYTE, SERVER, is_free_within

@@ -17,7 +17,7 @@ verifies the frames of [durable, tail), writes the same bytes again and flushes 
 store is marked as permanently failed, in the superblock too.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Final
 
 import lmdb

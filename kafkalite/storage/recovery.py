@@ -268,9 +268,10 @@ class Derivation:
         self.frame_count = 0
         self.start: End | None = None
         with target.reading, target.snapshot() as transaction:
-            if index.get(transaction, index.POSITIONS) is not None:
+            is_checkpoint = index.get(transaction, index.POSITIONS) is not None
+            if is_checkpoint:
                 self._resume_from(transaction)
-        if self.start is not None:
+        if is_checkpoint:
             target.write(_delete_changing_rows)
 
     def _resume_from(self, transaction: lmdb.Transaction) -> None:

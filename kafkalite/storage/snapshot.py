@@ -5,9 +5,9 @@ lock. A snapshot, and every iterator that it returns, is valid only until `fn` r
 cannot reuse a page that a snapshot may still see.
 """
 
-from operator import methodcaller
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
+from operator import methodcaller
 
 import lmdb
 

@@ -397,7 +397,11 @@ def names_in(directory: int) -> list[str]:
 
 
 def may_write(path: Path) -> bool:
-    return os.access(path, os.W_OK)
+    return native.may_access(path, os.W_OK)
+
+
+may_access = native.may_access
+is_read_only_mount = native.is_read_only_mount
 
 
 def free_bytes(path: Path) -> int:
@@ -421,6 +425,8 @@ def used_bytes(path: Path) -> int:
 # Maps
 
 Map = mmap.mmap
+can_map = native.can_map
+address_space_limit = native.address_space_limit
 
 
 def map_read_only(fd: int, start: int, size: int) -> memoryview:

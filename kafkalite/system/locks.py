@@ -20,7 +20,8 @@ unlock: that would release the parent's lock.
 
 Locks are acquired in the order RECOVER, OPEN, CLEANER, SERVER, members, FLUSH, SPARE, WRITE, and released in any order.
 Within a process, a producer's commit lock and the registry of engines come before FLUSH. WRITE precedes every LMDB
-write transaction, because LMDB's own mutex has no timeout. `Index.reading` is innermost.
+write transaction, because LMDB's own mutex has no timeout. `Index.reading` is innermost, except for the lock
+under which the index is mapped (`index_map`).
 
 Locks are polled. A wait inside the kernel would ignore the timeout, so a stopped holder would block all other processes
 forever. The holder writes its pid to the shared page, so that the timeout error can name it.
@@ -174,6 +175,12 @@ class Lock:
             f"the {self.name} lock is held by {holder}: resume or stop that process (kill -CONT "
             f"{pid or 'PID'}), or allow more time"
         )
+
+
+def shared_lock(fd: int, number: int) -> Lock:
+    """Return one of a store's locks for a process that may only read: it excludes exclusive holders only."""
+    byte = FIRST_BYTE + number
+    return Lock(f"store's {NAMES[number]}", disk.lock_call(fd, byte, exclusive=False), disk.unlock_call(fd, byte))
 
 
 class OpenLock:

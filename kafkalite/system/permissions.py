@@ -1,11 +1,34 @@
 """Applies a store's permissions to its existing files. `disk.open_file` does so for the files that it creates."""
 
+import os
 import stat
 from pathlib import Path
+from typing import Final, NamedTuple
 
 from kafkalite.system import disk
 from kafkalite.system.disk import Access
 from kafkalite.system.platform import native
+
+READ, WRITE, SEARCH = os.R_OK, os.W_OK, os.X_OK
+_NAMES: Final = {READ: "read", WRITE: "write", SEARCH: "search"}
+
+user_name = native.user_name
+how_to_grant = native.how_to_grant
+
+
+class Need(NamedTuple):
+    """Permissions on a file or a directory: a sum of `READ`, `WRITE` and `SEARCH`."""
+
+    path: Path
+    mode: int
+    is_recursive: bool = False
+
+    def lacking(self) -> "Need":
+        """Return those that this user does not have."""
+        return self._replace(mode=sum(bit for bit in _NAMES if self.mode & bit and not disk.may_access(self.path, bit)))
+
+    def __str__(self) -> str:
+        return f"{' and '.join(name for bit, name in _NAMES.items() if self.mode & bit)} permission on {self.path}"
 
 
 def correct(path: Path, access: Access) -> None:

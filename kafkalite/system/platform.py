@@ -14,6 +14,7 @@ from kafkalite.errors import UnsupportedError
 
 if TYPE_CHECKING:
     from kafkalite.system.disk import Access
+    from kafkalite.system.permissions import Need
 
 if sys.platform == "win32":
     from kafkalite.system import windows as native
@@ -98,6 +99,16 @@ class Platform(Protocol):
     def user_id(self) -> int:
         """Return the effective user id, or 0 if files have no owner and mode."""
 
+    def user_name(self) -> str: ...
+
+    def may_access(self, path: Path, mode: int, /) -> bool:
+        """Return whether this user has the permissions `mode`, a sum of `os.R_OK`, `os.W_OK` and `os.X_OK`."""
+
+    def is_read_only_mount(self, path: Path, /) -> bool: ...
+
+    def how_to_grant(self, needs: Sequence["Need"], /) -> str:
+        """Return a sentence with the command that gives this user these permissions."""
+
     def grant(self, fd: int, access: "Access", /) -> None:
         """Set the mode and group of an open file or directory, and as root its owner, as far as permitted."""
 
@@ -166,6 +177,12 @@ class Platform(Protocol):
 
     def file_system_type(self, path: Path, /) -> str:
         """Return the type of the file system that contains a real path, as mount(8) names it, or "" if unknown."""
+
+    def address_space_limit(self) -> int:
+        """Return the bytes that this process may map in total (`ulimit -v`), or 0 if there is no limit."""
+
+    def can_map(self, size: int, /) -> bool:
+        """Return whether this process has `size` bytes of address space left."""
 
     def memory_directory(self) -> Path | None:
         """Return a directory whose files are kept in memory."""

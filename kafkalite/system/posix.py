@@ -2,22 +2,29 @@
 
 import contextlib
 import errno
+import grp
 import io
+import mmap
 import os
+import pwd
+import resource
+import shlex
 import stat
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from kafkalite.system.disk import Access
+    from kafkalite.system.permissions import Need
 
 assert sys.platform != "win32"
 
 __all__ = [
+    "address_space_limit", "can_map", "how_to_grant", "is_read_only_mount", "may_access", "user_name",
     "at_fork", "file_size", "flush_directory", "grant", "grant_all", "is_running", "listen", "monotonic", "names_in",
     "notify", "open_directory", "open_file", "open_file_limit", "pread", "raise_open_file_limit", "rename", "space",
     "stat_entry", "unlink", "used_bytes", "user_id",
@@ -26,6 +33,7 @@ __all__ = [
 pread = os.pread
 flush_directory = os.fsync
 user_id = os.geteuid
+may_access = os.access
 at_fork = os.register_at_fork
 monotonic = time.monotonic
 
@@ -103,6 +111,40 @@ def space(path: Path) -> tuple[int, int]:
 
 
 # Permissions
+
+
+def user_name() -> str:
+    return _name(pwd.getpwuid, os.geteuid())
+
+
+def _name(look_up: Callable[[int], Sequence[Any]], number: int) -> str:
+    try:
+        return str(look_up(number)[0])
+    except KeyError:
+        return str(number)
+
+
+def is_read_only_mount(path: Path) -> bool:
+    return bool(os.statvfs(path).f_flag & os.ST_RDONLY)
+
+
+def how_to_grant(needs: Sequence["Need"]) -> str:
+    group, uid, note = _name(grp.getgrgid, os.getegid()), os.geteuid(), ""
+    commands: dict[str, list[str]] = {}
+    for path, mode, is_recursive in needs:
+        status, option = path.stat(), " -R" if is_recursive else ""
+        letters = "".join(letter for letter, bit in zip("rwX", (os.R_OK, os.W_OK, os.X_OK), strict=True) if mode & bit)
+        who = "u" if status.st_uid == uid else "g"
+        if who == "g" and status.st_gid not in (os.getegid(), *os.getgroups()):
+            if mode == os.X_OK:  # a directory on the way keeps its group
+                who = "o"
+            else:
+                commands.setdefault(f"chgrp{option} {shlex.quote(group)}", []).append(str(path))
+                if status.st_uid and mode & os.W_OK:  # the owner must be able to use the files that this user creates
+                    note = f", and add user {_name(pwd.getpwuid, status.st_uid)} to group {group}"
+        commands.setdefault(f"chmod{option} {who}+{letters}", []).append(str(path))
+    script = " && ".join(f"{command} {shlex.join(paths)}" for command, paths in commands.items())
+    return f"As root, run `{script}`{note}"
 
 
 def grant(fd: int, access: "Access") -> None:
@@ -187,4 +229,20 @@ def is_running(pid: int) -> bool:
         os.kill(pid, 0)
     except OSError as error:
         return error.errno == errno.EPERM
+    return True
+
+
+# The machine
+
+
+def address_space_limit() -> int:
+    limit, _ = resource.getrlimit(resource.RLIMIT_AS)
+    return 0 if limit == resource.RLIM_INFINITY else limit
+
+
+def can_map(size: int) -> bool:
+    try:
+        mmap.mmap(-1, size, mmap.MAP_PRIVATE, mmap.PROT_READ).close()  # not writable, so it reserves no memory
+    except OSError:
+        return False
     return True

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     import socket
 
     from kafkalite.system.disk import Access
+    from kafkalite.system.permissions import Need
 
 assert sys.platform == "win32"
 
@@ -76,6 +77,7 @@ _BACKUP_SEMANTICS, _DELETE_ON_CLOSE = 0x0200_0000, 0x0400_0000
 _FAIL_IMMEDIATELY, _EXCLUSIVE = 1, 2
 _SET_SPARSE, _SET_ZERO_DATA = 0x900C4, 0x980C8
 _ACCESS_DENIED, _SHARING_VIOLATION, _HANDLE_EOF, _USER_MAPPED_FILE = 5, 32, 38, 1224
+_WRITE_PROTECT: Final = 19
 _CANNOT_PUNCH: Final = (1, 50, 87)
 """ERROR_INVALID_FUNCTION, ERROR_NOT_SUPPORTED and ERROR_INVALID_PARAMETER."""
 _ERRNOS: Final = {8: errno.ENOMEM, 39: errno.ENOSPC, 223: errno.EFBIG, 1295: errno.EDQUOT}
@@ -296,6 +298,37 @@ def user_id() -> int:
     return 0
 
 
+def user_name() -> str:
+    return os.environ.get("USERNAME", "unknown")
+
+
+def may_access(path: Path, mode: int) -> bool:
+    access = (_READ if mode & os.R_OK else 0) | (_WRITE if mode & os.W_OK else 0)
+    try:  # `os.access` ignores access control lists
+        _close(_opened(path, access, flags=_BACKUP_SEMANTICS))
+    except OSError as error:
+        return error.winerror == _SHARING_VIOLATION
+    return True
+
+
+def is_read_only_mount(path: Path) -> bool:
+    try:
+        _close(_opened(path, _WRITE, flags=_BACKUP_SEMANTICS))
+    except OSError as error:
+        return error.winerror == _WRITE_PROTECT
+    return False
+
+
+def how_to_grant(needs: Sequence["Need"]) -> str:
+    commands = []
+    for path, mode, _ in needs:
+        rights = ("(OI)(CI)" if path.is_dir() else "") + ("M" if mode & os.W_OK else "RX")
+        commands.append(f'icacls "{path}" /grant "{user_name()}:{rights}"')
+        if path.is_file() and mode & os.W_OK and not os.access(path, os.W_OK):
+            commands.append(f'attrib -R "{path}"')
+    return f"As an administrator, run `{' & '.join(commands)}`"
+
+
 def grant(_fd: int, _access: "Access") -> None:
     pass
 
@@ -424,6 +457,14 @@ def mount_number(fd: int) -> int:
 
 def file_system_type(path: Path) -> str:
     return "smbfs" if _drive_type(path.anchor) == _DRIVE_REMOTE else ""
+
+
+def address_space_limit() -> int:
+    return 0
+
+
+def can_map(_size: int) -> bool:
+    return True
 
 
 def memory_directory() -> Path | None:

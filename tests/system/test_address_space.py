@@ -33,7 +33,7 @@ for store in stores:
 assert [[record.value for record in store.topic("t").read()] for store in stores] == [[b"v"]] * 21
 """
 SERVED = """
-with kafkalite.connect(sys.argv[1]) as store, store.serve(port=0) as server:
+with kafkalite.connect(sys.argv[1]) as store, kafkalite.serve(store, port=0) as server:
     print("at", server.bootstrap)
     sys.stdin.readline()
 """
@@ -84,7 +84,7 @@ def test_a_worker_pool_runs(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "s") as store:
         store.topic("t", partitions=2).append_many([b"%d.done" % number for number in range(20)])
     command = "from kafkalite.__main__ import main; sys.argv[1:] = sys.argv[1].split(); main()"
-    with python(LIMIT + command, "work s t jobs:handle --group g --processes 2 --until-end", 4 * GIB, cwd=tmp_path) as child:
+    with python(LIMIT + command, "work s jobs:handle -t t -g g -w 2 --burst", 4 * GIB, cwd=tmp_path) as child:
         child.succeed()
     assert len(list(tmp_path.glob("*.done"))) == 20
 

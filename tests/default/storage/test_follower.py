@@ -15,7 +15,6 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import NotLeaderError, OutcomeUnknownError, UnsupportedError
 from kafkalite.storage import catalog_changes, index, key_index, segment
 from kafkalite.storage.commit import Append
-from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.leadership import write_leader
@@ -23,6 +22,7 @@ from kafkalite.storage.maintenance.log_start import remove_before
 from kafkalite.storage.maintenance.segment_space import _relocate
 from kafkalite.storage.opening import new_copy
 from kafkalite.storage.recovery import End
+from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import disk
 
 PIECE = 10_000

@@ -1,19 +1,16 @@
 """The index's map grows under every kind of write, and a failure to grow loses nothing."""
 
 import contextlib
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
-import lmdb
 import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreFailedError, StoreFullError
 from kafkalite.storage import checkpoint, index, index_map, opening
-from kafkalite.storage.maintenance.backup import superblock_of
 from kafkalite.storage.index import Index
+from kafkalite.storage.maintenance.backup import superblock_of
 from kafkalite.storage.place import resolve
 from kafkalite.system import disk
 from tests.kit.growth import TINY, repeat_every_write
@@ -130,7 +127,7 @@ def test_a_store_whose_map_is_lost_says_so_and_opens_again(path: Path, monkeypat
         patch.setattr(disk, "can_map", lambda _: True)
         patch.setattr(index_map.IndexMap, "size", lambda _: 1 << 59)
         for call in (lambda: topic.append_many(KEYS[1:], keys=KEYS[1:]), topic.end_offsets, store.close):
-            with pytest.raises(StoreFailedError, match="cannot grow .* close the store and open it again"):
+            with pytest.raises(StoreFailedError, match=r"cannot grow .* close the store and open it again"):
                 call()
     with kafkalite.connect(path) as store:
         assert keys_of(store) == KEYS[:1]

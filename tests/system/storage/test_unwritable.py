@@ -45,7 +45,7 @@ try:
         topic = store.topic("t", create=False)
         print("read", [record.value for record in topic.read()])
         if what == "follow":
-            for record in topic.read(start=1, follow=True):
+            for record in topic.read(start=1, until=None):
                 sys.exit(print("followed", record.value))
         if what == "again":
             sys.stdin.readline()
@@ -141,7 +141,9 @@ def test_a_writable_file_in_an_unwritable_directory_is_read_but_not_written(plac
 
 
 def test_a_store_that_needs_recovery_or_a_new_index_says_which(place: Place) -> None:
-    with procs.python("import kafkalite, os, sys; s = kafkalite.connect(sys.argv[1]); os._exit(0)", place.path) as child:
+    with procs.python(
+        "import kafkalite, os, sys; s = kafkalite.connect(sys.argv[1]); os._exit(0)", place.path
+    ) as child:
         child.succeed()
     assert "not closed cleanly" in said(place)
     kafkalite.connect(place.path).close()
