@@ -11,6 +11,7 @@ from kafkalite.storage.maintenance import cleaner
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon, copied, flip, frames_of, reboot, values
 from tests.default.storage.maintenance.test_cleaner import SEGMENT_BYTES, VALUE, fill, used
+from tests.kit import independent_reader
 from tests.kit.manual_clock import ManualClock
 
 Open = Callable[..., kafkalite.Store]
