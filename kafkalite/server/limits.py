@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite.aio.threads import CHORES, COMMITS, READS, SCANS
 from kafkalite.config import MIB
 from kafkalite.formats.schemas.fields import Array, Struct, fields_of
-from kafkalite.storage.journal import MAX_MAPS
+from kafkalite.storage.journal import MAX_READERS
 from kafkalite.system import disk
 
 MAX_REQUEST_ITEMS: Final = 1 << 17
@@ -99,8 +99,8 @@ def _fields(kind: type[Struct]) -> tuple[list[str], list[str]]:
     return _FIELDS[kind]
 
 
-RESERVED_DESCRIPTORS: Final = MAX_MAPS + 64
-"""Descriptors that peers cannot use up: for mapped segments, the store's other files, and the application."""
+RESERVED_DESCRIPTORS: Final = MAX_READERS + 64
+"""Descriptors that peers cannot use up: for open segments, the store's other files, and the application."""
 
 
 class Descriptors(NamedTuple):

@@ -158,10 +158,11 @@ class Journal:
         header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, start), self.store_id)
         if header is None or header.number != number:
             raise CorruptRecordError(f"segment {number} has no valid header")
-        if disk.file_size(fd) < start + header.size and not segment.is_stub(fd):
+        size = min(header.size, disk.file_size(fd) - start)
+        if size < header.size and not segment.is_stub(fd):
             raise CorruptRecordError(f"segment {number} is shorter than its header's {header.size} bytes")
         _make_room()
-        self._readers[number] = found = (fd, start, header.size, file)
+        self._readers[number] = found = (fd, start, size, file)
         return found
 
     def _window(self, position: int) -> bytes:

@@ -433,7 +433,6 @@ def used_bytes(path: Path) -> int:
 
 Map = mmap.mmap
 can_map = native.can_map
-address_space_limit = native.address_space_limit
 
 
 def map_read_only(fd: int, start: int, size: int) -> memoryview:

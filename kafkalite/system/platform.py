@@ -178,9 +178,6 @@ class Platform(Protocol):
     def file_system_type(self, path: Path, /) -> str:
         """Return the type of the file system that contains a real path, as mount(8) names it, or "" if unknown."""
 
-    def address_space_limit(self) -> int:
-        """Return the bytes that this process may map in total (`ulimit -v`), or 0 if there is no limit."""
-
     def can_map(self, size: int, /) -> bool:
         """Return whether this process has `size` bytes of address space left."""
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 assert sys.platform != "win32"
 
 __all__ = [
-    "address_space_limit", "can_map", "how_to_grant", "is_read_only_mount", "may_access", "user_name",
+    "can_map", "how_to_grant", "is_read_only_mount", "may_access", "user_name",
     "at_fork", "file_size", "flush_directory", "grant", "grant_all", "is_running", "listen", "monotonic", "names_in",
     "notify", "open_directory", "open_file", "open_file_limit", "pread", "raise_open_file_limit", "rename", "space",
     "stat_entry", "unlink", "used_bytes", "user_id",
@@ -211,13 +211,11 @@ def notify(directory: int, name: str) -> None:
 
 
 def open_file_limit() -> int:
-    import resource  # noqa: PLC0415  (only servers need it)
 
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
 def raise_open_file_limit() -> None:
-    import resource  # noqa: PLC0415  (as above)
 
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(OSError, ValueError):
@@ -233,11 +231,6 @@ def is_running(pid: int) -> bool:
 
 
 # The machine
-
-
-def address_space_limit() -> int:
-    limit, _ = resource.getrlimit(resource.RLIMIT_AS)
-    return 0 if limit == resource.RLIM_INFINITY else limit
 
 
 def can_map(size: int) -> bool:

@@ -459,10 +459,6 @@ def file_system_type(path: Path) -> str:
     return "smbfs" if _drive_type(path.anchor) == _DRIVE_REMOTE else ""
 
 
-def address_space_limit() -> int:
-    return 0
-
-
 def can_map(_size: int) -> bool:
     return True
 

@@ -164,6 +164,8 @@ def _staging(place: Place, access: disk.Access) -> Iterator[Place]:
         finally:
             unlock()  # a child that was forked meanwhile has the descriptor and its lock
             disk.close(fd)
+        with contextlib.suppress(OSError):  # only now: Windows cannot remove a directory with an open file
+            disk.remove_directory(directory)
 
 
 def _claim(directory: Path, place: Place) -> int:
@@ -196,14 +198,13 @@ def _refuse_foreign(directory: Path) -> None:
 
 
 def _remove(directory: Path) -> None:
-    """Remove an unfinished backup if possible.
+    """Remove the files of an unfinished backup if possible.
 
     A failure here must not hide the original error, and does not affect a backup that has finished.
     """
     with contextlib.suppress(OSError, StoreFailedError):
         _clear(directory)
         disk.unlink(directory / LOCK_NAME)
-        disk.remove_directory(directory)
 
 
 def _clear(directory: Path) -> None:

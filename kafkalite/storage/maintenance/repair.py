@@ -299,7 +299,8 @@ def new_store(place: Place) -> Iterator[Place]:
     remove(work)
     try:
         yield work
-    except BaseException:
+    except BaseException as error:
+        disk.release_files(error)  # Windows cannot remove a directory with an open file
         if not place.intent.exists():
             remove(work)
         raise

@@ -297,8 +297,8 @@ def _free(engine: Engine, dead: Mapping[int, int]) -> Freed:
     beginning = list(takewhile(lambda one: one.header.number in dead or one.mark(engine), links))
     if beginning:
         beginning[-1].write_mark(engine, segment.FIRST)
-    for one in links[len(beginning) :]:
-        if one.header.number in dead:
+    for one in links:  # also before the beginning: only a marked segment may be truncated
+        if one.header.number in dead and not one.mark(engine):
             one.write_mark(engine, segment.REMOVED)
     blocked, kept = dict[int, int](), 0
     for number, size in dead.items():

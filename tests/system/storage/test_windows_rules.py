@@ -92,6 +92,7 @@ def test_checkpoints_and_a_rebuild(path: Path, monkeypatch: pytest.MonkeyPatch, 
             if has_checkpoint:
                 engine_of(store)._take_checkpoint()
         assert resolve(path).checkpoint.exists() == has_checkpoint
+        engine_of(store).member_files.close()
         abandon(store)
         reboot(monkeypatch)
         with kafkalite.connect(path) as store:
@@ -112,10 +113,10 @@ def test_an_idle_reader_keeps_no_space(path: Path, monkeypatch: pytest.MonkeyPat
     if not has_holes:
         path = path.with_name("directory")
         monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
-    with windows_rules() as rules, kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
+    with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
         topic = store.topic("t")
         fill(topic, 40)
-        with python(READ, path) as reader:
+        with python(READ, path) as reader, windows_rules() as rules:
             reader.wait_for("read 40 True")
             rules.pids.append(reader.pid)
             topic.delete_records({0: 40})
@@ -123,5 +124,4 @@ def test_an_idle_reader_keeps_no_space(path: Path, monkeypatch: pytest.MonkeyPat
             files = [link for link in Path(f"/proc/{reader.pid}/fd").iterdir() if link.readlink().parent == path]
             deleted = sum(link.stat().st_blocks * 512 for link in files if not link.stat().st_nlink)
             assert used(path) + deleted < 3 * SEGMENT_BYTES
-            rules.pids.pop()
     assert rules.refused_holes == 0
