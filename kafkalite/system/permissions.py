@@ -28,7 +28,8 @@ class Need(NamedTuple):
         return self._replace(mode=sum(bit for bit in _NAMES if self.mode & bit and not disk.may_access(self.path, bit)))
 
     def __str__(self) -> str:
-        return f"{' and '.join(name for bit, name in _NAMES.items() if self.mode & bit)} permission on {self.path}"
+        *others, last = (name for bit, name in _NAMES.items() if self.mode & bit)
+        return f"{', '.join(others) + ' and ' if others else ''}{last} permission on {self.path}"
 
 
 def correct(path: Path, access: Access) -> None:

@@ -102,7 +102,7 @@ def test_a_store_in_use_is_followed_after_the_suggested_command(place: Place) ->
             child.wait_for(READ)
             store.topic("t").append(b"later")
             assert child.wait_for("followed") == "followed b'later'"
-    assert said(place) == said(place, "write") == READ
+    assert said(place) == said(place, "write") == "read [b'v', b'later']"
 
 
 @pytest.mark.parametrize("part", ["file", "index", "segment", "directory", "parent"])
@@ -124,9 +124,15 @@ def test_the_one_unwritable_part_of_a_store_in_use_is_named(place: Place, part: 
         path = PARTS[part](place)
         path.chmod(mode if path.is_dir() else mode & 0o666)
         refusal = said(place)
-        assert re.findall(r"permission on (\S+)", refusal) == [str(path)], refusal
-        grant(refusal)
-        assert said(place) == READ
+        if (part, mode) != ("run directory", 0o755):  # without wake-ups, a reader polls
+            assert re.findall(r"permission on (\S+?)[.,]? ", refusal) == [str(path)], refusal
+            grant(refusal)
+        if (part, mode) == ("file", 0o700):  # only now can this user see that the store is in use
+            grant(said(place))
+        with nobody(place, "follow") as child:
+            child.wait_for(READ)
+            store.topic("t").append(b"later")
+            assert child.wait_for("followed") == "followed b'later'"
         assert store.check().ok
 
 
@@ -134,7 +140,7 @@ def test_a_writable_file_in_an_unwritable_directory_is_read_but_not_written(plac
     place.file.chmod(0o666)
     assert said(place) == READ
     refusal = said(place, "write")
-    assert f"write permission on {place.directory} " in refusal
+    assert re.search(f"write permission on {place.directory}[.,] ", refusal)
     assert "read_only=True" in refusal
     grant(refusal)
     assert said(place, "write") == READ
