@@ -315,6 +315,7 @@ class Committer:
             self._next = number + 1 if knows_all else NEVER
             group.resume()
         except BaseException as error:
+            self._next = NEVER  # before any call, at which an interrupt could skip `_forget`
             is_appended = self._is_appended(group)
             is_confirmed = self._is_confirmed(group)
             if is_appended:

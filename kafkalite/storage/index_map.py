@@ -103,7 +103,7 @@ class IndexMap:
             self.env.set_mapsize(size)
         except lmdb.Error as error:
             self.failure = (
-                f"{problem} ({error}), and this process cannot use the store anymore; nothing acknowledged is lost: "
+                f"{problem} ({str(error).strip()}), and this process cannot use the store anymore; nothing acknowledged is lost: "
                 "free disk space or raise the memory limit (ulimit -v), then close the store and open it again"
             )
             self.env.close()

@@ -272,8 +272,12 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
         tail = positions.tail
         # The segment that the source has prepared is not copied.
         whole = positions._replace(durable=tail, published=tail, flush_failed=0, spare_size=0)
-        disk.step("index commit")
-        environment.write(index.write_positions, whole)
+
+        def write(transaction: lmdb.Transaction) -> None:
+            index.write_positions(transaction, whole)
+            disk.step("index commit")
+
+        environment.write(write)
         environment.sync()
     finally:
         environment.close()

@@ -3,6 +3,7 @@
 import contextlib
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 from types import FrameType
 from typing import Any, Self
 
@@ -14,6 +15,7 @@ from kafkalite.storage.engine import Engine
 from kafkalite.system import disk
 from tests.default.storage.kit import LOG, Fault, Killed, append, batch
 from tests.default.storage.test_commit import FORTY, fill, read
+from tests.kit.growth import repeat_every_write
 
 
 def settled(engine: Engine, operations: Sequence[Operation], names: Sequence[bytes]) -> None:
@@ -109,6 +111,15 @@ def test_a_leader_interrupted_at_every_moment_loses_and_doubles_nothing(engine: 
             break
         at += 1
     assert at > 50
+
+
+def test_an_interrupt_while_the_map_is_enlarged_loses_and_doubles_nothing(
+    request: pytest.FixtureRequest,
+    monkeypatch: pytest.MonkeyPatch,
+    path: Path,
+) -> None:
+    repeat_every_write(monkeypatch)
+    test_a_leader_interrupted_at_every_moment_loses_and_doubles_nothing(request.getfixturevalue("engine"), False)
 
 
 def _decided(appends: Sequence[Append]) -> Operation:
