@@ -6,6 +6,7 @@ The library does not need click and rich; the extra `cli` installs them.
 import sys
 
 from kafkalite.errors import missing_extra
+from kafkalite.system import streams
 
 CLI_PACKAGES = {"click", "rich_click", "rich"}
 
@@ -23,7 +24,8 @@ def main() -> None:
         sys.exit(2)
     except KeyboardInterrupt:
         sys.exit(130)
-    cli(prog_name="kafkalite")
+    streams.prepare()
+    cli(prog_name="kafkalite", windows_expand_args=False)  # `*` in a topic pattern is not a file name
 
 
 if __name__ == "__main__":

@@ -218,7 +218,7 @@ class Record(NamedTuple, Generic[K_co, V_co]):
     @property
     def timestamp(self) -> datetime:
         """The record's timestamp as an aware `datetime` in UTC."""
-        return datetime.fromtimestamp(self.timestamp_ms / 1000, UTC)
+        return utc_time(self.timestamp_ms)
 
 
 class ScheduledRecord(NamedTuple, Generic[K_co, V_co]):
@@ -245,7 +245,7 @@ class ScheduledRecord(NamedTuple, Generic[K_co, V_co]):
     @property
     def deliver_at(self) -> datetime:
         """When it is due, as an aware `datetime` in UTC."""
-        return datetime.fromtimestamp(self.deliver_at_ms / 1000, UTC)
+        return utc_time(self.deliver_at_ms)
 
 
 class ShareRecord(Record[K_co, V_co]):
@@ -280,3 +280,18 @@ class RowChange(NamedTuple):
     values: tuple[object, ...]
     key: bytes | None
     deleted: bool
+
+
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def utc_time(timestamp_ms: int) -> datetime:
+    """Convert ms since 1970. `datetime.fromtimestamp` fails on Windows before 1970 and after the year 3000.
+
+    Raises:
+        ValueError: The year is not between 1 and 9999.
+    """
+    try:
+        return EPOCH + timedelta(milliseconds=timestamp_ms)
+    except OverflowError:
+        raise ValueError(f"the timestamp {timestamp_ms} ms is outside the years 1 to 9999") from None

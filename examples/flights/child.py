@@ -9,7 +9,6 @@ If a child fails, its standard error becomes the message of a `DemoFailedError`.
 
 import json
 import os
-import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -76,7 +75,7 @@ class Child:
     def kill(self) -> None:
         """Send SIGKILL, so that the child cannot flush or clean up."""
         if self.is_running():
-            self.process.send_signal(signal.SIGKILL)
+            self.process.kill()
         self.process.communicate()
 
     def _end(self) -> tuple[str, str]:

@@ -2,17 +2,16 @@
 
 from collections import deque
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 from kafkalite.backend import Backend, Fetched, Range, Source, Topics
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError
-from kafkalite.model import Position, Until
+from kafkalite.model import EPOCH, Position, Until
 from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock
 
 MAX_OFFSET: Final = 2**63 - 1
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 MIN_TAIL_STEP: Final = 64
 """The fewest offsets by which `tail_offsets` steps back when it has not found enough records."""
 

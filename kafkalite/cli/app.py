@@ -26,6 +26,7 @@ from rich.text import Text
 
 from kafkalite import KafkaliteError, __version__
 from kafkalite.cli.command import StoreCommand, looks_like_store
+from kafkalite.system import streams
 
 FAILED = 1
 INTERRUPTED = 130
@@ -84,9 +85,6 @@ class RootCommand(LazyGroup):
         try:
             result = super().invoke(ctx)
             sys.stdout.flush()  # notices a closed pipe before the interpreter exits
-        except BrokenPipeError:
-            _close_broken_output()
-            ctx.exit(BROKEN_PIPE)
         except (KafkaliteError, CommandFailedError) as error:
             show_error(error)
             ctx.exit(FAILED)
@@ -94,6 +92,8 @@ class RootCommand(LazyGroup):
             ctx.exit(INTERRUPTED)
         except OSError as error:  # such as a full disk, or a file without read permission
             _close_broken_output()
+            if streams.is_broken_pipe(error):
+                ctx.exit(BROKEN_PIPE)
             is_taken = error.errno == errno.EADDRINUSE
             show_error(CommandFailedError(f"{error}: choose another port") if is_taken else error)
             ctx.exit(FAILED)

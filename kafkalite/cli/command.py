@@ -5,6 +5,7 @@ arguments, such as topics. Their first argument is the store only if it looks li
 `.klite`. Without KAFKALITE_STORE, any existing path is the store.
 """
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -45,7 +46,7 @@ class StoreCommand(click.RichCommand):
 
 def looks_like_store(word: str) -> bool:
     """Return whether a word can only be a path, not a topic or a group."""
-    return "/" in word or word.endswith(SUFFIX)
+    return "/" in word or os.sep in word or word.endswith(SUFFIX)
 
 
 def store_of(ctx: click.Context) -> str | None:

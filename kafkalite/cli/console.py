@@ -1,6 +1,5 @@
 """`kafkalite console`: a web UI for a store or a cluster."""
 
-import signal
 import webbrowser
 
 import rich_click as click
@@ -10,6 +9,7 @@ from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import connection_config, open_store, store_or_url_argument
 from kafkalite.errors import missing_extra
+from kafkalite.system import signals
 
 
 @click.command(
@@ -44,7 +44,7 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
         if not no_browser:
             _open(address)
 
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signals.terminate_like_ctrl_c()
     with open_store(store, write=write) as opened:
         try:
             serve(opened, store, port, write=write, config=connection_config(store), on_ready=announce)

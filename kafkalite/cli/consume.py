@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from itertools import chain
-from queue import Queue
+from queue import Empty, Queue
 from threading import Thread
 from typing import Any, Final, NamedTuple
 
@@ -33,6 +33,7 @@ from kafkalite.cli.options import (
 )
 from kafkalite.cli.position import PositionSpec, bounds_of
 from kafkalite.cli.record_format import FormatError, Printer, RawRecord, printer
+from kafkalite.system.signals import WAIT_SECONDS
 
 PLAIN: Final = r"%v\n"
 
@@ -252,7 +253,10 @@ def _follow(scan: Scan, arrived: "Queue[Batch | BaseException]") -> None:
 
 def _arriving(arrived: "Queue[Batch | BaseException]") -> Iterator[Batch]:
     while True:
-        found = arrived.get()
+        try:
+            found = arrived.get(timeout=WAIT_SECONDS)
+        except Empty:
+            continue
         if isinstance(found, BaseException):
             raise found
         yield found

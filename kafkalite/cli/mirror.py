@@ -2,7 +2,6 @@
 
 import contextlib
 import logging
-import signal
 from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import Final
@@ -16,6 +15,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import examples
 from kafkalite.cli.options import read_settings
 from kafkalite.mirror import Mirror, Status
+from kafkalite.system import signals
 
 DRAW_SECONDS: Final = 0.5
 
@@ -63,7 +63,7 @@ def mirror(
     Consumer groups resume in TO where they are in FROM. New topics, added partitions and changed settings are mirrored
     too. Applications may use both stores. After an interruption, the same command resumes where it stopped.
     """  # fmt: skip
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signals.terminate_like_ctrl_c()
     last = Status(0, 0)
     with _shown(f"{source} to {target}") as draw:
 

@@ -18,7 +18,7 @@ import contextlib
 import json
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any, Final, Literal
 
 import rich_click as click
@@ -38,6 +38,8 @@ from rich.progress import (
 )
 from rich.table import Table
 from rich.text import Text
+
+from kafkalite.model import utc_time
 
 Unit = Literal["bytes", "items"]
 SILENT_SECONDS: Final = 1.0
@@ -234,8 +236,8 @@ def size(number: float) -> str:
 def moment(timestamp_ms: int) -> str:
     """Format a timestamp (ms since 1970) in UTC, or as a number outside the years 1 to 9999."""
     try:
-        found = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
-    except (OverflowError, ValueError, OSError):
+        found = utc_time(timestamp_ms)
+    except ValueError:
         return str(timestamp_ms)
     return found.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 

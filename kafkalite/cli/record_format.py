@@ -23,11 +23,11 @@ import base64
 import json
 import re
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from kafkalite import Record
 from kafkalite.cli.output import moment
+from kafkalite.model import utc_time
 
 _TOKEN: Final = re.compile(
     r"(?s)%(?P<escape>[%{}])|%(?P<field>[A-Za-z])(?:\{(?P<modifier>(?:%h|[^{}])*)\})?|\\x(?P<hex>[0-9A-Fa-f]{2})"
@@ -140,7 +140,7 @@ def _time(part: Field) -> Callable[[int], bytes]:
     found = _STRFTIME.fullmatch(part.modifier or "")
     if found:
         pattern = found[1]
-        return lambda stamp: datetime.fromtimestamp(stamp / 1000, UTC).strftime(pattern).encode()
+        return lambda stamp: utc_time(stamp).strftime(pattern).encode()
     if part.modifier in _NUMBER_SIZES or part.modifier in (None, "ascii", "hex"):
         return _number(part)
     raise FormatError(f"%d{{{part.modifier}}}: a timestamp can be iso, strftime[%F %T], big8, or ms without a modifier")

@@ -1,7 +1,6 @@
 """`kafkalite serve`: run a Kafka protocol server and a schema registry until SIGTERM or Ctrl-C."""
 
 import contextlib
-import signal
 from collections.abc import Mapping
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Final, TypedDict
@@ -18,7 +17,7 @@ from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import connect, is_url, settings_option, store_or_url_argument
 from kafkalite.cli.service import query_runner_class, showing_log
 from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
-from kafkalite.system import disk
+from kafkalite.system import disk, signals
 
 if TYPE_CHECKING:
     from kafkalite.registry import Registry
@@ -95,7 +94,7 @@ def serve(
     if is_url(store) and registry_port is None and not runs_sql:
         raise click.UsageError(f"{store} is already served: pass a path, or add --registry-port to run only a registry")
     runner_class = query_runner_class() if runs_sql else None
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signals.terminate_like_ctrl_c()
     disk.raise_open_file_limit()  # as Java does: it limits connections and group members
     screen = Console(stderr=True)
     with showing_log(screen), contextlib.ExitStack() as stack:
@@ -134,7 +133,7 @@ def _watch(server: kafkalite.Server | None, screen: Console) -> None:
     """Show the server's activity until interrupted."""
     if server is None or not screen.is_terminal:
         while True:
-            sleep(3600)
+            sleep(signals.WAIT_SECONDS)
     with Live(console=screen, transient=True, auto_refresh=False) as live:
         at, answered = monotonic(), server.request_count
         while True:

@@ -6,7 +6,7 @@ import signal
 import stat
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, NoReturn
@@ -24,6 +24,7 @@ from kafkalite.cli.service import query_runner_class, showing_log
 from kafkalite.cli.sql_session import Session, Terminated
 from kafkalite.cli.sql_text import Export, format_of, statements
 from kafkalite.errors import missing_extra
+from kafkalite.system.signals import STOPPING, TERMINATION, handling
 
 TERMINATED: Final = 128 + signal.SIGTERM
 """The exit status when SIGTERM cuts a finite statement short."""
@@ -72,7 +73,7 @@ def sql(store: str, query: str | None, *, run: bool, once: bool, path: str | Non
         raise click.UsageError("--output cannot be combined with --run, --csv or --json: omit one")
     session = Session(store, "csv" if as_csv else "json" if as_json else "table", once)
     try:
-        with _handling(signal.SIGTERM, _terminate):
+        with handling(TERMINATION, _terminate):
             if path is not None:
                 session.export(_export(query, path))
             elif run:
@@ -83,15 +84,6 @@ def sql(store: str, query: str | None, *, run: bool, once: bool, path: str | Non
                 _run_script(session, _script(query))
     except Terminated:
         raise Exit(0 if run or session.is_streaming else TERMINATED) from None
-
-
-@contextlib.contextmanager
-def _handling(number: signal.Signals, handler: Callable[[int, object], None]) -> Iterator[None]:
-    previous = signal.signal(number, handler)
-    try:
-        yield
-    finally:
-        signal.signal(number, previous)
 
 
 def _terminate(_: int, __: object) -> NoReturn:
@@ -165,7 +157,7 @@ def _run_service(session: Session, query: str | None) -> None:
             signals.append(number)
             runner.stop()
 
-        with _handling(signal.SIGTERM, stop), _handling(signal.SIGINT, stop):
+        with handling(STOPPING, stop):
             if not session.once:
                 output.note(f"running the persistent queries of {session.store}; press Ctrl-C to stop")
                 runner.run()

@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import json
 import math
+import os
 import sys
 from asyncio.subprocess import Process
 from collections.abc import AsyncIterator, Mapping
@@ -118,7 +119,7 @@ def main(store: str, write: str = "") -> None:
     if not request:
         return
     query, config = json.loads(request)
-    Thread(target=_interrupt_at_eof, daemon=True).start()
+    Thread(target=_interrupt_at_eof, args=(_detach_stdin(),), daemon=True).start()
     try:
         with kafkalite.connect(store, create=False, read_only=not write, config=config) as opened:
             _print_rows(opened.sql(query))
@@ -130,9 +131,16 @@ def main(store: str, write: str = "") -> None:
         pass
 
 
-def _interrupt_at_eof() -> None:
-    raw: Any = sys.stdin.buffer
-    raw.raw.read(1)  # the buffer has a lock, which interpreter shutdown needs
+def _detach_stdin() -> int:
+    """Move standard input to another descriptor. On Windows, loading a library may wait for a pending read of it."""
+    moved, nothing = os.dup(0), os.open(os.devnull, os.O_RDONLY)
+    os.dup2(nothing, 0)
+    os.close(nothing)
+    return moved
+
+
+def _interrupt_at_eof(fd: int) -> None:
+    os.read(fd, 1)
     _thread.interrupt_main()
 
 

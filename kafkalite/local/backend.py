@@ -102,9 +102,7 @@ class LocalBackend:
             self._engine.close()
         finally:
             if self.is_private and self._pid == disk.process_id():
-                import shutil
-
-                shutil.rmtree(self.location, ignore_errors=True)
+                disk.remove_files(Path(self.location))
 
     def opener(self) -> Callable[[], Backend]:
         path = (self._engine.here() if self._engine.is_open else self._engine.place).path

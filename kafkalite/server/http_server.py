@@ -111,7 +111,7 @@ class HttpServer(ThreadingHTTPServer):
     def close(self) -> None:
         """Close the listening socket and all connections. This is idempotent."""
         if self._thread.is_alive():
-            self.socket.shutdown(socket.SHUT_RDWR)  # wakes the thread, which otherwise polls twice a second
+            network.wake_listener(self.socket)  # the thread otherwise polls twice a second
             self.shutdown()
             self._thread.join()
         self.server_close()

@@ -31,7 +31,7 @@ from kafkalite.server.listener import SocketListener
 from kafkalite.server.tls import server_context
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
-from kafkalite.system import disk, lifecycle
+from kafkalite.system import disk, event_loop, lifecycle
 
 PORT: Final = 9092
 """Kafka's default port."""
@@ -190,7 +190,8 @@ class Server:
 
     def _run(self, listening: socket.socket, settings: dict[str, Any], started: "Future[None]") -> None:
         try:
-            asyncio.run(self._serve(listening, settings, started))
+            with asyncio.Runner(loop_factory=event_loop.for_server) as runner:
+                runner.run(self._serve(listening, settings, started))
         except BaseException as error:
             if started.done():
                 raise

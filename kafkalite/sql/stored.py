@@ -2,17 +2,15 @@
 
 from bisect import bisect_left
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from itertools import islice
-from typing import Final
 
 from kafkalite.formats.tables.chunk import Chunk, from_batches, from_records, latest
 from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, sample
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
+from kafkalite.model import EPOCH
 from kafkalite.sql.table import Condition
 from kafkalite.sql.topics import RawTopic, SourceTopic
-
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class StoredRecords:

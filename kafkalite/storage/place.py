@@ -93,7 +93,7 @@ def resolve(target: str | os.PathLike[str]) -> Place:
     if "://" in text or not path.exists():
         _refuse_non_path(text)
     # In this order, the answer stays the same if another process creates the store meanwhile.
-    if path.is_dir() if path.exists() else text.endswith(os.sep) or not path.suffix:
+    if path.is_dir() if path.exists() else text.endswith(("/", os.sep)) or not path.suffix:
         return Place(path, path / SUPERBLOCK_NAME, path / "index", path / "run", is_directory=True)
     return Place(
         path, path, path.with_name(path.name + "-index"), path.with_name(path.name + "-run"), is_directory=False
@@ -115,5 +115,5 @@ def _refuse_non_path(text: str) -> None:
             f"{text!r} is a URL with an unsupported scheme: pass a local path, or 'kafka://HOST:PORT' for a cluster "
             "(TLS and SASL are chosen by security_protocol)"
         )
-    if text.startswith("~/"):
+    if text.startswith(("~/", f"~{os.sep}")):
         raise ConfigError(f"{text!r} would create a directory named '~': expand it with os.path.expanduser()")

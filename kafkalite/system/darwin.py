@@ -4,6 +4,7 @@ import fcntl
 import functools
 import os
 import struct
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -11,6 +12,8 @@ from typing import Final
 
 from kafkalite.system import posix
 from kafkalite.system.posix import *  # noqa: F403  (the shared part of this module)
+
+assert sys.platform != "win32"
 
 NAME = "macOS"
 LISTS_PROCESSES = False

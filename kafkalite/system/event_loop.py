@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import socket
+import sys
 from collections.abc import Callable
 from typing import cast
 
@@ -23,3 +24,8 @@ def when_readable(
     except NotImplementedError:
         return loop.create_task(receive(), name="kafkalite-wake-ups").cancel
     return functools.partial(loop.remove_reader, receiver.fileno())
+
+
+def for_server() -> asyncio.AbstractEventLoop:
+    """Return a new event loop that can watch sockets."""
+    return asyncio.SelectorEventLoop() if sys.platform == "win32" else asyncio.new_event_loop()

@@ -20,3 +20,11 @@ def starting_tls() -> Iterator[None]:
             if frame.f_code.co_name == "_create" and isinstance(created := frame.f_locals.get("self"), socket.socket):
                 created.close()
         raise
+
+
+def wake_listener(listening: socket.socket) -> None:
+    """Wake a thread that waits in `accept`, by connecting. Only Linux can shut a listening socket down."""
+    host, port = listening.getsockname()[:2]
+    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104  (it does not bind)
+    with contextlib.suppress(OSError):
+        socket.create_connection((host, port), 1).close()

@@ -9,6 +9,7 @@ disarm, notify on the other. The one-second limit covers writers that are killed
 
 import contextlib
 import select
+import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
@@ -81,11 +82,11 @@ class Wakeup:
 
 def is_readable(fd: int, seconds: float) -> bool:
     """Wait until a socket or a `Receiver` is readable, or return False after `seconds`."""
-    if not hasattr(select, "poll"):  # Windows, where `select` accepts any socket
-        return bool(select.select([fd], [], [], seconds)[0])
-    poll = select.poll()
-    poll.register(fd, select.POLLIN)
-    return bool(poll.poll(seconds * 1000))
+    if sys.platform != "win32" and hasattr(select, "poll"):  # there, `select` accepts only low descriptors
+        poll = select.poll()
+        poll.register(fd, select.POLLIN)
+        return bool(poll.poll(seconds * 1000))
+    return bool(select.select([fd], [], [], seconds)[0])
 
 
 class Sleeper:

@@ -373,7 +373,7 @@ def at_fork(**_: Callable[[], object]) -> None:
 
 def open_file_limit() -> int:
     """`select` takes 512 sockets. Files do not count, so this includes a server's reserve for them."""
-    return 1024
+    return 960
 
 
 def raise_open_file_limit() -> None:

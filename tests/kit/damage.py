@@ -19,6 +19,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
+from kafkalite.system.platform import native
+
 SECTOR: Final = 512
 PAGE: Final = 4096
 
@@ -41,10 +43,10 @@ class Damage:
 
     def undo(self) -> None:
         """Put back what was there."""
-        fd = os.open(self.file, os.O_WRONLY | os.O_CLOEXEC)
+        fd = native.open_file(self.file, os.O_RDWR, 0, None)
         try:
             for at, data in reversed(self._replaced):
-                os.pwrite(fd, data, at)
+                native.pwritev(fd, [data], at)
             os.ftruncate(fd, self._size)
         finally:
             os.close(fd)
@@ -52,11 +54,11 @@ class Damage:
 
 def flip(file: Path, at: int, bit: int = 0) -> Damage:
     """Turn one bit, 0 to 7, of the byte at `at`."""
-    fd = os.open(file, os.O_RDWR | os.O_CLOEXEC)
+    fd = native.open_file(file, os.O_RDWR, 0, None)
     try:
-        old = os.pread(fd, 1, at)
+        old = native.pread(fd, 1, at)
         assert old, f"{file} has no byte {at}"
-        os.pwrite(fd, bytes([old[0] ^ 1 << bit]), at)
+        native.pwritev(fd, [bytes([old[0] ^ 1 << bit])], at)
         return Damage(file, [(at, old)], os.lseek(fd, 0, os.SEEK_END))
     finally:
         os.close(fd)
@@ -101,13 +103,13 @@ def overwrite(file: Path, at: int, data: bytes) -> Damage:
 def _over(file: Path, pieces: Sequence[tuple[int, bytes]]) -> Damage:
     """Write pieces within the file; what they replace is what undoes it."""
     replaced = []
-    fd = os.open(file, os.O_RDWR | os.O_CLOEXEC)
+    fd = native.open_file(file, os.O_RDWR, 0, None)
     try:
         size = os.lseek(fd, 0, os.SEEK_END)
         for at, data in pieces:
             assert at + len(data) <= size, f"{file} has {size} bytes, not {at + len(data)}"
-            replaced.append((at, os.pread(fd, len(data), at)))
-            os.pwrite(fd, data, at)
+            replaced.append((at, native.pread(fd, len(data), at)))
+            native.pwritev(fd, [data], at)
         return Damage(file, replaced, size)
     finally:
         os.close(fd)

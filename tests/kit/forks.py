@@ -18,6 +18,7 @@ import os
 import pickle
 import select
 import signal
+import sys
 import tempfile
 import time
 import traceback
@@ -25,9 +26,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from struct import Struct
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite.system import disk
+
+assert sys.platform != "win32" or not TYPE_CHECKING  # tests that use this module need "fork"
 
 PATIENCE_S: Final = 60.0
 """How long to wait for what must happen: only a hang meets it, not a slow machine."""

@@ -114,7 +114,7 @@ class Recorder:
 
     def __init__(self, path: Path, client: int) -> None:
         self.client = client
-        self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+        self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | getattr(os, "O_BINARY", 0), 0o600)
         self._number = 0
         self._lock = threading.Lock()
 

@@ -18,11 +18,14 @@ import functools
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
 
-from tests.kit.forks import Forked
+from tests.kit import forks
+
+assert sys.platform != "win32" or not TYPE_CHECKING  # tests that use this module need "fork"
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -47,7 +50,7 @@ def in_mount_namespace(function: Callable[P, T]) -> Callable[P, T]:
             finally:
                 _kill_children()
 
-        with contextlib.closing(Forked(work)) as child:
+        with contextlib.closing(forks.Forked(work)) as child:
             try:
                 result: T = child.result(TIMEOUT_S)
             finally:

@@ -4,13 +4,13 @@ It refuses to run as root, so root starts it as the user `postgres`. Needs Debia
 `postgres` on the path.
 """
 
-import os
 import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from kafkalite.system.platform import native
 from tests.kit.apache_kafka import free_port, running
 
 DEBIAN = Path("/usr/lib/postgresql")
@@ -21,7 +21,7 @@ def postgres(directory: Path) -> Iterator[str]:
     """The URL of an empty database. The server keeps its files in a directory that its user can reach."""
     data, port, as_user = directory / "postgres", free_port(), []
     data.mkdir(mode=0o700)
-    if os.geteuid() == 0:
+    if native.user_id() == 0:
         shutil.chown(data, "postgres", "postgres")
         as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
     subprocess.run([*as_user, _program("initdb"), "-A", "trust", "-U", "tester", "-D", data], check=True, cwd="/")

@@ -27,13 +27,17 @@ from pathlib import Path
 from threading import Condition, Thread
 from types import TracebackType
 from typing import IO, Final, Self
+from unittest import SkipTest
 
 import kafkalite
 from kafkalite.system.clock import Deadline
+from kafkalite.system.platform import native
 
 PATIENCE_S: Final = 60.0
 GRANDCHILD_PATIENCE_S: Final = 10.0
 """How long to listen to pipes that outlive the child, because what it started holds them."""
+
+NO_SIGNALS: Final = "needs POSIX signals, which Windows lacks"
 
 _CALL: Final = """\
 import json, sys
@@ -67,7 +71,10 @@ class Child:
             errors="backslashreplace",
             env=_environment() | dict(env or {}),
             cwd=cwd,
-            process_group=0,  # Ctrl-C at the terminal is for the test alone, and grandchildren can be found
+            process_group=None if sys.platform == "win32" else 0,
+            creationflags=getattr(
+                subprocess, "CREATE_NEW_PROCESS_GROUP", 0
+            ),  # Ctrl-C at the terminal is for the test alone, and grandchildren can be found
         )
         self._readers = [
             Thread(target=self._listen, args=(pipe, lines), daemon=True)
@@ -124,7 +131,7 @@ class Child:
         try:
             self.process.stdin.write(f"{line}\n")
             self.process.stdin.flush()
-        except BrokenPipeError:
+        except OSError:
             return
 
     def is_running(self) -> bool:
@@ -157,28 +164,41 @@ class Child:
         """Send a signal, and wait for nothing."""
         self.process.send_signal(number)
 
+    def terminate(self) -> None:
+        """Ask it to exit, as a service manager does."""
+        self.process.send_signal(getattr(signal, "CTRL_BREAK_EVENT", signal.SIGTERM))
+
     def stop(self) -> None:
         """SIGSTOP, and wait until it stands still, or has ended."""
+        if sys.platform == "win32":
+            raise SkipTest(NO_SIGNALS)
         self.process.send_signal(signal.SIGSTOP)
         self.wait_stopped()
 
     def wait_stopped(self) -> None:
         """Wait until it stands still, stopped by itself or another, or has ended."""
+        if sys.platform == "win32":
+            raise SkipTest(NO_SIGNALS)
         os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self) -> None:
         """SIGCONT."""
+        if sys.platform == "win32":
+            raise SkipTest(NO_SIGNALS)
         self.process.send_signal(signal.SIGCONT)
 
     def close(self) -> None:
         """Kill it, if it still runs, with all that it started, and let go of its pipes."""
         if self.is_running():
-            os.killpg(self.pid, signal.SIGKILL)  # not yet waited for, so the number is still its own
+            if sys.platform == "win32":
+                self.process.kill()
+            else:
+                os.killpg(self.pid, signal.SIGKILL)  # not yet waited for, so the number is still its own
         self.wait()
         assert self.process.stdin is not None
         try:
             self.process.stdin.close()
-        except BrokenPipeError:  # something said to it was never read
+        except OSError:  # something said to it was never read
             return
 
     def _listen(self, pipe: IO[str] | None, lines: list[str]) -> None:
@@ -205,6 +225,11 @@ def python(code: str, *arguments: object, env: Mapping[str, str] | None = None, 
 def function(reference: str, *arguments: object, env: Mapping[str, str] | None = None) -> Child:
     """A child that calls `module:function`; arguments travel as JSON, paths as strings."""
     return python(_CALL, reference, json.dumps(arguments, default=os.fspath), env=env)
+
+
+def append(fd: int, data: bytes) -> int:
+    """Append atomically. With O_APPEND, the C runtime of Windows seeks and then writes."""
+    return native.pwritev(fd, [data], 2**64 - 1) if sys.platform == "win32" else os.write(fd, data)
 
 
 def whole_lines(data: bytes) -> Iterator[tuple[int, ...]]:
@@ -237,9 +262,9 @@ class AckFile:
     def append(self, *numbers: int) -> None:
         """Note one line, such as partition, offset and checksum."""
         if self._fd is None:
-            self._fd = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+            self._fd = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | getattr(os, "O_BINARY", 0), 0o600)
         line = b"\n%b ." % " ".join(map(str, numbers)).encode()
-        written = os.write(self._fd, line)
+        written = append(self._fd, line)
         assert written == len(line), f"{self.path}: {written} of {len(line)} bytes were written: is the disk full?"
 
     def read(self) -> Iterator[tuple[int, ...]]:

@@ -15,11 +15,14 @@ import functools
 import os
 import shutil
 import signal
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from struct import Struct
 from typing import Any, NamedTuple, Self
+
+import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
@@ -243,6 +246,8 @@ class Apart:
         return said if said == "right" else self._end() or said
 
     def _begin(self) -> None:
+        if sys.platform == "win32":
+            pytest.skip("needs fork, which Windows lacks")
         asked, ask = os.pipe()
         answer, answered = os.pipe()
         self._child = os.fork()
@@ -257,6 +262,8 @@ class Apart:
         """Let the child go; "signal N" when one has killed it."""
         if not self._child:
             return ""
+        if sys.platform == "win32":
+            pytest.skip("needs fork, which Windows lacks")
         self._ask.close()
         _, status = os.waitpid(self._child, 0)
         self._answer.close()
@@ -266,6 +273,8 @@ class Apart:
 
 def _serve(work: Callable[[], str], asked: int, answered: int) -> None:
     """In the child: no word to the terminal, no way back into pytest."""
+    if sys.platform == "win32":
+        pytest.skip("needs fork, which Windows lacks")
     try:
         faulthandler.disable()
         nowhere = os.open(os.devnull, os.O_WRONLY)

@@ -124,6 +124,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "replication.connection": "compares a local peer's user with its own",
         "api.workers.worker": "exits although a handler has left threads running",
         "api.export": "flushes an exported file",
+        "console.query": "watches standard input on a descriptor of its own",
         "cli.sql": "checks whether standard input is a file",
         "cli.sql_shell": "reads XDG_STATE_HOME",
         "cli.user": "reads KAFKALITE_PASSWORD, since a password must not be an argument",
@@ -152,7 +153,6 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "replication.copying": "removes a replaced store, and unfinished copies",
         "replication.etcd_process": "finds the program etcd, and rotates its log",
         "replication.secret": "finds the program openssl",
-        "local.backend": "removes the temporary directory of a `:memory:` store",
     },
     "tempfile": {
         "formats.protobuf.compiler": "protoc sees only a directory with the schema",
@@ -178,12 +178,9 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "signal": {
         "system.lifecycle": "recognizes the frames of signal handlers",
         "replication.etcd_process": "ends an etcd that is not its child",
-        "api.workers.worker": "a worker ends on SIGTERM",
-        "api.workers.pool": "the supervisor receives signals and ends its workers",
-        "cli.serve": "SIGTERM ends the server as Ctrl-C does",
-        "cli.mirror": "SIGTERM ends the mirror as Ctrl-C does",
-        "cli.cluster": "as `cli.serve`",
-        "cli.console": "as `cli.serve`",
+        "system.signals": "hides the differences between platforms",
+        "api.workers.pool": "names the signal that ended a worker",
+        "cli.cluster": "SIGTERM ends a replica as Ctrl-C does",
         "cli.sql": "SIGTERM stops streaming queries cleanly",
     },
     "time": {

@@ -1,45 +1,54 @@
 """A worker's link to its supervisor, and the flag that stops the worker."""
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from multiprocessing.connection import Connection
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from kafkalite.api.workers.messages import Failed, History, HistoryRequest, Joined, LogMessage, Reads, RecordPosition
 from kafkalite.formats.records.checksum import hash64
+from kafkalite.system import signals
 
 if TYPE_CHECKING:
+    from multiprocessing.connection import _ConnectionBase
+
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.share_group import ShareGroup
+
+Pipe: TypeAlias = "_ConnectionBase[Any, Any]"
 
 
 class Link:
     """The pipe and the shared memory. One thread at a time may send; any thread or signal handler may call `stop`."""
 
-    def __init__(self, connection: Connection, words: Any, send_sigterm: Callable[[], None]) -> None:
+    def __init__(self, connection: Pipe, words: Any) -> None:
         self.words = words
         self.is_stopping = False
         self._is_interruptible = False
         self.group: ConsumerGroup[Any, Any] | ShareGroup[Any, Any] | None = None
         self._connection = connection
-        self._send_sigterm = send_sigterm
         self._responses: SimpleQueue[History | None] = SimpleQueue()
         self._member_id = ""
         self._log_ids: dict[tuple[str, int, bytes], int] = {}
         threading.Thread(target=self._listen, name="kafkalite-worker-listens", daemon=True).start()
 
     def _listen(self) -> None:
-        """Receive the supervisor's responses. Stop the worker when the pipe closes."""
+        """Receive the supervisor's responses. Stop the worker when it sends None, or the pipe closes."""
         try:
             while True:
-                self._responses.put(self._connection.recv())
+                if (response := self._connection.recv()) is None:
+                    self._interrupt()
+                else:
+                    self._responses.put(response)
         except (EOFError, OSError):
             self._responses.put(None)
-            self.stop()
-            if self._is_interruptible:
-                self._send_sigterm()
+            self._interrupt()
+
+    def _interrupt(self) -> None:
+        self.stop()
+        if self._is_interruptible:
+            signals.terminate_main_thread()
 
     @contextmanager
     def interruptible(self) -> Iterator[None]:

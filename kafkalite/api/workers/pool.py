@@ -34,13 +34,11 @@ its pool: the group archives the record and continues.
 import multiprocessing
 import pickle
 import signal
-import threading
 import warnings
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from multiprocessing import resource_tracker
-from multiprocessing.connection import Connection, wait
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, suppress
+from multiprocessing.connection import wait
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Union, Unpack
 
 from kafkalite.api.handle import DEFAULT_TIMEOUT
@@ -55,6 +53,7 @@ from kafkalite.api.workers.arguments import (
     check_picklable,
     checked_handling,
 )
+from kafkalite.api.workers.link import Pipe
 from kafkalite.api.workers.messages import (
     ATTEMPT,
     BEGAN,
@@ -81,12 +80,12 @@ from kafkalite.api.workers.messages import (
     seats,
 )
 from kafkalite.api.workers.share_work import TOPIC_SECONDS, with_current_topics
-from kafkalite.api.workers.worker import HANDLED_SIGNALS, main
+from kafkalite.api.workers.worker import main
 from kafkalite.backend import Backend, ShareConfig, ShareMember
 from kafkalite.config import SETTINGS
 from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, UnknownTopicError, WorkerError
 from kafkalite.log import log
-from kafkalite.system import clock, disk
+from kafkalite.system import clock, disk, signals
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
@@ -232,29 +231,20 @@ def wait_for_topics(names: Iterable[str], find: Callable[[str], object], is_stop
             return False
         return True
 
-    signals: list[int] = []
-    with _recording_signals(signals):
+    received: list[int] = []
+    with _recording_signals(received):
         missing = [name for name in names if not exists(name)]
         for name in missing:
             _log.warning("topic %r does not exist yet: waiting until it is created", name)
-        while missing and not signals and not is_stopped():
+        while missing and not received and not is_stopped():
             clock.sleep(TOPIC_SECONDS)
             missing = [name for name in missing if not exists(name)]
-    return not missing and not signals
+    return not missing and not received
 
 
-@contextmanager
-def _recording_signals(signals: list[int]) -> Iterator[None]:
+def _recording_signals(received: list[int]) -> AbstractContextManager[None]:
     """Record SIGTERM and SIGINT during the block, if this thread can install handlers."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    before = {number: signal.signal(number, lambda got, _: signals.append(got)) for number in HANDLED_SIGNALS}
-    try:
-        yield
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, signal.SIG_DFL if handler is None else handler)
+    return signals.handling(signals.STOPPING, lambda number, _: received.append(number))
 
 
 # Arguments
@@ -312,7 +302,7 @@ class _Slot:
         self.seats = own_seats
         self.words = words
         self.process: Any = None
-        self.connection: Connection | None = None
+        self.connection: Pipe | None = None
         self.due = 0.0
         """When to start a process, by the monotonic clock."""
         self.began = 0.0
@@ -381,7 +371,6 @@ class _Pool:
 
     def run(self) -> Status:
         """Run until all workers have exited."""
-        resource_tracker.ensure_running()  # started in `_start`, it would unblock the signals
         try:
             with _recording_signals(self._signals):
                 while not all(slot.has_ended and slot.process is None for slot in self._slots):
@@ -434,7 +423,7 @@ class _Pool:
                 if slot.connection is not None and not slot.connection.closed:
                     watched.append(slot.connection)
         if watched:
-            wait(watched, TICK_SECONDS)
+            wait(watched[: signals.MAX_WAITED], TICK_SECONDS)
         else:
             clock.sleep(TICK_SECONDS)
         for slot in self._slots:
@@ -489,14 +478,8 @@ class _Pool:
         job = pickle.dumps(self._job._replace(settings=self._job.settings | own))
         name = f"{WORKER_NAME}{slot.number}"
         slot.process = self._context.Process(target=main, args=(child_end, slot.words, job), name=name)
-        blocked = signal.pthread_sigmask(
-            signal.SIG_BLOCK, HANDLED_SIGNALS
-        )  # the child inherits the blocked signals, and has no handlers yet
-        try:
+        with child_end, signals.blocked_in_children():
             slot.process.start()
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
-            child_end.close()
         slot.connection, slot.is_ready, slot.began = own_end, False, clock.monotonic()
 
     def _poll(self, slot: _Slot) -> None:
@@ -635,8 +618,11 @@ class _Pool:
         for slot in self._slots:
             if slot.process is None:
                 slot.has_ended = True
-            else:
+            elif signals.CAN_SEND:  # a signal also ends a lifespan's sleep
                 slot.process.terminate()
+            elif slot.connection is not None:
+                with suppress(OSError):  # the worker has exited
+                    slot.connection.send(None)
 
     def _kill(self) -> None:
         """Kill the remaining workers, and remove them from the group."""

@@ -23,7 +23,6 @@ import inspect
 import logging
 import os
 import pickle
-import signal
 import sys
 import threading
 import traceback
@@ -40,15 +39,13 @@ from contextlib import (
     nullcontext,
     suppress,
 )
-from functools import partial
-from multiprocessing.connection import Connection
 from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from kafkalite.api.handle import Handle
 from kafkalite.api.workers.attempt import Attempt, Failure, Outcome, call, call_async, failure_of
 from kafkalite.api.workers.consumer_work import POLL_SECONDS, ConsumerWork
-from kafkalite.api.workers.link import Link
+from kafkalite.api.workers.link import Link, Pipe
 from kafkalite.api.workers.messages import (
     ATTEMPT,
     BEGAN,
@@ -67,21 +64,18 @@ from kafkalite.api.workers.messages import (
 from kafkalite.api.workers.share_work import ShareWork
 from kafkalite.backend import ShareConfig
 from kafkalite.errors import ConfigError
-from kafkalite.system import clock
+from kafkalite.system import clock, signals
 
-HANDLED_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 EXIT_SECONDS: Final = 2.0
 """How long leftover threads and tasks may delay a worker's exit."""
 CRASH_EXIT_SECONDS: Final = 0.5
 """The same after a crash. It is less than the pool's `DEATH_SECONDS`, so that the next worker learns of the crash."""
 
 
-def main(connection: Connection, words: Any, job: bytes) -> None:
+def main(connection: Pipe, words: Any, job: bytes) -> None:
     """Run the process. Its supervisor has blocked the signals until this installs handlers for them."""
-    link = Link(connection, words, partial(signal.pthread_kill, threading.get_ident(), signal.SIGTERM))
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, link.terminate)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED_SIGNALS)
+    link = Link(connection, words)
+    signals.start_child(link.terminate)
     link.send(Imported())
     with closing(asyncio.Runner()) as runner:  # closing it waits for leftover tasks, and for `asyncio.to_thread`
         status = 0

@@ -11,6 +11,8 @@ import time
 from pathlib import Path
 from typing import Any
 
+from tests.kit.procs import append
+
 DIRECTORY = "KAFKALITE_TEST_DIRECTORY"
 PATIENCE_S = 60
 
@@ -21,7 +23,7 @@ def directory() -> Path:
 
 def note(what: str, record: Any) -> None:
     with (directory() / "events").open("ab", buffering=0) as file:
-        file.write(f"{what} {record.value.decode()} {os.getpid()}\n".encode())
+        append(file.fileno(), f"{what} {record.value.decode()} {os.getpid()}\n".encode())
 
 
 def events() -> list[list[str]]:
