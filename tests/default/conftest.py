@@ -60,7 +60,7 @@ def no_processes(request: pytest.FixtureRequest) -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch:
         if request.path.name != "test_smoke.py" and not request.node.get_closest_marker("full"):
-            patch.setattr(os, "fork", refuse)
+            patch.setattr(os, "fork", refuse, raising=False)
             patch.setattr(multiprocessing.process.BaseProcess, "start", refuse)
             patch.setattr(subprocess.Popen, "__init__", only_for_check)
         yield
