@@ -37,8 +37,6 @@ PATIENCE_S: Final = 60.0
 GRANDCHILD_PATIENCE_S: Final = 10.0
 """How long to listen to pipes that outlive the child, because what it started holds them."""
 
-NO_SIGNALS: Final = "needs POSIX signals, which Windows lacks"
-
 _CALL: Final = """\
 import json, sys
 from pkgutil import resolve_name
@@ -170,22 +168,22 @@ class Child:
 
     def stop(self) -> None:
         """SIGSTOP, and wait until it stands still, or has ended."""
-        if sys.platform == "win32":
-            raise SkipTest(NO_SIGNALS)
-        self.process.send_signal(signal.SIGSTOP)
+        need_signals()
+        if sys.platform != "win32":
+            self.process.send_signal(signal.SIGSTOP)
         self.wait_stopped()
 
     def wait_stopped(self) -> None:
         """Wait until it stands still, stopped by itself or another, or has ended."""
-        if sys.platform == "win32":
-            raise SkipTest(NO_SIGNALS)
-        os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        need_signals()
+        if sys.platform != "win32":
+            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self) -> None:
         """SIGCONT."""
-        if sys.platform == "win32":
-            raise SkipTest(NO_SIGNALS)
-        self.process.send_signal(signal.SIGCONT)
+        need_signals()
+        if sys.platform != "win32":
+            self.process.send_signal(signal.SIGCONT)
 
     def close(self) -> None:
         """Kill it, if it still runs, with all that it started, and let go of its pipes."""
@@ -225,6 +223,12 @@ def python(code: str, *arguments: object, env: Mapping[str, str] | None = None, 
 def function(reference: str, *arguments: object, env: Mapping[str, str] | None = None) -> Child:
     """A child that calls `module:function`; arguments travel as JSON, paths as strings."""
     return python(_CALL, reference, json.dumps(arguments, default=os.fspath), env=env)
+
+
+def need_signals() -> None:
+    """Skip the test on Windows."""
+    if not hasattr(signal, "SIGSTOP"):
+        raise SkipTest("needs POSIX signals, which Windows lacks here")
 
 
 def append(fd: int, data: bytes) -> int:

@@ -9,8 +9,6 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
 import kafkalite
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.status import ask_host, summarize
@@ -72,12 +70,10 @@ class Replicas:
         """Kill all hosts and their etcd processes."""
         for name in list(self._running):
             self.kill(name)
-        if sys.platform == "win32":
-            pytest.skip("needs replication, which Windows lacks")
         for path in Path("/proc").glob("[0-9]*/cmdline"):
             with contextlib.suppress(OSError):
                 if f"{self.directory}/".encode() in path.read_bytes():
-                    os.kill(int(path.parent.name), signal.SIGKILL)
+                    os.kill(int(path.parent.name), signal.Signals["SIGKILL"])
 
 
 @contextlib.contextmanager

@@ -14,10 +14,11 @@ from kafkalite.storage.journal import Journal
 from kafkalite.storage.segment import BYTE_MASK
 from tests.default.storage.kit import extents_of
 from tests.kit import damage, small_store
+from tests.kit.apart import forked
 from tests.kit.ledger import LEDGER
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs
 from tests.kit.procs import python
-from tests.kit.small_store import LAYOUTS, forked
+from tests.kit.small_store import LAYOUTS
 
 FAULT_CLASS = "F4"
 
@@ -26,7 +27,7 @@ import os, subprocess, sys
 from pathlib import Path
 import kafkalite
 from kafkalite.system import disk
-from tests.kit.small_store import forked
+from tests.kit.apart import forked
 
 where, name, durability = sys.argv[1:4]
 path, ballast = f"{where}/disk/{name}", f"{where}/disk/ballast"

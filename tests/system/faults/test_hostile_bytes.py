@@ -30,8 +30,9 @@ from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import catalog, frame, index, segment, superblock
 from kafkalite.storage.place import resolve
 from tests.kit import damage, small_store
+from tests.kit.apart import Apart, forked
 from tests.kit.ledger import LEDGER
-from tests.kit.small_store import LAYOUTS, Apart, forked
+from tests.kit.small_store import LAYOUTS
 
 FAULT_CLASS = "F10"
 MIB = 1 << 20

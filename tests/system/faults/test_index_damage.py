@@ -15,8 +15,9 @@ import kafkalite
 from kafkalite.storage import opening
 from kafkalite.storage.place import resolve
 from tests.kit import damage, small_store
+from tests.kit.apart import Apart, forked
 from tests.kit.ledger import LEDGER
-from tests.kit.small_store import LAYOUTS, Apart, Image, Truth, files_of, forked
+from tests.kit.small_store import LAYOUTS, Image, Truth, files_of
 
 FAULT_CLASS = "F5"
 DAMAGES = 200

@@ -20,9 +20,10 @@ from kafkalite import KafkaliteError
 from kafkalite.storage import frame, superblock
 from tests.default.storage.kit import extents_of, frames_of, state_of
 from tests.kit import damage, small_store
+from tests.kit.apart import Apart
 from tests.kit.damage import PAGE, SECTOR, Damage
 from tests.kit.ledger import LEDGER
-from tests.kit.small_store import LAYOUTS, LOGS, Apart, Image, Truth, derive
+from tests.kit.small_store import LAYOUTS, LOGS, Image, Truth, derive
 
 FAULT_CLASS = "F5"
 

@@ -24,8 +24,9 @@ from kafkalite.storage.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.kit import extents_of, reboot, state_of
 from tests.kit import damage, small_store
+from tests.kit.apart import Apart, forked
 from tests.kit.ledger import LEDGER
-from tests.kit.small_store import LAYOUTS, Apart, Image, Truth, derive, files_of, forked
+from tests.kit.small_store import LAYOUTS, Image, Truth, derive, files_of
 
 FAULT_CLASS = "F5"
 
