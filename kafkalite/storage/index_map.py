@@ -103,8 +103,9 @@ class IndexMap:
             self.env.set_mapsize(size)
         except lmdb.Error as error:
             self.failure = (
-                f"{problem} ({str(error).strip()}), and this process cannot use the store anymore; nothing acknowledged is lost: "
-                "free disk space or raise the memory limit (ulimit -v), then close the store and open it again"
+                f"{problem} ({str(error).strip()}), and this process cannot use the store anymore; nothing "
+                "acknowledged is lost: free disk space or raise the memory limit (ulimit -v), then close the store and "
+                "open it again"
             )
             self.env.close()
             raise StoreFailedError(self.failure) from error

@@ -1,49 +1,75 @@
-"""The journal: frames written at positions, read back, flushed, rolled, scanned.
+"""The journal: frames written at positions, read back from read-only maps, flushed, rolled, scanned.
 
-It knows nothing of offsets or the index. A segment is opened when it is first used, and is read without a map. On
-Windows, a map in any process would keep the cleaner from freeing space of the file, and a descriptor does not.
+Memory-mapped segments are a requirement of the project: `read` slices a map on Linux and macOS. Only a platform where a
+map pins disk space (Windows) may read without one.
+
+It knows nothing of offsets or the index. A segment is opened and mapped when it is first used. A map is never grown,
+and a segment in use is never truncated. Before a read, the file's size is checked: a process that touches a map beyond
+its file's end is killed.
+
+Where a map in any process prevents holes in its file (`disk.MAPS_PIN_SPACE`), only a scan has one, while it lasts. On a
+file system without holes, a map prevents the truncation of a removed segment, so all maps are released after a while.
 
 Threads share the open segments without a lock. A thread that uses a descriptor holds its file, so it stays open even if
 the journal drops it.
 """
 
+import sys
 from collections.abc import Iterator, Sequence
-from typing import Final
-from weakref import WeakValueDictionary
+from typing import Final, NamedTuple
+from weakref import WeakValueDictionary, ref
 
-from kafkalite.errors import CorruptRecordError
+from kafkalite.errors import CorruptRecordError, StorePermissionError
 from kafkalite.storage import frame, segment
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.segment import BYTE_MASK, NUMBER_SHIFT, Extent, Header, Mark, OpenSegment, Segments
-from kafkalite.system import clock, disk
+from kafkalite.system import background, clock, disk
 
-MAX_READERS: Final = 128
-"""Segments that a process keeps open for reading, for all its stores."""
+MAX_MAPS: Final = 128
+"""Segments that a process maps at one time, for all its stores: each needs a descriptor."""
+ADDRESS_SPACE_SHARE: Final = 4
+"""Under `ulimit -v`, the segments that a process maps take at most one part in this many."""
 MAX_FILES: Final = 4
 """Segments of a store that stay open for writing."""
 COPY_BYTES: Final = 1 << 20
-WINDOW_BYTES: Final = 8192
-"""Bytes that a scan reads at once. A larger frame takes a second read."""
-
-_Reader = tuple[int, int, int, disk.OpenFile]
-"""A segment that is open for reading: as `OpenSegment`, with the segment's size before the file."""
+RELEASE_SECONDS: Final = 2.0
 
 
-class _Readers(dict[int, _Reader]):
-    """The segments of one journal that are open for reading, by number, oldest first."""
+class _Map(NamedTuple):
+    """A mapped segment, which ends at byte `end` of its file.
+
+    Python's map has a descriptor of its own. So `file` is not kept open for the map, and may be gone.
+    """
+
+    file: "ref[disk.OpenFile]"
+    end: int
+    data: memoryview
+    unmapped: OpenSegment | None = None
+    """The open segment, if `data` is empty because the platform reads without a map."""
+
+    def file_size(self) -> int:
+        """Return the file's size, as `disk.file_size`; for a file that other processes may write to."""
+        file = self.file()
+        return disk.map_of(self.data).size() if file is None else disk.file_size(file.fd)
 
 
-_all_readers: WeakValueDictionary[int, _Readers] = WeakValueDictionary()
-"""Those of all journals of this process."""
+class _Maps(dict[int, _Map]):
+    """The mapped segments of one journal, by number, oldest first."""
+
+
+_all_maps: WeakValueDictionary[int, _Maps] = WeakValueDictionary()
+"""The maps of all journals of this process."""
 
 
 class Journal:
     """The frames of one store. It takes no locks: callers hold WRITE to write and roll, and nothing to read."""
 
-    def __init__(self, segments: Segments, store_id: bytes) -> None:
+    def __init__(self, segments: Segments, store_id: bytes, *, releases_maps: bool = False) -> None:
         self.segments = segments
         self.store_id = store_id
-        _all_readers[id(self)] = self._readers = _Readers()
+        self._releases_maps = releases_maps
+        self._release_at = 0.0
+        _all_maps[id(self)] = self._maps = _Maps()
         self._files: dict[int, OpenSegment] = {}
         """Segments that are open for writing: the newest of those in use."""
 
@@ -66,7 +92,7 @@ class Journal:
 
     def begin_segment(self, header: Header) -> None:
         """Write the header of a prepared segment."""
-        self._readers.pop(header.number, None)
+        self._maps.pop(header.number, None)
         self.write(segment.position_of(header.number, 0), [header.encode()], segment.HEADER_SIZE)
 
     def next_header(self, size: int, era: int, tail: int, chain: int, *, number: int | None = None) -> Header:
@@ -90,8 +116,8 @@ class Journal:
         """
         at = start
         while at != end:
-            found = self._frame_at(at)
-            if found is None:
+            found = next(self.search(at), None)
+            if found is None or found.position != at:
                 raise CorruptRecordError(f"the frame at {at:#x}, appended and not flushed, no longer verifies")
             self.copy_over(at, found.end)
             at = found.end
@@ -113,8 +139,7 @@ class Journal:
         """Return the header of a segment; raises `CorruptRecordError`."""
         start = segment.position_of(number, 0)
         header = segment.decode_header(self.read(start, segment.HEADER_SIZE), self.store_id)
-        if header is None:
-            raise CorruptRecordError(f"segment {number} has no valid header anymore")
+        assert header is not None, "a map is made only of a segment with a valid header"
         return header
 
     def mark(self, header: Header, end: int, chain: int) -> Mark:
@@ -135,50 +160,61 @@ class Journal:
         disk.flush(fd)
 
     def read(self, position: int, length: int) -> bytes:
-        """Return `length` bytes of one segment; raises `CorruptRecordError` if it does not have them (anymore)."""
-        number, at = position >> NUMBER_SHIFT, position & BYTE_MASK
-        fd, start, size, _held = self._readers.get(number) or self._reader(number)
-        if at + length > size:
-            raise CorruptRecordError(f"segment {number} has no {length} bytes at byte {at}")
-        data = disk.read(fd, length, start + at)
+        """Return a copy of `length` bytes; raises `CorruptRecordError` if the file does not have them (anymore)."""
+        at = position & BYTE_MASK
+        found = self._checked(position)
+        if found.unmapped is None:
+            data = found.data[at : at + length].tobytes()
+        else:
+            fd, start, _held = found.unmapped
+            data = disk.read(fd, min(length, found.end - start - at), start + at)
         if len(data) != length:
-            raise CorruptRecordError(f"segment {number} was truncated below its size of {size} bytes")
+            raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} has no {length} bytes at byte {at}")
         return data
 
-    def _room(self, position: int) -> int:
-        """Return the number of bytes from a position to the end of its segment."""
-        number = position >> NUMBER_SHIFT
-        return (self._readers.get(number) or self._reader(number))[2] - (position & BYTE_MASK)
+    def _whole(self, position: int) -> memoryview:
+        """Return all bytes of the segment that a position lies in."""
+        found = self._checked(position)
+        if found.unmapped is None:
+            return found.data
+        fd, start, _held = found.unmapped
+        return disk.map_read_only(fd, start, found.end - start)
 
-    def _reader(self, number: int) -> _Reader:
+    def _checked(self, position: int) -> _Map:
+        """Return the map of the segment that a position lies in, after a check that the file is as long as the map."""
+        found = self._maps.get(position >> NUMBER_SHIFT) or self._map(position)
+        if found.file_size() < found.end:
+            if found.unmapped is not None and segment.is_stub(found.unmapped[0]):
+                return self._map(position)
+            raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} was truncated below its size while in use")
+        return found
+
+    def _map(self, position: int) -> _Map:
+        number = segment.number_of(position)
         try:
-            fd, start, file = self._files.get(number) or self.segments.open(number, write=False)
+            fd, start, file = self._file(number)
         except FileNotFoundError as error:
             raise CorruptRecordError(f"segment {number} is missing") from error
+        except StorePermissionError:
+            fd, start, file = self.segments.open(number, write=False)
         header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, start), self.store_id)
         if header is None or header.number != number:
             raise CorruptRecordError(f"segment {number} has no valid header")
+        if not (self.segments.is_single_file or disk.MAPS_PIN_SPACE):
+            segment.prevent_truncation(fd)
         size = min(header.size, disk.file_size(fd) - start)
         if size < header.size and not segment.is_stub(fd):
             raise CorruptRecordError(f"segment {number} is shorter than its header's {header.size} bytes")
-        _make_room()
-        self._readers[number] = found = (fd, start, size, file)
+        _make_room(size)
+        if disk.MAPS_PIN_SPACE:
+            found = _Map(ref(file), start + size, memoryview(b""), (fd, start, file))
+        else:
+            found = _Map(ref(file), start + size, disk.map_read_only(fd, start, size))
+        self._maps[number] = found
+        if self._releases_maps and (now := clock.monotonic()) >= self._release_at:
+            background.after(RELEASE_SECONDS, self._release)
+            self._release_at = now + RELEASE_SECONDS
         return found
-
-    def _window(self, position: int) -> bytes:
-        """Return bytes from a position on, including all of a frame that begins there."""
-        room = self._room(position)
-        if room < frame.HEADER_SIZE:
-            return b""
-        data = self.read(position, min(room, WINDOW_BYTES))
-        magic, _, _, _, _, length, _, _ = frame.HEAD.unpack_from(data)
-        if magic == frame.MAGIC and len(data) < frame.HEADER_SIZE + length <= room:
-            return self.read(position, frame.HEADER_SIZE + length)
-        return data
-
-    def _frame_at(self, position: int) -> Frame | None:
-        """Return the valid frame at a position, or None."""
-        return frame.decode(self._window(position), 0, position)
 
     # Replication
 
@@ -192,7 +228,7 @@ class Journal:
         following = self._following(position, end)
         if following is not None and position >= following.predecessor:
             return following.predecessor_chain if position == following.predecessor else None
-        found = self._frame_at(position)
+        found = frame.decode(self._whole(position), segment.byte_of(position), position)
         return found.previous if found else None
 
     def commits(self, position: int, end: int, most: int) -> tuple[int, bytes, int]:
@@ -236,29 +272,23 @@ class Journal:
 
     def frames(self, start: int, previous: int, end: int | None = None) -> Iterator[Frame]:
         """Yield frames in order from `start`, as long as each follows the one before. An END frame is the last one."""
-        data, base = b"", start
-        while end is None or start < end:
-            found = frame.decode(data, start - base, start)
-            if found is None:
-                data, base = self._window(start), start
-                found = frame.decode(data, 0, start)
+        number = segment.number_of(start)
+        data = self._whole(start)
+        at = segment.byte_of(start)
+        stop = len(data) if end is None else segment.byte_of(end)
+        while at < stop:
+            found = frame.decode(data, at, segment.position_of(number, at))
             if found is None or found.previous != previous:
                 return
             yield found
             if found.kind == frame.END:
                 return
-            previous, start = found.chain, found.end
+            previous, at = found.chain, segment.byte_of(found.end)
 
     def search(self, start: int) -> Iterator[Frame]:
         """Yield every valid frame of a segment from `start` on, whatever lies between."""
-        while (room := self._room(start)) >= frame.HEADER_SIZE:
-            data, at = self.read(start, min(room, COPY_BYTES)), 0
-            while (hit := data.find(frame.MAGIC, at)) >= 0:
-                found = None if (start + hit) % frame.ALIGNMENT else self._frame_at(start + hit)
-                if found:
-                    yield found
-                at = found.end - start if found else hit + 1
-            start += max(at, len(data) - len(frame.MAGIC))
+        number = segment.number_of(start)
+        return valid_frames(self._whole(start), number, segment.byte_of(start))
 
     def search_headless(self, extent: Extent) -> Iterator[Frame]:
         """Yield every valid frame in a range whose segment header is damaged."""
@@ -271,25 +301,32 @@ class Journal:
 
     def forget(self, number: int) -> None:
         """Close a segment that was removed."""
-        self._readers.pop(number, None)
+        self._maps.pop(number, None)
         self._files.pop(number, None)
 
     def close(self) -> None:
-        """Close all files. Threads that still read continue with the files that they hold."""
+        """Close all files. Threads that still read continue with the maps that they hold."""
         self.segments.root.close()
-        self._readers.clear()
+        self._release()
+
+    def _release(self) -> None:
+        self._release_at = 0.0
+        self._maps.clear()
         self._files.clear()
 
 
-def _make_room() -> None:
-    """Close segments that were read, until there is room for one more.
+def _make_room(size: int) -> None:
+    """Unmap segments until there is room for one more, of `size` bytes.
 
-    The oldest one of the journal with the most goes first. Each journal keeps its newest one.
+    The oldest map of the journal with the most maps goes first. Each journal keeps its newest map, unless address space
+    is short.
     """
-    journals = [readers for reference in _all_readers.valuerefs() if (readers := reference()) is not None]
-    while sum(map(len, journals)) >= MAX_READERS:
+    journals = [maps for reference in _all_maps.valuerefs() if (maps := reference()) is not None]
+    room = (disk.address_space_limit() or sys.maxsize) // ADDRESS_SPACE_SHARE - size
+    while True:
         most = max(journals, key=len)
-        if len(most) < 2:
+        is_short = sum(len(one.data) for maps in journals for one in list(maps.values())) > room
+        if not (most and is_short) and (len(most) < 2 or sum(map(len, journals)) < MAX_MAPS):
             return
         for number in list(most)[:1]:  # another thread may have closed it meanwhile
             most.pop(number, None)

@@ -248,7 +248,8 @@ def _open_journal(place: Place, fd: int, found: Superblock) -> Journal:
 
     The path referred to this store before the other files were opened. If it still does, they all belong to this store.
     """
-    journal = Journal(place.segments(found.store_id), found.store_id)
+    releases_maps = place.is_directory and disk.file_system_type(place.path) in disk.FILE_SYSTEMS_WITHOUT_HOLES
+    journal = Journal(place.segments(found.store_id), found.store_id, releases_maps=releases_maps)
     if disk.identity(fd) != disk.path_identity(place.file):
         raise StoreGoneError(f"{place.path} was moved or deleted while it was being opened: open it again")
     return journal

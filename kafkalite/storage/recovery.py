@@ -579,6 +579,7 @@ def _begin_era(journal: Journal, scan: Scan, era: int) -> Header:
     journal.begin_segment(header)
     journal.flush(header.start, header.start)
     for removed in scan.removed:  # the cleaner may have been stopped before it did this
+        journal.forget(removed.number)
         with contextlib.suppress(BlockingIOError):  # the next rebuild tries again
             journal.segments.empty(removed.number)
     entered = {known.number for known, _ in scan.entered} | {known.number for known in scan.removed}

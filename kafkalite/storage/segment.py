@@ -46,6 +46,7 @@ from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import superblock
 from kafkalite.system import disk
 from kafkalite.system.disk import Access
+from kafkalite.system.locks import FIRST_BYTE, Lock
 from kafkalite.system.permissions import of_directory_store
 
 MAGIC: Final = b"klsegmnt"
@@ -57,6 +58,7 @@ MARK_AT: Final = 88
 HEADER_SIZE: Final = 96
 UNIT: Final = 4096
 FIRST_SIZE: Final = 512 * KIB
+LOCK_TIMEOUT: Final = 60.0
 NUMBER_SHIFT: Final = 32
 BYTE_MASK: Final = 0xFFFF_FFFF
 _FILE_NAME: Final = re.compile(r"\d{20}\.segment")
@@ -123,6 +125,23 @@ def is_stub(fd: int) -> bool:
     """Return whether a file is a removed segment of a directory store, which may be shorter than its header says."""
     data = disk.read(fd, UNIT, 0)
     return len(data) == UNIT and data.startswith(MAGIC) and any(data[MARK_AT:HEADER_SIZE])
+
+
+def prevent_truncation(fd: int) -> None:
+    """Keep the cleaner from truncating a segment's file, until the descriptor and its maps are closed."""
+    Lock("segment's map", disk.lock_call(fd, FIRST_BYTE, exclusive=False)).take(LOCK_TIMEOUT)
+
+
+def _truncate_to_stub(fd: int) -> None:
+    """Raises `BlockingIOError` while a process maps the file: the truncation could kill it."""
+    try:
+        if not disk.is_taken(disk.lock_call(fd, FIRST_BYTE)):
+            raise BlockingIOError("the segment is mapped")
+        disk.truncate(fd, UNIT)
+    except StorePermissionError as error:  # Windows refuses by itself
+        raise BlockingIOError(str(error)) from error
+    finally:
+        disk.unlock_call(fd, FIRST_BYTE)()
 
 
 def position_of(number: int, byte: int) -> int:
@@ -315,10 +334,7 @@ class DirectorySegments:
             fd, _, _held = self.open(number, write=True)
             size = disk.file_size(fd)
             if size > UNIT and not disk.punch_hole(fd, UNIT, size) and is_stub(fd):
-                try:
-                    disk.truncate(fd, UNIT)
-                except StorePermissionError as error:  # the file is open for writing, so a map is the reason
-                    raise BlockingIOError(str(error)) from error
+                _truncate_to_stub(fd)
         return True
 
     def remove(self, number: int) -> None:

@@ -4,6 +4,7 @@ import fcntl
 import functools
 import os
 import struct
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -12,7 +13,10 @@ from typing import Final
 from kafkalite.system import posix
 from kafkalite.system.posix import *  # noqa: F403  (the shared part of this module)
 
+assert sys.platform != "win32"
+
 NAME = "macOS"
+MAPS_PIN_SPACE = False
 LISTS_PROCESSES = False
 _SET_LOCK, _GET_LOCK = 90, 92
 """F_OFD_SETLK and F_OFD_GETLK. A Python that was built with old headers lacks the names."""

@@ -60,7 +60,8 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
     )
 )
 
-_MAX_READ: Final = 1 << 30
+FILE_SYSTEMS_WITHOUT_HOLES: Final = frozenset(("hfs", "hfsplus", "msdos", "vfat", "exfat", "ramfs"))
+
 _READ_ONLY_ERRNOS: Final = (errno.EACCES, errno.EPERM, errno.EROFS)
 _FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _DESCRIPTOR_ERRNOS: Final = (errno.EMFILE, errno.ENFILE)
@@ -213,20 +214,17 @@ def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, w
 
 def read(fd: int, size: int, position: int) -> bytes:
     """Read `size` bytes at `position`, or fewer at the end of the file."""
-    data = b""
-    try:  # not `translated`, which would double the time to read a small batch
+    with translated("cannot read a file of the store"):
+        parts = []
         while size > 0:
-            if on_read_step is not None:
-                on_read_step("read")
-            part = native.pread(fd, min(_MAX_READ, size), position)
+            read_step("read")
+            part = native.pread(fd, min(size, 1 << 30), position)
             if not part:
                 break
-            data += part
+            parts.append(part)
             size -= len(part)
             position += len(part)
-    except OSError as error:
-        raise translate_error(error, "cannot read a file of the store") from error
-    return data
+        return b"".join(parts)
 
 
 def flush(fd: int) -> None:
@@ -433,6 +431,8 @@ def used_bytes(path: Path) -> int:
 
 Map = mmap.mmap
 can_map = native.can_map
+MAPS_PIN_SPACE = native.MAPS_PIN_SPACE
+address_space_limit = native.address_space_limit
 
 
 def map_read_only(fd: int, start: int, size: int) -> memoryview:

@@ -42,6 +42,8 @@ class Receiver(Protocol):
 class Platform(Protocol):
     """What a platform provides. With `directory`, a descriptor, the last name of a path is resolved in it."""
 
+    MAPS_PIN_SPACE: bool
+    """Whether a map of a file, in any process, prevents holes in it."""
     NAME: str
     LISTS_PROCESSES: bool
     """Whether `processes_with` can find any."""
@@ -177,6 +179,9 @@ class Platform(Protocol):
 
     def file_system_type(self, path: Path, /) -> str:
         """Return the type of the file system that contains a real path, as mount(8) names it, or "" if unknown."""
+
+    def address_space_limit(self) -> int:
+        """Return the bytes that this process may map in total (`ulimit -v`), or 0 if there is no limit."""
 
     def can_map(self, size: int, /) -> bool:
         """Return whether this process has `size` bytes of address space left."""

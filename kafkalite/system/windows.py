@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 assert sys.platform == "win32"
 
 NAME = "Windows"
+MAPS_PIN_SPACE = True
 LISTS_PROCESSES = False
 RETRY_SECONDS: Final = 2.0
 """How long a rename is retried. Virus scanners and indexers hold a file for a moment after it was written."""
@@ -406,7 +407,7 @@ def at_fork(**_: Callable[[], object]) -> None:
 
 def open_file_limit() -> int:
     """`select` takes 512 sockets. Files do not count, so this includes a server's reserve for them."""
-    return 1024
+    return 960
 
 
 def raise_open_file_limit() -> None:
@@ -457,6 +458,10 @@ def mount_number(fd: int) -> int:
 
 def file_system_type(path: Path) -> str:
     return "smbfs" if _drive_type(path.anchor) == _DRIVE_REMOTE else ""
+
+
+def address_space_limit() -> int:
+    return 0
 
 
 def can_map(_size: int) -> bool:

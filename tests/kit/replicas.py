@@ -73,7 +73,7 @@ class Replicas:
         for path in Path("/proc").glob("[0-9]*/cmdline"):
             with contextlib.suppress(OSError):
                 if f"{self.directory}/".encode() in path.read_bytes():
-                    os.kill(int(path.parent.name), signal.SIGKILL)
+                    os.kill(int(path.parent.name), signal.Signals["SIGKILL"])
 
 
 @contextlib.contextmanager

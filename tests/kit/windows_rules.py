@@ -72,13 +72,14 @@ class WindowsRules:
 
 @contextlib.contextmanager
 def windows_rules() -> Iterator[WindowsRules]:
-    """Enforce the rules for a block."""
+    """Enforce the rules for a block, in which segments are read as on Windows."""
     rules = WindowsRules()
     checks: dict[str, Callable[..., None]] = {
         "rename": rules.rename, "rename_new": rules.rename, "unlink": rules.move, "remove_directory": rules.move,
         "remove_files": rules.move, "truncate": rules.truncate, "punch_hole": rules.punch_hole,
     }  # fmt: skip
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(disk, "MAPS_PIN_SPACE", True)
         for name, check in checks.items():
             patch.setattr(disk, name, _checked(check, getattr(disk, name)))
         yield rules

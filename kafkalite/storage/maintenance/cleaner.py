@@ -164,6 +164,7 @@ class Cleaner:
         self.has_deferred = False
         """Whether a cleaning was ever deferred. If so, closing the store calls `catch_up`."""
         self._warned: set[tuple[str, str]] = set()
+        self._was_blocked = False
         self._rests_until = 0.0
         self._reset()
         lifecycle.reset_in_child(self._reset)
@@ -282,7 +283,9 @@ class Cleaner:
         space, path = free_segments(engine), engine.place.path
         if space.blocked:
             self._defer(LATER_SECONDS)
-            self._warn_once(f"{path} is mapped by another program, so its disk space is freed only after that ends")
+            if self._was_blocked:
+                self._warn_once(f"{path} is mapped by another process, so its disk space is freed only after that ends")
+        self._was_blocked = bool(space.blocked)
         if space.kept:
             self._warn_once(
                 f"the file system of {path} cannot punch holes, so removed records stay in the file, and retention "

@@ -13,6 +13,7 @@ from tests.default.storage.kit import abandon, reboot, values
 from tests.default.storage.maintenance import test_vacuum
 from tests.default.storage.maintenance.test_cleaner import SEGMENT_BYTES, VALUE, fill, used
 from tests.default.storage.maintenance.test_repair import assert_sound, shop
+from tests.kit.manual_clock import until
 from tests.kit.procs import python
 from tests.kit.windows_rules import windows_rules
 from tests.system.storage.maintenance.test_repair import damaged_shop
@@ -101,6 +102,7 @@ def test_checkpoints_and_a_rebuild(path: Path, monkeypatch: pytest.MonkeyPatch, 
 
 READ = """
 import sys, kafkalite
+kafkalite.system.disk.MAPS_PIN_SPACE = True
 with kafkalite.connect(sys.argv[1], read_only=True) as store:
     topic = store.topic("t")
     print("read", len(list(topic.read(0))), store.check().ok, flush=True)
@@ -113,6 +115,7 @@ def test_an_idle_reader_keeps_no_space(path: Path, monkeypatch: pytest.MonkeyPat
     if not has_holes:
         path = path.with_name("directory")
         monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
+    monkeypatch.setattr(disk, "MAPS_PIN_SPACE", True)
     with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
         topic = store.topic("t")
         fill(topic, 40)
@@ -125,3 +128,19 @@ def test_an_idle_reader_keeps_no_space(path: Path, monkeypatch: pytest.MonkeyPat
             deleted = sum(link.stat().st_blocks * 512 for link in files if not link.stat().st_nlink)
             assert used(path) + deleted < 3 * SEGMENT_BYTES
     assert rules.refused_holes == 0
+
+
+def test_without_holes_an_idle_reader_releases_its_maps_before_they_are_truncated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
+    path = tmp_path / "s"
+    code = READ.replace("MAPS_PIN_SPACE = True", "file_system_type = lambda _: 'hfs'")
+    with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
+        fill(store.topic("old"), 5)
+        fill(store.topic("t"), 40)
+        with python(code, path) as reader:
+            reader.wait_for("read 40 True")
+            store.delete_topic("t")
+            until(lambda: store.compact() and used(path) < 4 * SEGMENT_BYTES, "the space is free")
+        assert store.check().ok

@@ -1,5 +1,6 @@
 """Freeing space where a hole cannot be punched: not at present, or not on this file system."""
 
+import contextlib
 import logging
 from collections.abc import Callable
 from pathlib import Path
@@ -7,9 +8,10 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.storage import segment
 from kafkalite.storage.maintenance import cleaner
 from kafkalite.system import disk
-from tests.default.storage.kit import abandon, copied, flip, frames_of, reboot, values
+from tests.default.storage.kit import abandon, copied, flip, frames_of, journal_of, reboot, values
 from tests.default.storage.maintenance.test_cleaner import SEGMENT_BYTES, VALUE, fill, used
 from tests.kit import independent_reader
 from tests.kit.manual_clock import ManualClock
@@ -85,6 +87,20 @@ def test_a_hole_that_a_map_prevents_is_punched_later(
     assert used(path) > 6 * SEGMENT_BYTES
     assert store.check().ok
     (warning,) = warnings(caplog)
-    assert "is mapped by another program" in warning
+    assert "is mapped by another process" in warning
     manual_clock.advance(cleaner.LATER_SECONDS)
     assert used(path) < 4 * SEGMENT_BYTES
+
+
+def test_a_segment_is_not_truncated_under_a_scan(
+    open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
+    store = filled(open_store, tmp_path / "s")
+    with contextlib.closing(journal_of(tmp_path / "s")) as other:
+        scan = other.search(other.header(3).start)
+        store.delete_topic("gone")
+        assert (tmp_path / "s" / segment.file_name(3)).stat().st_size == SEGMENT_BYTES
+        assert len(list(scan)) > 1
+    store.compact()
+    assert (tmp_path / "s" / segment.file_name(3)).stat().st_size == segment.UNIT
