@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from kafkalite.errors import ConfigError
 from kafkalite.storage.segment import DirectorySegments, Segments, SingleFileSegments
-from kafkalite.system import permissions
+from kafkalite.system import disk, permissions
 from kafkalite.system.disk import Access
 
 SUPERBLOCK_NAME: Final = "superblock"
@@ -90,7 +90,7 @@ def resolve(target: str | os.PathLike[str]) -> Place:
     if not text:
         raise ConfigError("the path '' is empty: pass a file, a directory, or ':memory:'")
     path = Path(os.path.realpath(text))
-    exists = os.path.exists(path)  # noqa: PTH110  (`Path.exists` raises if access is denied)
+    exists = disk.exists(path)
     if "://" in text or not exists:
         _refuse_non_path(text)
     # In this order, the answer stays the same if another process creates the store meanwhile.

@@ -7,7 +7,6 @@ before and after it.
 """
 
 import errno
-import os
 from typing import Final
 
 from kafkalite.errors import StoreFailedError, StorePermissionError
@@ -79,7 +78,7 @@ def _refusal(place: Place, error: OSError, *, read_only: bool) -> StorePermissio
         advice = "Its file system is mounted read-only: mount it for writing, or use a writable location"
     else:
         advice = f"Permission denied: {_describe(missing)}. {permissions.how_to_grant(_widened(place, missing))}"
-    if os.path.lexists(place.file) or not can_read:
+    if disk.exists(place.file) or not can_read:
         advice += f". Alternatively, have its owner run `kafkalite serve {place.path}`, and connect to that server"
         if can_read and not read_only:
             advice += ". To read a store that no process has open, pass read_only=True"
@@ -103,7 +102,7 @@ def refuse_changed(place: Place, fd: int, found: Superblock) -> None:
 
 def _missing(place: Place, *, write: bool) -> list[Need]:
     """Return the permissions that this user lacks to read the store, or to use it along with other processes."""
-    existing = [path for path in (*reversed(place.directory.parents), place.directory) if os.path.lexists(path)]
+    existing = [path for path in (*reversed(place.directory.parents), place.directory) if disk.exists(path)]
     if not disk.may_access(existing[-1], SEARCH) and existing[-1] != place.path:  # what is in it cannot be examined
         return [Need(existing[-1], SEARCH)]
     mode = READ | WRITE if write else READ
@@ -115,7 +114,7 @@ def _missing(place: Place, *, write: bool) -> list[Need]:
         needs += [Need(place.index_lock, mode), Need(place.run, mode | SEARCH), Need(place.run / FILE_NAME, mode)]
     if write or existing[-1] == place.path:
         needs.append(Need(existing[-1], mode | SEARCH))
-    lacking = [need.lacking() for need in needs if os.path.lexists(need.path)]
+    lacking = [need.lacking() for need in needs if disk.exists(need.path)]
     return [need for need in lacking if need.mode]
 
 

@@ -396,6 +396,11 @@ def names_in(directory: int) -> list[str]:
         return native.names_in(directory)
 
 
+def exists(path: Path) -> bool:
+    """Like `Path.exists`, but return False if access is denied."""
+    return os.path.exists(path)  # noqa: PTH110  (see above)
+
+
 def may_write(path: Path) -> bool:
     return native.may_access(path, os.W_OK)
 

@@ -1,6 +1,5 @@
 """Applies a store's permissions to its existing files. `disk.open_file` does so for the files that it creates."""
 
-import os
 import stat
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -9,7 +8,8 @@ from kafkalite.system import disk
 from kafkalite.system.disk import Access
 from kafkalite.system.platform import native
 
-READ, WRITE, SEARCH = os.R_OK, os.W_OK, os.X_OK
+READ, WRITE, SEARCH = 4, 2, 1
+"""As in a file's mode, and in access(2)."""
 _NAMES: Final = {READ: "read", WRITE: "write", SEARCH: "search"}
 
 user_name = native.user_name
