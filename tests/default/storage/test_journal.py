@@ -139,7 +139,7 @@ def test_a_damaged_frame_is_not_written_again(written: Written, which: int) -> N
 
 
 def test_short_writes_are_continued(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
-    real = os.pwritev
+    real = disk._pwritev
     taken = []
 
     def short(fd: int, buffers: list[bytes], position: int) -> int:
@@ -238,6 +238,7 @@ def test_a_file_that_another_thread_drops_stays_open_while_it_is_written(
         disk.close(fd)
 
 
+@pytest.mark.needs("proc")
 def test_a_mapped_segment_takes_one_descriptor(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "MAX_FILES", 2)
     positions = []

@@ -421,6 +421,7 @@ def test_an_empty_file_and_an_empty_directory_become_stores(tmp_path: Path) -> N
             assert store.check().ok
 
 
+@pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="needs named pipes in the file system")
 def test_a_pipe_is_not_a_store(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe.klite")
     with pytest.raises(NotAStoreError, match="regular file"):
@@ -436,6 +437,7 @@ def test_a_second_hard_link_is_refused(path: Path, tmp_path: Path) -> None:
     holds(path)
 
 
+@pytest.mark.needs("symlinks")
 def test_a_symbolic_link_is_another_name_of_the_same_store(path: Path, tmp_path: Path) -> None:
     filled(path)
     (tmp_path / "link").symlink_to(path)

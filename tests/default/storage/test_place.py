@@ -51,6 +51,7 @@ def test_the_names_of_a_directory_store(tmp_path: Path) -> None:
     assert {one.parent for one in (place.index, place.index_lock, place.new_index, place.run)} == {tmp_path / "data"}
 
 
+@pytest.mark.needs("symlinks")
 def test_two_names_of_a_store_are_one_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "link").symlink_to("real")

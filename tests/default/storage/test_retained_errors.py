@@ -66,6 +66,7 @@ def fail_to_append_in_a_task(path: Path) -> BaseException:
 
 
 @pytest.mark.parametrize("fail", [fail_to_send, fail_to_commit, fail_to_append_in_a_task])
+@pytest.mark.needs("proc")
 def test_an_error_keeps_no_file_of_a_closed_store_open(
     path: Path, fail: Callable[[Path], BaseException | None]
 ) -> None:

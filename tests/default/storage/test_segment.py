@@ -1,6 +1,5 @@
 """Segments: the header's bytes, and finding segments again in either layout."""
 
-import os
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from kafkalite.storage import segment, superblock
 from kafkalite.storage.place import resolve
 from kafkalite.storage.segment import FIRST_SIZE, HEADER_SIZE, UNIT, Header, Segments, decode_header
 from kafkalite.system import disk
+from kafkalite.system.platform import native
 from tests.default.storage.kit import hexdump
 from tests.kit import golden
 
@@ -85,7 +85,7 @@ def segments(path: Path) -> Segments:
 def begin(segments: Segments, number: int, size: int = FIRST_SIZE) -> Header:
     header = EXAMPLE._replace(number=number, size=size)
     fd, start, _held = segments.open(number, write=True)
-    os.pwrite(fd, header.encode(), start)
+    native.pwritev(fd, [header.encode()], start)
     return header
 
 
@@ -175,7 +175,7 @@ def test_a_damaged_header_hides_its_own_segment_only(tmp_path: Path) -> None:
 def test_a_header_of_another_store_is_none(segments: Segments) -> None:
     segments.prepare(1, FIRST_SIZE, zeros=True)
     fd, start, _held = segments.open(1, write=True)
-    os.pwrite(fd, EXAMPLE._replace(number=1, store_id=bytes(16)).encode(), start)
+    native.pwritev(fd, [EXAMPLE._replace(number=1, store_id=bytes(16)).encode()], start)
     assert [extent.header for extent in segments.extents()] == [None]
 
 

@@ -1,6 +1,5 @@
 """The superblock: what a torn write, a flipped bit and a newer version look like to who opens the store."""
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from struct import pack_into
@@ -12,6 +11,7 @@ from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import superblock
 from kafkalite.storage.superblock import SIZE, SLOT_SIZE, State, Superblock
 from kafkalite.system import disk
+from kafkalite.system.platform import native
 from tests.default.storage.kit import hexdump
 from tests.kit import golden
 
@@ -76,10 +76,10 @@ def test_every_torn_write_leaves_the_generation_before(fd: int) -> None:
     superblock.write(fd, old._replace(generation=6))
     before, slot = disk.read(fd, SLOT_SIZE, 0), superblock.encode(new)
     for cut in range(0, SLOT_SIZE, 8):
-        os.pwrite(fd, slot[:cut] + before[cut:], 0)
+        native.pwritev(fd, [slot[:cut] + before[cut:]], 0)
         found = superblock.read(fd, "it")
         assert found in (old, new), cut
-        os.pwrite(fd, before, 0)
+        native.pwritev(fd, [before], 0)
 
 
 def test_slots_are_written_in_turn_and_the_later_one_counts(fd: int) -> None:
@@ -93,13 +93,13 @@ def test_slots_are_written_in_turn_and_the_later_one_counts(fd: int) -> None:
 
 @pytest.mark.parametrize("size", [0, 1, SLOT_SIZE, SIZE, 3 * SIZE])
 def test_nothing_but_zeros_is_an_unfinished_creation(fd: int, size: int) -> None:
-    os.pwrite(fd, bytes(size), 0)
+    native.pwritev(fd, [bytes(size)], 0)
     assert superblock.read(fd, "it") is None
 
 
 @pytest.mark.parametrize("data", [b"x", b"kafka", b"\x7fELF" * 5000, bytes(8192)[:-1] + b"x"])
 def test_other_bytes_are_not_a_store(fd: int, data: bytes) -> None:
-    os.pwrite(fd, data, 0)
+    native.pwritev(fd, [data], 0)
     with pytest.raises(NotAStoreError, match="the name"):
         superblock.read(fd, "the name")
 
@@ -108,7 +108,7 @@ def test_two_damaged_slots_are_corruption_and_not_an_empty_store(fd: int) -> Non
     for generation in (1, 2):
         superblock.write(fd, EXAMPLE._replace(generation=generation))
     for at in (100, SLOT_SIZE + 100):
-        os.pwrite(fd, b"\xff", at)
+        native.pwritev(fd, [b"\xff"], at)
     with pytest.raises(CorruptRecordError, match="both superblocks"):
         superblock.read(fd, "it")
 
@@ -116,7 +116,7 @@ def test_two_damaged_slots_are_corruption_and_not_an_empty_store(fd: int) -> Non
 def test_one_damaged_slot_does_not_matter(fd: int) -> None:
     for generation in (1, 2):
         superblock.write(fd, EXAMPLE._replace(generation=generation))
-    os.pwrite(fd, bytes(SLOT_SIZE), 0)
+    native.pwritev(fd, [bytes(SLOT_SIZE)], 0)
     assert superblock.read(fd, "it") == EXAMPLE._replace(generation=1)
 
 
@@ -125,6 +125,6 @@ def test_a_newer_format_is_refused_even_beside_an_old_slot(fd: int) -> None:
     slot = bytearray(superblock.encode(EXAMPLE._replace(generation=8)))
     pack_into(">H", slot, 8, superblock.FORMAT_VERSION + 1)
     pack_into(">Q", slot, SLOT_SIZE - 8, hash64(bytes(slot[:-8])))
-    os.pwrite(fd, bytes(slot), 0)
+    native.pwritev(fd, [bytes(slot)], 0)
     with pytest.raises(StoreVersionError, match="upgrade"):
         superblock.read(fd, "it")

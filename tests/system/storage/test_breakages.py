@@ -106,6 +106,7 @@ def test_lock_file_closed(path: Path) -> None:
 
 
 @pytest.mark.parametrize("names", [["lock"], ["index"], ["index", "lock"]])
+@pytest.mark.needs("movable")
 def test_index_deleted(path: Path, names: list[str]) -> None:
     """The index deleted while the store is open: never two writers that do not see each other."""
     place = resolve(path)

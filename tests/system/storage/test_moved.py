@@ -13,6 +13,7 @@ from tests.default.storage.test_moved import fill, move
 from tests.kit.forks import Forked
 
 
+@pytest.mark.needs("fork", "movable")
 def test_a_forked_child_does_not_take_a_new_store_for_its_parents(path: Path, open_store: OpenStore) -> None:
     def parent() -> None:
         with kafkalite.connect(path) as store:

@@ -114,6 +114,7 @@ def test_an_existing_target_is_refused_and_left_alone(tmp_path: Path, kind: str)
         assert store.check().ok
 
 
+@pytest.mark.needs("symlinks")
 def test_a_link_to_nowhere_is_followed_as_connect_does(tmp_path: Path) -> None:
     (tmp_path / "link.klite").symlink_to(tmp_path / "real.klite")
     with kafkalite.connect(tmp_path / "s.klite") as store:

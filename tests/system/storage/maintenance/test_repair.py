@@ -87,6 +87,7 @@ with kafkalite.connect(sys.argv[1]) as store:
     assert_sound(path)
 
 
+@pytest.mark.needs("proc")
 def test_the_process_that_has_it_open_is_named_not_one_that_is_gone(path: Path) -> None:
     shop(path)
     code = """
