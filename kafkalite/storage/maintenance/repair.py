@@ -220,6 +220,8 @@ def alone(place: Place) -> Iterator[Callable[[], None]]:
 
 def _by_whom(place: Place) -> str:
     """Return the processes that have a store open, for an error message."""
+    if not disk.LISTS_PROCESSES:
+        return "this process or another one"
     holders = disk.processes_with(place.file)
     whose = ["this process" if pid == disk.process_id() else f"process {pid} ({name})" for pid, name in holders]
     return " and ".join(whose) or "a process of another user or container"

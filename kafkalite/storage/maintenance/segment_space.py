@@ -14,8 +14,8 @@ begins after it, and a directory store removes the files before it. Last, the ro
 
 `worth_moving` and `worth_rewriting` decide, and do not use the disk.
 
-Space is freed by punching a hole even if the file is then removed, because another process's map or descriptor would keep
-its blocks. If a map prevents that, the segment keeps its row and its file, so the next cleaning tries again.
+Space is freed by punching a hole even if the file is then removed, because another process's map or descriptor would
+keep its blocks. If a map prevents that, the segment keeps its row and its file, so the next cleaning tries again.
 
 Step 3 appends the log's current state again, then raises its start past the old records. If another process writes in
 between, the later record wins. A rebuild ignores records before the start even if their segment still exists, because

@@ -114,6 +114,7 @@ def abandon_engine(engine: Engine) -> None:
         for key in [key for key, known in engine_module._engines.items() if known is engine]:
             del engine_module._engines[key]
     engine.wakeup.close()
+    engine.member_files._directory = None  # Windows keeps an open directory
     opened = engine._opened
     with engine._quiet():  # a killed process prepares no segment any more
         opened.locks.close()

@@ -13,6 +13,8 @@ from kafkalite.system import background
 from tests.conftest import OpenStore
 from tests.default.storage.kit import values
 
+pytestmark = pytest.mark.needs("movable")
+
 VALUE = bytes(20_000)
 """Large enough for a hundred of them to need several segments."""
 

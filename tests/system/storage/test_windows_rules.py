@@ -93,7 +93,6 @@ def test_checkpoints_and_a_rebuild(path: Path, monkeypatch: pytest.MonkeyPatch, 
             if has_checkpoint:
                 engine_of(store)._take_checkpoint()
         assert resolve(path).checkpoint.exists() == has_checkpoint
-        engine_of(store).member_files.close()
         abandon(store)
         reboot(monkeypatch)
         with kafkalite.connect(path) as store:

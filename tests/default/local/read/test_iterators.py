@@ -25,6 +25,7 @@ from kafkalite import (
 )
 from kafkalite.api.store import engine_of
 from kafkalite.system import clock
+from tests.conftest import has
 
 OpenStore = Callable[..., Store]
 RECENT = 1_700_000_000_000
@@ -481,7 +482,8 @@ def test_reading_on_after_the_store_was_closed_raises(open_store: OpenStore, tmp
     for iterator in (records, batches):
         with pytest.raises(ClosedError):
             next(iterator)
-    assert [name for name in map(os.path.realpath, Path("/proc/self/fd").iterdir()) if str(tmp_path) in name] == []
+    if has("proc"):
+        assert [name for name in map(os.path.realpath, Path("/proc/self/fd").iterdir()) if str(tmp_path) in name] == []
 
 
 def test_iterators_are_their_own_iterators_and_stay_at_their_end(store: Store) -> None:

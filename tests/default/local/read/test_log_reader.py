@@ -18,6 +18,7 @@ from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
+from kafkalite.system import disk
 from tests.default.storage.kit import LOG, append, batch, flip, frames_of
 from tests.kit.faults import Injector, Kind
 
@@ -63,7 +64,7 @@ def test_a_reader_at_the_end_goes_on_when_there_is_more(engine: Engine, topic: c
 def test_a_read_that_the_system_refuses_may_be_tried_again(engine: Engine, topic: catalog.TopicState) -> None:
     found = LogReader(engine, topic, 0, 0)
     engine.journal._maps.clear()
-    no_map = Kind("no map", "map".__eq__, errno.EMFILE, looks=True)
+    no_map = Kind("no map", ("read" if disk.MAPS_PIN_SPACE else "map").__eq__, errno.EMFILE, looks=True)
     with Injector(no_map, 1), pytest.raises(StoreFullError, match="ulimit -n"):
         found.next_batch()
     fetched = found.next_batch()

@@ -54,7 +54,7 @@ def test_a_stale_index_beside_a_restored_file_is_noticed(tmp_path: Path, how: st
             stream.write(data)
         assert path.stat().st_size > len(data)
     else:
-        target.rename(path)
+        target.replace(path)
     restored(path, expected)
 
 

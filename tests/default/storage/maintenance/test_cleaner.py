@@ -23,6 +23,7 @@ from kafkalite.storage.place import resolve
 from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock, disk
 from kafkalite.system.locks import CleanerLock
+from tests.conftest import has
 from tests.default.storage.kit import (
     LOG,
     Fault,
@@ -61,6 +62,8 @@ def knows_producers(store: kafkalite.Store) -> bool:
 
 def used(path: Path) -> int:
     """Disk that a store's journal takes."""
+    if path.is_file() and not has("holes"):
+        pytest.skip("a single file needs holes to free space, which this file system lacks")
     files = path.glob("*.segment") if path.is_dir() else [path]
     return sum(map(disk.used_bytes, files))
 
@@ -550,7 +553,7 @@ def test_a_cleaning_that_fails_is_logged_and_runs_again(
 
 
 def test_a_partition_that_cannot_be_compacted_does_not_keep_space_in_use(open_store: Open, tmp_path: Path) -> None:
-    store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES)
+    store = open_store(tmp_path / "s", segment_bytes=SEGMENT_BYTES)
     store.topic("a", cleanup_policy="compact")
     fill(store.topic("b", retention_bytes=0), 20)
     with patch.object(compaction, "compact", side_effect=OverflowError("a bug")):

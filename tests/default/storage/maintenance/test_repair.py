@@ -127,7 +127,7 @@ def test_an_index_whose_pages_are_damaged_is_built_anew(path: Path) -> None:
 
 def test_an_index_that_ends_who_reads_it_is_built_anew(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shop(path)
-    monkeypatch.setattr("kafkalite.storage.maintenance.check.sys.executable", shutil.which("false"))
+    monkeypatch.setattr("kafkalite.storage.maintenance.check.__name__", "no_such_module")  # the child imports it
     report = kafkalite.repair(path)
     assert report.problems == ["the index cannot be read: a process that reads it exits with status 1"]
     monkeypatch.undo()
@@ -467,7 +467,7 @@ def test_a_store_of_many_segments_is_rebuilt_in_many(tmp_path: Path) -> None:
 def test_this_process_is_refused_too(path: Path) -> None:
     with kafkalite.connect(shop(path)) as store:
         store.topic("t").append(b"x", partition=0)
-        with pytest.raises(StoreBusyError, match="this process: close it there"):
+        with pytest.raises(StoreBusyError, match=r"this process( or another one)?: close it there"):
             kafkalite.repair(path)
         assert store.check().ok
 

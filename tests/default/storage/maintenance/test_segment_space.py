@@ -8,8 +8,8 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.storage.maintenance.segment_space import Usage, worth_moving, worth_rewriting
 from kafkalite.storage.schedule import cleaner_of
-from kafkalite.system import disk
 from tests.default.storage.kit import copied, values
+from tests.default.storage.maintenance.test_cleaner import used
 
 SEGMENT_BYTES = 512 * 1024
 
@@ -44,7 +44,7 @@ def test_a_record_now_and_then_keeps_no_segment_of_a_busy_topic(
         for _ in range(12):
             busy.append(bytes(100_000))
         cleaner_of(engine_of(store)).clean()
-        most = max(most, sum(map(disk.used_bytes, path.glob("*.segment") if path.is_dir() else [path])))
+        most = max(most, used(path))
     assert most < 7 * SEGMENT_BYTES, "three that are written between two cleanings, and three"
     assert values(store, "kept") == [b"%d" % life for life in range(12)]
     assert [record.offset for record in kept.read(start=datetime.fromtimestamp(0.005, UTC))] == [*range(5, 12)]

@@ -6,29 +6,28 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.kit.forks import Board, Forked, until
-from tests.kit.procs import AckFile
+from tests.kit.manual_clock import until
+from tests.kit.procs import AckFile, Child, function
 from tests.system.processes import history
 
 WRITERS = 3
-STOP = 100
 
 
-def write(path: Path, writer: int, acks: Path, board: Board) -> None:
-    """Commits of all kinds until the board says stop; cell `writer` counts them."""
-    with kafkalite.connect(path) as store, AckFile(acks) as file:
+def write(path: str, writer: int, acks: str, stop: str) -> None:
+    """Commits of all kinds until the file `stop` exists, with a line of output for each."""
+    with kafkalite.connect(path) as store, AckFile(Path(acks)) as file:
         scribe = history.Scribe(store, writer, file)
-        while not board[STOP]:
+        while not Path(stop).exists():
             scribe.write()
-            board[writer] += 1
+            print(flush=True)
 
 
-def backups(path: Path, acks: list[Path], board: Board, tmp_path: Path) -> list[tuple[Path, list[Path]]]:
+def backups(path: Path, acks: list[Path], writers: list[Child], tmp_path: Path) -> list[tuple[Path, list[Path]]]:
     """Three backups a few commits apart, each with what was acknowledged when it was asked for."""
     made = []
     for number, name in enumerate(("first.klite", "second", "third.klite")):
-        goal = [board[writer] + 15 for writer in range(WRITERS)]
-        until(lambda goal=goal: all(board[writer] >= goal[writer] for writer in range(WRITERS)), "more commits")
+        for writer, goal in [(writer, len(writer.lines) + 15) for writer in writers]:
+            until(lambda: len(writer.lines) >= goal, "more commits")  # noqa: B023  (called at once)
         known = [tmp_path / f"{number}.{each.name}" for each in acks]
         for each, copy in zip(acks, known, strict=True):
             shutil.copy(each, copy)
@@ -52,16 +51,14 @@ def test_beside_writers_it_has_all_that_was_acknowledged_whole_commits_and_nothi
     path = tmp_path / name
     with kafkalite.connect(path, durability=durability) as store:  # type: ignore[arg-type]
         store.topic(history.TOPIC, partitions=history.PARTITIONS)
-    board = Board()
+    stop = tmp_path / "stop"
     acks = [tmp_path / f"acks.{writer}" for writer in range(WRITERS)]
-    children = [Forked(write, path, writer, acks[writer], board) for writer in range(WRITERS)]
+    children = [function(f"{__name__}:write", path, writer, acks[writer], stop) for writer in range(WRITERS)]
     try:
-        maker = Forked(backups, path, acks, board, tmp_path)
-        children.append(maker)
-        made = maker.result()
-        board[STOP] = 1
+        made = backups(path, acks, children, tmp_path)
+        stop.touch()
         for child in children:
-            child.result()
+            child.succeed()
     finally:
         for child in children:
             child.close()

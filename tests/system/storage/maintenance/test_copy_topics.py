@@ -12,25 +12,27 @@ from kafkalite.storage.maintenance import copy_topics as copying
 from tests.default.storage import kit
 from tests.default.storage.maintenance.test_copy_topics import contents
 from tests.kit.faults import Crash, Injector, crash
-from tests.kit.forks import Forked
 from tests.kit.ledger import LEDGER
+from tests.kit.procs import function
 
 FAULT_CLASS = "F1"
 
 
-def append_and_copy(path: Path, target: Path, number: int) -> int:
+def append_and_copy(path: str, target: str, number: int) -> None:
     with kafkalite.connect(path) as store:
         for one in range(20):
             store.topic("a").append_many([b"%d %d" % (number, one)] * 2, partition=one % 2)
-        return sum(one.records for one in kafkalite.copy_topics(store, target))
+        print(sum(one.records for one in kafkalite.copy_topics(store, target)))
 
 
 def test_beside_writers_a_copy_is_a_prefix_of_each_partition_with_whole_commits(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         store.topic("a", partitions=2)
-    children = [Forked(append_and_copy, tmp_path / "s.klite", tmp_path / f"{n}.klite", n) for n in range(3)]
+    children = [
+        function(f"{__name__}:append_and_copy", tmp_path / "s.klite", tmp_path / f"{n}.klite", n) for n in range(3)
+    ]
     try:
-        counts = [child.result() for child in children]
+        counts = [int(child.succeed()[-1]) for child in children]
     finally:
         for child in children:
             child.close()

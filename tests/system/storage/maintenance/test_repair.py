@@ -10,6 +10,7 @@ import pytest
 import kafkalite
 from kafkalite import StoreBusyError
 from kafkalite.storage import replacement
+from kafkalite.system import disk
 from tests.default.storage.kit import (
     LOG,
     Fault,
@@ -81,8 +82,9 @@ with kafkalite.connect(sys.argv[1]) as store:
 """
     with python(code, path) as child:
         child.wait_for("open")
+        holder = rf"process {child.pid} \(" if disk.LISTS_PROCESSES else "this process or another one"
         for dry_run in (True, False):
-            with pytest.raises(StoreBusyError, match=rf"is open in process {child.pid} \("):
+            with pytest.raises(StoreBusyError, match=f"is open in {holder}"):
                 kafkalite.repair(path, dry_run=dry_run)
     assert_sound(path)
 

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import kafkalite
 from tests.default.storage.maintenance.test_stats import path
-from tests.kit.forks import Forked
+from tests.kit.procs import function
 
 __all__ = ["path"]  # fixtures
 
 
-def write(path: Path, count: int) -> None:
+def write(path: str, count: int) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t", create=False)
         for number in range(count):
@@ -20,9 +20,10 @@ def test_what_every_process_did_is_counted(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t", partitions=3)
         before = store.stats()
-        children = [Forked(write, path, 20) for _ in range(3)]
+        children = [function(f"{__name__}:write", path, 20) for _ in range(3)]
         for child in children:
-            child.result()
+            with child:
+                child.succeed()
         topic.append_many([b"x"] * 40, keys=[b"%d" % number for number in range(40)])
         found = store.stats()
         assert found.records - before.records == 100
