@@ -85,6 +85,7 @@ CAPABILITIES: dict[str, tuple[str, Callable[[], bool]]] = {
     "movable": ("renaming or deleting a store that is open", lambda: native.NAME != "Windows"),
     "replication": ("replication", lambda: native.NAME != "Windows"),
     "proc": ("Linux's /proc", lambda: native.NAME == "Linux"),
+    "processes": ("a list of the processes that have a file open", lambda: disk.LISTS_PROCESSES),
     "holes": ("holes in files", _punches_holes),
     "symlinks": ("symbolic links", _makes_symlinks),
 }

@@ -20,7 +20,7 @@ from kafkalite.system.disk import Access
 SUPERBLOCK_NAME: Final = "superblock"
 BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
 """The format of `bootstrap.servers` in Kafka clients."""
-URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):/|(file|kafka):|[\w.-]+@[\w.-]+:")
+URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):[/\\]|(file|kafka):|[\w.-]+@[\w.-]+:")
 """The beginning of a URL, also after a `Path` has collapsed its double slash, or of an address for `scp`."""
 
 
@@ -118,3 +118,5 @@ def _refuse_non_path(text: str) -> None:
         )
     if text.startswith(("~/", f"~{os.sep}")):
         raise ConfigError(f"{text!r} would create a directory named '~': expand it with os.path.expanduser()")
+    if found := disk.FORBIDDEN_IN_NAMES.intersection(os.path.splitdrive(text)[1]):  # after ':' comes a stream's name
+        raise ConfigError(f"{text!r} contains {min(found)!r}, which file names cannot have here: choose another path")

@@ -486,6 +486,7 @@ def is_taken(take: Callable[[], object]) -> bool:
 
 # The machine
 
+FORBIDDEN_IN_NAMES: Final = native.FORBIDDEN_IN_NAMES
 LISTS_PROCESSES: Final = native.LISTS_PROCESSES
 open_file_limit = native.open_file_limit
 raise_open_file_limit = native.raise_open_file_limit

@@ -43,6 +43,7 @@ class Platform(Protocol):
     """What a platform provides. With `directory`, a descriptor, the last name of a path is resolved in it."""
 
     NAME: str
+    FORBIDDEN_IN_NAMES: frozenset[str]
     LISTS_PROCESSES: bool
     """Whether `processes_with` can find any."""
 

@@ -24,12 +24,14 @@ if TYPE_CHECKING:
 assert sys.platform != "win32"
 
 __all__ = [
+    "FORBIDDEN_IN_NAMES",
     "address_space_limit", "can_map", "how_to_grant", "is_read_only_mount", "may_access", "user_name",
     "at_fork", "file_size", "flush_directory", "grant", "grant_all", "is_running", "listen", "monotonic", "names_in",
     "notify", "open_directory", "open_file", "open_file_limit", "pread", "raise_open_file_limit", "rename", "space",
     "stat_entry", "unlink", "used_bytes", "user_id",
 ]  # fmt: skip
 
+FORBIDDEN_IN_NAMES = frozenset("\0")
 pread = os.pread
 flush_directory = os.fsync
 user_id = os.geteuid

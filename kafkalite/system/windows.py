@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 assert sys.platform == "win32"
 
 NAME = "Windows"
+FORBIDDEN_IN_NAMES = frozenset('<>:"|?*')
 LISTS_PROCESSES = False
 RETRY_SECONDS: Final = 2.0
 """How long a rename is retried. Virus scanners and indexers hold a file for a moment after it was written."""

@@ -1,8 +1,9 @@
 """Store and connect: what a store has, who shares it, and what closing it ends. In each layout."""
 
+import contextlib
 import gc
-import os
 import pickle
+import re
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -23,6 +24,7 @@ from kafkalite import (
     UnknownTopicError,
 )
 from kafkalite.api.store import engine_of
+from kafkalite.system import disk
 from tests.kit.manual_clock import until
 
 OpenStore = Callable[..., Store]
@@ -66,7 +68,7 @@ def test_a_new_store_takes_at_most_two_mebibytes(store: Store) -> None:
     files = [path for path in store.path.rglob("*") if path.is_file()] or list(
         store.path.parent.glob(f"{store.path.name}*")
     )
-    assert sum(file.stat().st_blocks * 512 for file in files if file.is_file()) <= 2 * MIB
+    assert sum(disk.used_bytes(file) for file in files if file.is_file()) <= 2 * MIB
 
 
 @pytest.mark.parametrize("name", ["shop.klite", "a.b.c", ".hidden.klite"])
@@ -101,7 +103,7 @@ def test_an_empty_file_becomes_a_store(open_store: OpenStore, tmp_path: Path) ->
 def test_a_store_that_may_not_be_created_is_not_found_and_nothing_is_made(
     tmp_path: Path, name: str, settings: dict[str, bool]
 ) -> None:
-    with pytest.raises(StoreNotFoundError, match=name) as caught:
+    with pytest.raises(StoreNotFoundError, match=re.escape(str(Path(name)))) as caught:
         kafkalite.connect(tmp_path / name, **settings)
     assert isinstance(caught.value, FileNotFoundError)
     assert list(tmp_path.iterdir()) == []
@@ -201,11 +203,13 @@ def test_two_connects_share_the_engine_and_each_closes_for_itself(open_store: Op
     second.close()
 
 
+@pytest.mark.needs("symlinks")
 def test_two_names_of_a_path_share_the_engine(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s.klite")
     (tmp_path / "link.klite").symlink_to("s.klite")
     other = open_store(tmp_path / "link.klite")
-    relative = open_store(os.path.relpath(tmp_path / "s.klite"))
+    with contextlib.chdir(tmp_path):
+        relative = open_store("s.klite")
     assert engine_of(store) is engine_of(other) is engine_of(relative)
 
 

@@ -4,8 +4,11 @@ import json
 import os
 from pathlib import Path
 
+import pytest
+
 import kafkalite
 from kafkalite.cli.info import disk_bytes
+from kafkalite.system import disk
 from kafkalite.system.disk import processes_with
 from tests.default.cli.conftest import Run
 
@@ -27,10 +30,12 @@ def test_info_says_what_there_is_in_either_layout(run: Run, layout_path: Path) -
     assert found["positions"]["tail"] == found["positions"]["durable"]
     assert found["disk_bytes"]["journal"] >= 512 * 1024
     shown = run("info", layout_path).stdout
-    for expected in ("2 topics, 4 partitions, 10 records", "closed cleanly", "1 segment, era 0", "no other process"):
+    holders = "no other process" if disk.LISTS_PROCESSES else "unknown on this system"
+    for expected in ("2 topics, 4 partitions, 10 records", "closed cleanly", "1 segment, era 0", holders):
         assert expected in shown
 
 
+@pytest.mark.needs("processes")
 def test_info_names_who_has_it_open(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders):
         found = json.loads(run("info", orders, "--json").stdout)

@@ -3,6 +3,8 @@
 import json
 from pathlib import Path
 
+import pytest
+
 import kafkalite
 from tests.default.cli.conftest import Run
 from tests.default.storage.kit import LOG, flip, frames_of, values
@@ -60,6 +62,7 @@ def test_names_of_logs_without_a_topic_are_told(run: Run, orders: Path) -> None:
         assert store.topics() == ["recovered-log-16", "recovered-log-17"]
 
 
+@pytest.mark.needs("processes")
 def test_a_store_in_use_is_one_line(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders):
         result = run("repair", orders)

@@ -111,7 +111,7 @@ def test_the_first_keyword_determines_whether_a_statement_writes(run: Run, shop:
 def test_output_and_copy_export_the_result(run: Run, shop: Path, tmp_path: Path) -> None:
     query = "SELECT item, amount FROM orders WHERE item <> ')'"
     result = run("sql", shop, query, "--output", tmp_path / "a.parquet")
-    assert (result.exit_code, result.stdout, result.stderr) == (0, "", f"wrote 2 rows to {tmp_path}/a.parquet\n")
+    assert (result.exit_code, result.stdout, result.stderr) == (0, "", f"wrote 2 rows to {tmp_path / 'a.parquet'}\n")
     script = f"""
         copy ({query}) to '{tmp_path}/it''s.csv' (HEADER, DELIMITER ',');
         COPY orders TO '{tmp_path}/all' WITH (FORMAT 'parquet');

@@ -71,6 +71,7 @@ def test_errors_and_ctrl_c_keep_the_shell(type_in: Type) -> None:
     assert shown.endswith("a     b  c\n;  NULL\n1 row (time)\n")
 
 
+@pytest.mark.needs("modes")
 def test_the_history_is_saved_in_a_private_file(type_in: Type, tmp_path: Path) -> None:
     type_in("SELECT\r6 * 7;\r")
     path = tmp_path / "state" / "kafkalite" / "sql_history"

@@ -17,6 +17,8 @@ from kafkalite.system.permissions import of_directory_store
 from tests.default.storage.kit import flip, frames_of
 from tests.kit.table import for_each
 
+pytestmark = pytest.mark.needs("modes")
+
 
 @pytest.fixture(autouse=True)
 def _usual_umask() -> Iterator[None]:

@@ -76,10 +76,8 @@ class Killed:
         self._words[number] = word
 
 
-def test_nonsense_is_no_flush(pages: tuple[SharedPage, SharedPage], tmp_path: Path) -> None:
-    contents = bytearray((tmp_path / "page").read_bytes())
-    contents[128:192] = random.Random(1).randbytes(64)
-    (tmp_path / "page").write_bytes(contents)
+def test_nonsense_is_no_flush(pages: tuple[SharedPage, SharedPage]) -> None:
+    pages[0]._map[128:192] = random.Random(1).randbytes(64)
     assert pages[0].flush_state()[0] == pages[1].flushed().end == 0
 
 
