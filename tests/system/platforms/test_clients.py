@@ -58,4 +58,4 @@ def test_the_command_line_writes_the_same_bytes_everywhere(tmp_path: Path) -> No
     run("produce", "é 仓.klite", "t", given="Zürich 東京\n")
     assert run("consume", "é 仓.klite", "t") == "Zürich 東京\n".encode()
     assert run("sql", "é 仓.klite", "--csv", given="SELECT '東京' AS é") == "é\n東京\n".encode()
-    assert b"\nt " in run("topic", "list", "é 仓.klite", "t*")
+    assert b"\nt " in run("topic", "list", "é 仓.klite", "--match", "t*")
