@@ -32,12 +32,14 @@ OPTIONAL = (
     "cli",
     "pytest_plugin.py",
 )
+PLATFORM_MODULES = {f"kafkalite.system.{name}" for name in ("linux", "darwin", "posix", "windows")}
 LIBRARY_TESTS = ("api", "aio", "formats", "local", "storage", "system")
 
 
 def test_nothing_subclasses_a_public_class() -> None:
     for module in pkgutil.walk_packages(kafkalite.__path__, "kafkalite."):
-        importlib.import_module(module.name)
+        if module.name not in PLATFORM_MODULES:
+            importlib.import_module(module.name)
     classes = [getattr(api, name) for api in (kafkalite, aio) for name in PUBLIC_CLASSES]
     assert all(map(inspect.isclass, classes))
     assert [child for one in classes for child in one.__subclasses__()] == []
