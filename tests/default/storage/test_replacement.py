@@ -9,7 +9,6 @@ import pytest
 
 import kafkalite
 from kafkalite import StoreBusyError, StoreExistsError, StorePermissionError
-from kafkalite.cli.journal_walk import open_journal
 from kafkalite.storage import opening, replacement
 from kafkalite.storage.maintenance import repair
 from kafkalite.storage.place import Place, resolve
@@ -72,17 +71,12 @@ def test_connect_finishes_what_a_killed_process_left(place: Place, step: str, va
         assert read(Path(f"{place.path}.kept")) == [b"old"]
 
 
-def look_at_journal(path: Path) -> None:
-    with open_journal(str(path)):
-        pass
-
-
 def back_up_to(path: Path) -> None:
     with kafkalite.connect(":memory:") as store, pytest.raises(StoreExistsError):
         store.backup(path)
 
 
-@pytest.mark.parametrize("command", [kafkalite.check, kafkalite.vacuum, look_at_journal, back_up_to])
+@pytest.mark.parametrize("command", [kafkalite.check, kafkalite.vacuum, back_up_to])
 def test_other_commands_finish_it_too(place: Place, command: Callable[[Path], object]) -> None:
     killed(place)
     command(place.path)

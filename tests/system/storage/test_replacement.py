@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.cli.journal_walk import open_journal
 from kafkalite.storage import replacement
 from kafkalite.storage.maintenance import repair
 from kafkalite.storage.maintenance.salvage import Salvage
@@ -98,6 +99,14 @@ def test_finishing_may_fail_at_every_step(
             break
         LEDGER.fault(f"finish {is_directory}", step, "kill" if error is Killed else "EIO")
     assert step > 4
+
+
+def test_commands_that_read_the_journal_alone_finish_it_too(tmp_path: Path) -> None:
+    old = make(tmp_path / "s.db", b"old", is_directory=True)
+    make(old.replacement, b"new", is_directory=True)
+    killed(old)
+    with open_journal(str(old.path)):
+        assert not old.intent.exists()
 
 
 APPEND = """

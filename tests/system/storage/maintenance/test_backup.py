@@ -1,10 +1,8 @@
 """System tests that extend `tests/default/storage/maintenance/test_backup.py`."""
 
 import errno
-import os
-import resource
+import itertools
 import signal
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -13,15 +11,19 @@ import kafkalite
 from kafkalite.system import disk
 from tests.default.storage import kit
 from tests.default.storage.maintenance.test_backup import entries, filled, prove, remove, target, target_layout
-from tests.kit.forks import Forked, die_at
+from tests.kit.forks import Forked
+from tests.kit.procs import function
 
 __all__ = ["target"]  # fixtures
 
 FAULT_CLASS = "F1"
 
 
+@pytest.mark.needs("limits", "fork")
 def test_a_full_disk_is_said_and_leaves_nothing(path: Path, tmp_path: Path) -> None:
     """Real errors of the kernel, of its copying and of LMDB's: a limit on the size of files."""
+    import resource
+
     filled(path, rolls=2).close()
 
     def within(size: int) -> str:
@@ -44,10 +46,19 @@ def test_a_full_disk_is_said_and_leaves_nothing(path: Path, tmp_path: Path) -> N
         assert not [name for name in entries(tmp_path) if name.startswith("copy")]
 
 
-def back_up(path: Path, target: Path, prepare: Callable[[], object]) -> int:
+def back_up(path: str, target: str, at: int | str) -> None:
+    """In a child: make a backup, and wait for a line of input before the step with this number or name."""
+    numbers = itertools.count(1)
+
+    def pause(name: str) -> None:
+        if at in (name, next(numbers)):
+            disk.on_step = None
+            print("paused", flush=True)
+            input()
+
     with kafkalite.connect(path, create=False) as store:
-        prepare()
-        return store.backup(target).bytes
+        disk.on_step = pause
+        assert store.backup(target).bytes > 0
 
 
 @target_layout
@@ -56,11 +67,9 @@ def test_a_backup_that_was_really_killed_gives_its_place_back(
     path: Path, target: Path, tmp_path: Path, step: int
 ) -> None:
     filled(path).close()
-    child = Forked(back_up, path, target, lambda: die_at(step, tmp_path / "note"))
-    try:
-        assert child.wait() == -signal.SIGKILL
-    finally:
-        child.close()
+    with function(f"{__name__}:back_up", path, target, step) as child:
+        child.wait_for("paused")
+        child.kill()
     assert not target.exists()
     assert Path(f"{target}-unfinished").exists()
     with kafkalite.connect(path) as store:
@@ -71,27 +80,18 @@ def test_a_backup_that_was_really_killed_gives_its_place_back(
     prove(target, expected)
 
 
-def stop_at_copy() -> None:
-    def hook(name: str) -> None:
-        if name == "copy":
-            disk.on_step = None
-            os.kill(os.getpid(), signal.SIGSTOP)
-
-    disk.on_step = hook
-
-
 def test_two_backups_to_one_target_the_second_is_told(tmp_path: Path) -> None:
     filled(tmp_path / "s.klite").close()
     target = tmp_path / "copy.klite"
-    child = Forked(back_up, tmp_path / "s.klite", target, stop_at_copy)
+    child = function(f"{__name__}:back_up", tmp_path / "s.klite", target, "copy")
     try:
-        child.wait_stopped()
+        child.wait_for("paused")
         with kafkalite.connect(tmp_path / "s.klite") as store:
             with pytest.raises(kafkalite.StoreBusyError, match="in progress"):
                 store.backup(target)
             store.backup(tmp_path / "another.klite")
-            child.resume()
-            assert child.result() > 0
+            child.say("continue")
+            child.succeed()
             expected = kit.values(store)
             assert store.check().ok
     finally:
@@ -100,6 +100,7 @@ def test_two_backups_to_one_target_the_second_is_told(tmp_path: Path) -> None:
     prove(tmp_path / "another.klite", expected)
 
 
+@pytest.mark.needs("fork")
 def test_a_fork_during_a_backup_harms_neither(tmp_path: Path) -> None:
     with filled(tmp_path / "s.klite") as store:
         children: list[Forked] = []
@@ -118,6 +119,7 @@ def test_a_fork_during_a_backup_harms_neither(tmp_path: Path) -> None:
     prove(tmp_path / "copy.klite", expected)
 
 
+@pytest.mark.needs("fork")
 def test_a_lock_that_could_not_be_removed_is_free_though_a_child_has_it_too(tmp_path: Path) -> None:
     with filled(tmp_path / "s.klite") as store:
         children: list[Forked] = []
@@ -146,6 +148,7 @@ def test_a_lock_that_could_not_be_removed_is_free_though_a_child_has_it_too(tmp_
     prove(tmp_path / "copy.klite", expected)
 
 
+@pytest.mark.needs("fork")
 def test_a_forked_child_makes_a_backup(tmp_path: Path) -> None:
     with filled(tmp_path / "s.klite") as store:
         child = Forked(lambda: store.backup(tmp_path / "copy.klite").segments)
