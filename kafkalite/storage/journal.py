@@ -1,8 +1,5 @@
 """The journal: frames written at positions, read back from read-only maps, flushed, rolled, scanned.
 
-Memory-mapped segments are a requirement of the project: `read` slices a map on Linux and macOS. Only a platform where a
-map pins disk space (Windows) may read without one.
-
 It knows nothing of offsets or the index. A segment is opened and mapped when it is first used. A map is never grown,
 and a segment in use is never truncated. Before a read, the file's size is checked: a process that touches a map beyond
 its file's end is killed.
