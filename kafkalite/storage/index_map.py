@@ -104,8 +104,8 @@ class IndexMap:
         except lmdb.Error as error:
             self.failure = (
                 f"{problem} ({str(error).strip()}), and this process cannot use the store anymore; nothing "
-                "acknowledged is lost, and a write in flight may have taken effect: free disk space or raise the memory "
-                "limit (ulimit -v), then close the store and open it again"
+                "acknowledged is lost, and a write in flight may have taken effect: free disk space or raise the "
+                "memory limit (ulimit -v), then close the store and open it again"
             )
             self.env.close()
             raise StoreFailedError(self.failure) from error
