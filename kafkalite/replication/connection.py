@@ -22,15 +22,13 @@ Without one, hosts on the same machine must run as the same user, or as root: th
 
 import contextlib
 import json
-import os
 import socket
-import sys
 from ipaddress import ip_address
-from pathlib import Path
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from kafkalite.replication.secret import Secret
+from kafkalite.system import disk
 from kafkalite.system.network import starting_tls
 
 HELLO, REFUSED, TAIL, START, NEW, COPY = b"H", b"R", b"T", b"S", b"N", b"C"
@@ -43,8 +41,6 @@ MAX_BYTES: Final = 1 << 31
 """Maximum size of a message; commits are smaller."""
 MAX_GREETING_BYTES: Final = 1 << 12
 """Maximum size of the first message, which may come from anyone."""
-ESTABLISHED, LISTENING = "01", "0A"
-"""States of a socket in Linux's table of TCP sockets."""
 
 
 class Message(NamedTuple):
@@ -121,7 +117,7 @@ def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Co
     """Accept a connection; the server side of `connect`."""
     accepted.settimeout(timeout)
     if secret is None:
-        _refuse_other_user(accepted, ESTABLISHED)
+        _refuse_other_user(accepted, is_listening=False)
     else:
         with starting_tls():
             accepted = secret.accepting.wrap_socket(accepted, server_side=True)
@@ -133,26 +129,19 @@ def connect_to_trusted(address: tuple[str, int], timeout: float, secret: Secret 
     connection = connect(address, timeout, secret)
     try:
         if secret is None:
-            _refuse_other_user(connection.socket, LISTENING)
+            _refuse_other_user(connection.socket, is_listening=True)
     except OSError:
         connection.close()
         raise
     return connection
 
 
-def _refuse_other_user(connected: socket.socket, state: str) -> None:
-    """Raise `PermissionError` if the peer is on loopback, and its socket in that state is neither ours nor root's."""
+def _refuse_other_user(connected: socket.socket, *, is_listening: bool) -> None:
+    """Raise `PermissionError` if the peer is on loopback, and its socket is neither ours nor root's."""
     host, port = connected.getpeername()[:2]
     peer = ip_address(host)
     if not peer.is_loopback:
         return
-    words = [peer.packed[at : at + 4] for at in range(0, len(peer.packed), 4)]
-    name = "".join(f"{int.from_bytes(word, sys.byteorder):08X}" for word in words)
-    names = {f"{one}:{port:04X}" for one in (name, "0" * len(name))}
-    table = Path("/proc/self/net", "tcp" if peer.version == 4 else "tcp6")
-    for _ in range(3):  # the kernel may skip a row while other sockets come and go
-        rows = map(str.split, table.read_text(encoding="ascii").splitlines())
-        if users := {int(row[7]) for row in rows if row[1] in names and row[3] == state}:
-            break
-    if not users or users - {0, os.geteuid()}:
+    users = disk.tcp_owners(peer.packed, port, is_listening=is_listening)
+    if not users or users - {0, disk.user_id()}:
         raise PermissionError(f"the peer at {host}, port {port} is another user's process, and there is no secret")

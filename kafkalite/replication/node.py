@@ -124,6 +124,7 @@ class Node:
         self._reached = clock.monotonic()
         """When etcd or a leader was last heard from."""
         self._listening = listening
+        listening.settimeout(POLL_SECONDS)
         self._token = ""
         """See `Leader.token`."""
         self._got_damage = False
@@ -167,7 +168,7 @@ class Node:
         self.ended.set()
         self._poll_now.set()
         with contextlib.suppress(OSError):
-            self._listening.shutdown(socket.SHUT_RDWR)  # `close` alone would not interrupt `accept`
+            self._listening.shutdown(socket.SHUT_RDWR)  # interrupts `accept` on Linux; on macOS it times out
         self._listening.close()
         with self._turn:
             with contextlib.suppress(KafkaliteError, OSError):  # such as a damaged journal, which is replaced next
@@ -196,6 +197,8 @@ class Node:
         while not self.ended.is_set():
             try:
                 accepted, _ = self._listening.accept()
+            except TimeoutError:
+                continue
             except OSError:  # closed, or no descriptor is free for now
                 self.ended.wait(POLL_SECONDS)
                 continue

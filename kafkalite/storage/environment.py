@@ -1,0 +1,122 @@
+"""An LMDB environment that survives killed processes where LMDB's locks are named semaphores, as on macOS.
+
+LMDB has one lock for writers, and one for claiming a slot in the table of readers. The kernel does not release a
+semaphore when its holder dies, and keeps its name until the next boot. So processes do not share these semaphores: each
+has its own pair, whose names exist only while it opens the environment. Locks that the kernel does release exclude the
+other processes instead: WRITE for writers, and a byte of LMDB's lock file for the table of readers.
+
+The header of that file, in LMDB 0.9:
+
+    at  size  field
+     8    32  name of the readers' semaphore. The first process chooses both names; the others open what they find here
+    40     8  the last committed transaction
+    56     4  padding; here, the pid that last locked the table of readers
+    64    32  name of the writers' semaphore
+
+A commit writes the meta page, and then the number of the transaction. If the process is killed in between, the next
+writer would overwrite pages that the meta page refers to. So each writer first corrects the number, as LMDB does where
+it can detect a dead writer.
+"""
+
+import functools
+import operator
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, TypeVar, cast
+
+import lmdb
+
+from kafkalite.errors import StoreBusyError, UnsupportedError
+from kafkalite.formats.records.checksum import hash64
+from kafkalite.log import log
+from kafkalite.system import disk
+from kafkalite.system.locks import FIRST_BYTE, Lock
+from kafkalite.system.platform import native
+
+HEADER_SIZE: Final = 96
+NAME_FIELDS: Final = slice(8, 40), slice(64, 96)
+TRANSACTION_FIELD: Final = slice(40, 48)
+HOLDER_FIELD: Final = slice(56, 60)
+LMDB_PREFIX: Final = b"/MDB"
+WARN_AFTER: Final = 5.0
+"""Seconds to wait for the table of readers before a warning names the process that has locked it."""
+
+T = TypeVar("T")
+
+
+def open_environment(path: str, **options: Any) -> lmdb.Environment:
+    """Call `lmdb.open`. With `lock`, the lock file must exist in full."""
+    if native.LMDB_USES_SEMAPHORES and options["lock"]:
+        return cast("lmdb.Environment", _Environment(path, options))
+    return lmdb.open(path, **options)
+
+
+class _Environment:
+    """An `lmdb.Environment` with private semaphores."""
+
+    def __init__(self, path: str, options: dict[str, Any]) -> None:
+        # Closing any descriptor of the lock file releases LMDB's POSIX locks, so these last as long as the environment.
+        self._file = disk.OpenFile(disk.open_file(Path(path + "-lock"), write=True))
+        self._header = memoryview(disk.map_shared(self._file.fd, HEADER_SIZE))
+        self._committed = self._header[TRANSACTION_FIELD].cast("Q")
+        holder = self._header[HOLDER_FIELD].cast("I")
+        self._readers = Lock(
+            "index's reader",
+            disk.lock_call(self._file.fd, FIRST_BYTE),
+            disk.unlock_call(self._file.fd, FIRST_BYTE),
+            functools.partial(operator.setitem, holder, 0, disk.process_id()),
+            functools.partial(operator.getitem, holder, 0),
+        )
+        self._env = self._locked(self._open, path, options)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._env, name)
+
+    def _open(self, path: str, options: dict[str, Any]) -> lmdb.Environment:
+        from kafkalite.system import semaphores  # noqa: PLC0415  (it imports ctypes, which is slow)
+
+        file_id = hash64(repr(disk.identity(self._file.fd)).encode())
+        own = [b"/klite-%s%016x" % (kind, file_id) for kind in (b"r", b"w")]
+        try:
+            for name, field in zip(own, NAME_FIELDS, strict=True):
+                self._header[field] = name.ljust(field.stop - field.start, b"\0")
+                with disk.translated(f"cannot create a semaphore for {path}"):
+                    semaphores.create(name)
+            env = lmdb.open(path, lib_version=0, **options)
+        finally:
+            found = [bytes(self._header[field]).partition(b"\0")[0] for field in NAME_FIELDS]
+            chosen = [name for name in found if name.startswith(LMDB_PREFIX)]
+            for name in own + chosen:
+                semaphores.remove(name)
+        if found not in (own, chosen):
+            env.close()
+            raise UnsupportedError(
+                f"this build of LMDB {lmdb.version()} does not use POSIX semaphores, so kafkalite cannot recover its "
+                "locks from a killed process: install the wheel from PyPI (pip install --force-reinstall lmdb)"
+            )
+        return env
+
+    def _locked(self, call: Callable[..., T], *arguments: Any) -> T:
+        """Call a function that uses the readers' semaphore. Like LMDB's own lock, this one has no timeout."""
+        try:
+            return self._readers.holding(WARN_AFTER, call, *arguments)
+        except StoreBusyError as error:
+            log().warning("%s", str(error))
+        return self._readers.holding(None, call, *arguments)
+
+    def begin(self, db: None = None, parent: None = None, write: bool = False) -> lmdb.Transaction:
+        """Begin a transaction. A writer holds WRITE, or is the only user of the index."""
+        if not write:
+            return self._locked(self._env.begin)
+        self._committed[0] = self._env.info()["last_txnid"]
+        return self._env.begin(db, parent, write)
+
+    def reader_check(self) -> int:
+        return self._locked(self._env.reader_check)
+
+    def close(self) -> None:
+        """Close without unlocking anything: a forked child shares its parent's lock. Later calls raise `lmdb.Error`."""
+        self._env.close()
+        self._readers = Lock("closed")
+        self._header = self._committed = memoryview(b"")
+        self.__dict__.pop("_file", None)

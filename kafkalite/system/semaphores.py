@@ -1,0 +1,25 @@
+"""Named POSIX semaphores, which LMDB uses as its locks on macOS (see `storage.environment`)."""
+
+import ctypes
+import os
+from typing import Final
+
+_libc: Final = ctypes.CDLL(None, use_errno=True)
+# `sem_open` is variadic. Only its fixed arguments may be declared: on Apple's arm64 the others are passed differently.
+_libc.sem_open.argtypes = ctypes.c_char_p, ctypes.c_int
+_libc.sem_open.restype = ctypes.c_void_p
+_libc.sem_close.argtypes = (ctypes.c_void_p,)
+
+
+def create(name: bytes) -> None:
+    """Create an unlocked semaphore, in place of any that has this name. Raises `OSError`."""
+    remove(name)
+    semaphore = _libc.sem_open(name, os.O_CREAT | os.O_EXCL, ctypes.c_uint(0o600), ctypes.c_uint(1))
+    number = ctypes.get_errno()
+    if _libc.sem_close(semaphore):  # it is `SEM_FAILED`, whose value differs between systems
+        raise OSError(number, os.strerror(number))
+
+
+def remove(name: bytes) -> None:
+    """Remove a name if it exists. The semaphore lasts as long as a process has it open."""
+    _libc.sem_unlink(name)
