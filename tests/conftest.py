@@ -83,7 +83,7 @@ CAPABILITIES: dict[str, tuple[str, Callable[[], bool]]] = {
     "limits": ("resource limits", lambda: importlib.util.find_spec("resource") is not None),
     "terminal": ("pseudoterminals", lambda: hasattr(os, "openpty")),
     "movable": ("renaming or deleting a store that is open", lambda: native.NAME != "Windows"),
-    "replication": ("replication", lambda: native.NAME != "Windows"),
+    "replication": ("replication", lambda: native.CAN_REPLICATE),
     "proc": ("Linux's /proc", lambda: native.NAME == "Linux"),
     "holes": ("holes in files", _punches_holes),
     "symlinks": ("symbolic links", _makes_symlinks),

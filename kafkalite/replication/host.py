@@ -92,6 +92,11 @@ class Host:
         insecure: bool = False,
         config: ConfigMapping | None = None,
     ) -> None:
+        if not disk.CAN_REPLICATE:
+            raise UnsupportedError(
+                "the hosts of a replicated store run only on Linux and macOS: on Windows, run this host in WSL 2 or a "
+                "container. Clients on Windows can connect to it with kafka://"
+            )
         crc32c(b"", b"")  # report a missing `wire` extra now, not after replication has started
         self.members = parse_peers(peers, secret)
         if name not in self.members:

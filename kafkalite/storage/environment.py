@@ -31,7 +31,6 @@ from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
 from kafkalite.system import disk
 from kafkalite.system.locks import FIRST_BYTE, Lock
-from kafkalite.system.platform import native
 
 HEADER_SIZE: Final = 96
 NAME_FIELDS: Final = slice(8, 40), slice(64, 96)
@@ -46,7 +45,7 @@ T = TypeVar("T")
 
 def open_environment(path: str, **options: Any) -> lmdb.Environment:
     """Call `lmdb.open`. With `lock`, the lock file must exist in full."""
-    if native.LMDB_USES_SEMAPHORES and options["lock"]:
+    if disk.LMDB_USES_SEMAPHORES and options["lock"]:
         return cast("lmdb.Environment", _Environment(path, options))
     return lmdb.open(path, **options)
 

@@ -56,6 +56,7 @@ import msgpack
 
 from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError
 from kafkalite.log import log
+from kafkalite.storage.environment import open_environment
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import Flushed, SharedPage
@@ -197,7 +198,7 @@ class Index:
         if not read_only:
             _reserve_lock_file(path)
         try:
-            self.env = lmdb.open(
+            self.env = open_environment(
                 str(path),
                 subdir=False,
                 map_size=BUILD_MAP_SIZE if create else max(MAP_SIZE, GROWTH * disk.path_size(path)),

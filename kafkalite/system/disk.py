@@ -37,6 +37,7 @@ PAGE: Final = mmap.PAGESIZE
 MAP_ALIGNMENT: Final = mmap.ALLOCATIONGRANULARITY
 NETWORK_FILE_SYSTEMS: Final = frozenset(
     (
+        "remote",
         "nfs",
         "nfs4",
         "cifs",
@@ -476,6 +477,10 @@ def is_taken(take: Callable[[], object]) -> bool:
 # The machine
 
 LISTS_PROCESSES: Final = native.LISTS_PROCESSES
+CAN_REPLICATE: Final = native.CAN_REPLICATE
+LMDB_USES_SEMAPHORES: Final = native.LMDB_USES_SEMAPHORES
+user_id = native.user_id
+tcp_owners = native.tcp_owners
 open_file_limit = native.open_file_limit
 raise_open_file_limit = native.raise_open_file_limit
 process_state = native.process_state

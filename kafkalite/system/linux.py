@@ -22,6 +22,8 @@ assert sys.platform == "linux"
 NAME = "Linux"
 PROCESSES: Final = Path("/proc")
 LISTS_PROCESSES = PROCESSES.joinpath("self").is_dir()
+CAN_REPLICATE = True
+LMDB_USES_SEMAPHORES = False
 _SET_LOCK, _GET_LOCK = 37, 36
 """F_OFD_SETLK and F_OFD_GETLK. A Python that was built with old headers lacks the names."""
 _PUNCH_HOLE: Final = 0x02 | 0x01
@@ -29,11 +31,13 @@ _PUNCH_HOLE: Final = 0x02 | 0x01
 _NOT_COPIED_BY_THE_KERNEL: Final = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM)
 _RENAME_NOREPLACE: Final = 1
 _AT_FDCWD: Final = -100
+_TCP_ESTABLISHED, _TCP_LISTEN = "01", "0A"
 _OCTAL: Final = re.compile(rb"\\([0-7]{3})")
 _BTRFS_IOC_FS_INFO: Final = 0x8400941F
 
 pwritev = os.pwritev
 flush = os.fdatasync
+flush_directory = os.fsync
 boot_ns = functools.partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
 
 
@@ -135,6 +139,19 @@ def _command(pid: int) -> str:
     except OSError:
         return ""
     return " ".join(word.decode("utf-8", "backslashreplace") for word in words if word)
+
+
+def tcp_owners(address: bytes, port: int, *, is_listening: bool) -> set[int]:
+    words = [address[at : at + 4] for at in range(0, len(address), 4)]
+    name = "".join(f"{int.from_bytes(word, sys.byteorder):08X}" for word in words)
+    names = {f"{one}:{port:04X}" for one in (name, "0" * len(name))}
+    state = _TCP_LISTEN if is_listening else _TCP_ESTABLISHED
+    table = Path("/proc/self/net", "tcp" if len(words) == 1 else "tcp6")
+    for _ in range(3):  # the kernel may skip a row while other sockets come and go
+        rows = map(str.split, table.read_text(encoding="ascii").splitlines())
+        if owners := {int(row[7]) for row in rows if row[1] in names and row[3] == state}:
+            break
+    return owners
 
 
 def pid_namespace() -> int:

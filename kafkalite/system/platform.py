@@ -44,6 +44,10 @@ class Platform(Protocol):
     NAME: str
     LISTS_PROCESSES: bool
     """Whether `processes_with` can find any."""
+    CAN_REPLICATE: bool
+    """Whether it can run a host of a replicated store."""
+    LMDB_USES_SEMAPHORES: bool
+    """Whether LMDB's locks are POSIX semaphores, which the kernel does not release for a killed process."""
 
     # Files
 
@@ -147,6 +151,9 @@ class Platform(Protocol):
 
     def processes_with(self, file: Path, /) -> list[tuple[int, str]]:
         """Return the pid and command of each process that is known to have a file open."""
+
+    def tcp_owners(self, address: bytes, port: int, /, *, is_listening: bool) -> set[int]:
+        """Return the users who have a listening, or else a connected, socket at a local address."""
 
     def pid_namespace(self) -> int:
         """Return the id of this process's PID namespace, or 0."""

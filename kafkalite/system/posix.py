@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from kafkalite.system.disk import Access
@@ -18,13 +18,15 @@ if TYPE_CHECKING:
 assert sys.platform != "win32"
 
 __all__ = [
-    "at_fork", "file_size", "flush_directory", "grant", "grant_all", "is_running", "listen", "monotonic", "names_in",
+    "at_fork", "file_size", "grant", "grant_all", "is_running", "listen", "monotonic", "names_in",
     "notify", "open_directory", "open_file", "open_file_limit", "pread", "raise_open_file_limit", "rename", "space",
     "stat_entry", "unlink", "used_bytes", "user_id",
 ]  # fmt: skip
 
+_OPEN_MAX: Final = 10240
+"""The open files that macOS allows a process whose limit is "unlimited". On Linux the limit is always a number."""
+
 pread = os.pread
-flush_directory = os.fsync
 user_id = os.geteuid
 at_fork = os.register_at_fork
 monotonic = time.monotonic
@@ -171,15 +173,17 @@ def notify(directory: int, name: str) -> None:
 def open_file_limit() -> int:
     import resource  # noqa: PLC0415  (only servers need it)
 
-    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return _OPEN_MAX if soft == resource.RLIM_INFINITY else soft
 
 
 def raise_open_file_limit() -> None:
     import resource  # noqa: PLC0415  (as above)
 
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    soft = max(open_file_limit(), _OPEN_MAX) if hard == resource.RLIM_INFINITY else hard
     with contextlib.suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
 def is_running(pid: int) -> bool:

@@ -30,6 +30,8 @@ assert sys.platform == "win32"
 
 NAME = "Windows"
 LISTS_PROCESSES = False
+CAN_REPLICATE = False
+LMDB_USES_SEMAPHORES = False
 RETRY_SECONDS: Final = 2.0
 """How long a rename is retried. Virus scanners and indexers hold a file for a moment after it was written."""
 
@@ -396,6 +398,10 @@ def process_state(pid: int) -> str:
 
 def processes_with(_file: Path) -> list[tuple[int, str]]:
     return []
+
+
+def tcp_owners(_address: bytes, _port: int, *, is_listening: bool) -> set[int]:  # noqa: ARG001  (see `Platform`)
+    return set()
 
 
 def pid_namespace() -> int:

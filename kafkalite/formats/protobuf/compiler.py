@@ -24,13 +24,29 @@ MAX_MEMORY_BYTES: Final = 1 << 30
 MAX_ERROR_CHARACTERS: Final = 1000
 
 _PROGRAM: Final = f"""
-import resource, sys
+import importlib.util, sys
 from grpc_tools import protoc
-limits = {{resource.RLIMIT_CORE: 0, resource.RLIMIT_CPU: {MAX_CPU_SECONDS}, resource.RLIMIT_AS: {MAX_MEMORY_BYTES}}}
-for kind, limit in limits.items():
+
+def limit(kind, value):
     hard = resource.getrlimit(kind)[1]
-    resource.setrlimit(kind, (limit if hard == resource.RLIM_INFINITY else min(limit, hard),) * 2)
+    try:
+        resource.setrlimit(kind, (value if hard == resource.RLIM_INFINITY else min(value, hard), hard))
+    except (OSError, ValueError):
+        return False
+    return True
+
+if importlib.util.find_spec("resource"):
+    import resource
+    limit(resource.RLIMIT_CORE, 0)
+    limit(resource.RLIMIT_CPU, {MAX_CPU_SECONDS})
+    step = {MAX_MEMORY_BYTES}
+    size = next(size for size in range(step, 1 << 47, step) if limit(resource.RLIMIT_AS, size))
+    if size > step:
+        limit(resource.RLIMIT_AS, size + step)
 sys.exit(protoc.main(sys.argv))
+"""
+"""macOS refuses a limit below the address space in use, which is hundreds of GiB: there the limit is added to that.
+Windows has no such limits, so only `MAX_WAIT_SECONDS` applies.
 """
 _MAP_ENTRY: Final = re.compile(r'"(?:[^"\\\n]|\\.)*+"?|(\boption\s++map_entry\s*+=\s*+true\b)')
 """Confluent's Java client writes out the entry message of a map. protoc reserves this option for its own use."""
