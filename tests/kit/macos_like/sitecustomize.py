@@ -3,7 +3,6 @@
 `sys.platform` remains "linux", because the standard library and compiled packages depend on it.
 """
 
-import ctypes  # noqa: F401  (it must not be imported while `sys.platform` is changed)
 import importlib
 import sys
 from collections.abc import Callable, Sequence
@@ -30,6 +29,7 @@ Execute = Callable[[ModuleType], None]
 
 
 def choose_darwin(execute: Execute, module: ModuleType) -> None:
+    importlib.import_module("ctypes")  # not while `sys.platform` is changed
     real, sys.platform = sys.platform, "darwin"
     try:
         execute(module)
@@ -55,8 +55,15 @@ class Finder:
         return spec if isinstance(spec, ModuleSpec) else None
 
 
+class Finders(list[Any]):
+    """Keeps `Finder` first, before the one with which pytest rewrites the assertions of plugins."""
+
+    def insert(self, index: Any, finder: Any) -> None:
+        super().insert(max(index, 1), finder)
+
+
 for module_name, names in LINUX_ONLY.items():
     for lacking in names.split():
         vars(importlib.import_module(module_name)).pop(lacking, None)
 vars(sys.modules["mmap"]).update(PAGESIZE=PAGE, ALLOCATIONGRANULARITY=PAGE)
-sys.meta_path.insert(0, Finder)
+sys.meta_path = Finders([Finder, *sys.meta_path])
