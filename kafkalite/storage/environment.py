@@ -18,6 +18,7 @@ writer would overwrite pages that the meta page refers to. So each writer first 
 it can detect a dead writer.
 """
 
+import contextlib
 import functools
 import operator
 from collections.abc import Callable
@@ -54,27 +55,33 @@ class _Environment:
     """An `lmdb.Environment` with private semaphores."""
 
     def __init__(self, path: str, options: dict[str, Any]) -> None:
-        # Closing any descriptor of the lock file releases LMDB's POSIX locks, so these last as long as the environment.
-        self._file = disk.OpenFile(disk.open_file(Path(path + "-lock"), write=True))
-        self._header = memoryview(disk.map_shared(self._file.fd, HEADER_SIZE))
-        self._committed = self._header[TRANSACTION_FIELD].cast("Q")
-        holder = self._header[HOLDER_FIELD].cast("I")
-        self._readers = Lock(
-            "index's reader",
-            disk.lock_call(self._file.fd, FIRST_BYTE),
-            disk.unlock_call(self._file.fd, FIRST_BYTE),
-            functools.partial(operator.setitem, holder, 0, disk.process_id()),
-            functools.partial(operator.getitem, holder, 0),
-        )
-        self._env = self._locked(self._open, path, options)
+        # Closing any descriptor of the lock file releases LMDB's POSIX locks on it. So these two are closed right after
+        # the environment: not before it, and not by the garbage collector, when another one may be open.
+        self._file: disk.OpenFile | None = disk.OpenFile(fd := disk.open_file(Path(path + "-lock"), write=True))
+        self._resources = contextlib.ExitStack()
+        try:
+            self._header = self._resources.enter_context(disk.map_shared(fd, HEADER_SIZE))
+            self._committed = self._resources.enter_context(memoryview(self._header)[TRANSACTION_FIELD].cast("Q"))
+            holder = self._resources.enter_context(memoryview(self._header)[HOLDER_FIELD].cast("I"))
+            self._readers = Lock(
+                "index's reader",
+                disk.lock_call(fd, FIRST_BYTE),
+                disk.unlock_call(fd, FIRST_BYTE),
+                functools.partial(operator.setitem, holder, 0, disk.process_id()),
+                functools.partial(operator.getitem, holder, 0),
+            )
+            self._env = self._locked(self._open, path, hash64(repr(disk.identity(fd)).encode()), options)
+            self._resources.callback(self._env.close)
+        except BaseException:
+            self.close()
+            raise
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._env, name)
 
-    def _open(self, path: str, options: dict[str, Any]) -> lmdb.Environment:
+    def _open(self, path: str, file_id: int, options: dict[str, Any]) -> lmdb.Environment:
         from kafkalite.system import semaphores  # noqa: PLC0415  (it imports ctypes, which is slow)
 
-        file_id = hash64(repr(disk.identity(self._file.fd)).encode())
         own = [b"/klite-%s%016x" % (kind, file_id) for kind in (b"r", b"w")]
         try:
             for name, field in zip(own, NAME_FIELDS, strict=True):
@@ -83,7 +90,7 @@ class _Environment:
                     semaphores.create(name)
             env = lmdb.open(path, lib_version=0, **options)
         finally:
-            found = [bytes(self._header[field]).partition(b"\0")[0] for field in NAME_FIELDS]
+            found = [self._header[field].partition(b"\0")[0] for field in NAME_FIELDS]
             chosen = [name for name in found if name.startswith(LMDB_PREFIX)]
             for name in own + chosen:
                 semaphores.remove(name)
@@ -115,7 +122,6 @@ class _Environment:
 
     def close(self) -> None:
         """Close without unlocking anything: a forked child shares its parent's lock. Later calls raise `lmdb.Error`."""
-        self._env.close()
         self._readers = Lock("closed")
-        self._header = self._committed = memoryview(b"")
-        self.__dict__.pop("_file", None)
+        self._resources.close()
+        self._file = None

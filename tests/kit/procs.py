@@ -22,6 +22,7 @@ import signal
 import subprocess
 import sys
 import sysconfig
+import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from threading import Condition, Thread
@@ -179,7 +180,7 @@ class Child:
         """Wait until it stands still, stopped by itself or another, or has ended."""
         if sys.platform == "win32":
             raise SkipTest(NO_SIGNALS)
-        os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        wait_stopped(self.pid)
 
     def resume(self) -> None:
         """SIGCONT."""
@@ -215,6 +216,15 @@ class Child:
     def _failed(self, what: str) -> ChildError:
         said = [*(f"  | {line}" for line in self._lines), *(f"  ! {line}" for line in self._complaints)]
         return ChildError("\n".join([f"child {self.pid} {what}; it said:", *(said or ["  nothing"])]))
+
+
+def wait_stopped(pid: int) -> None:
+    """Wait until a child is stopped or has ended, without reaping it. On macOS, `os.waitid` needs Python 3.13."""
+    if sys.platform == "linux" and hasattr(os, "waitid"):
+        os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        return
+    while native.process_state(pid) == "running":
+        time.sleep(0.001)
 
 
 def python(code: str, *arguments: object, env: Mapping[str, str] | None = None, cwd: Path | None = None) -> Child:

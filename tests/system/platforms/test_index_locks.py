@@ -1,0 +1,124 @@
+"""A process that is killed while it holds one of LMDB's locks, which are semaphores on macOS."""
+
+import ctypes
+import os
+import random
+import time
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.api.store import engine_of
+from kafkalite.storage.environment import NAME_FIELDS, TRANSACTION_FIELD
+from kafkalite.system import disk
+from tests.kit import procs
+
+needs_semaphores = pytest.mark.skipif(not disk.LMDB_USES_SEMAPHORES, reason="LMDB uses no semaphores here")
+
+OPEN = """
+import sys, kafkalite
+from kafkalite.api.store import engine_of
+store = kafkalite.connect(sys.argv[1])
+index = engine_of(store).index
+"""
+IN_A_WRITE = """
+def write():
+    with index.begin(write=True):
+        print("ready", flush=True)
+        input()
+engine_of(store).locks.write.holding(None, write)
+"""
+READING = """
+print("ready", flush=True)
+while True:
+    index.begin().abort()
+"""
+PAUSE = """
+__import__("logging").basicConfig()
+print("ready", flush=True)
+input()
+"""
+APPEND = """
+print(store.topic("t").append(b"x").offset)
+store.close()
+"""
+IN_A_COMMIT = f"""
+with open(f"{{index.path}}-lock", "r+b", buffering=0) as file:
+    store.topic("t").append(b"x")
+    file.seek({TRANSACTION_FIELD.start})
+    file.write((index.env.info()["last_txnid"] - 1).to_bytes(8, sys.byteorder))
+    print("ready", flush=True)
+    input()
+"""
+"""The state after LMDB has written the meta page of a commit, and before it has published the transaction's number."""
+
+
+def kill_in(code: str, path: Path, after: float = 0.0) -> None:
+    with procs.python(OPEN + code, path) as child:
+        child.wait_for("ready")
+        time.sleep(after)
+        child.kill()
+
+
+def append_elsewhere(path: Path) -> int:
+    """Append in another process, because a wait for a semaphore cannot be interrupted."""
+    with procs.python(OPEN + APPEND, path) as child:
+        return int(*child.succeed())
+
+
+def test_a_killed_writer_blocks_neither_others_nor_the_next_opening(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        kill_in(IN_A_WRITE, path)
+        assert append_elsewhere(path) == 0
+        assert store.topic("t").append(b"x").offset == 1
+    kill_in(IN_A_WRITE, path)
+    assert append_elsewhere(path) == 2
+
+
+def test_a_killed_reader_blocks_nobody(path: Path, seed: int) -> None:
+    """With shared semaphores, about one kill in twenty would hit the readers' one."""
+    choices = random.Random(seed)
+    with kafkalite.connect(path) as store:
+        for _ in range(20):
+            kill_in(READING, path, choices.random() / 100)
+        assert append_elsewhere(path) == 0
+        assert store.check().ok
+
+
+@needs_semaphores
+def test_a_writer_continues_after_a_commit_that_was_written_but_not_published(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        kill_in(IN_A_COMMIT, path)
+        assert append_elsewhere(path) == 1
+        assert store.check().ok
+
+
+@needs_semaphores
+def test_no_semaphore_has_a_name_while_a_store_is_open(path: Path) -> None:
+    """So none can be left behind, or be shared with a process that is killed."""
+    with procs.python(OPEN + READING, path) as first:
+        first.wait_for("ready")
+        lock_file = Path(f"{path / 'index' if path.is_dir() else f'{path}-index'}-lock")
+        headers = [lock_file.read_bytes()]
+        with procs.python(OPEN + READING, path) as second:
+            second.wait_for("ready")
+            headers.append(lock_file.read_bytes())
+            names = {header[field].partition(b"\0")[0] for header in headers for field in NAME_FIELDS}
+            assert [name[:1] for name in names] == [b"/"] * 4
+            assert [ctypes.CDLL(None).sem_unlink(name) for name in names] == [-1] * 4
+
+
+@needs_semaphores
+def test_readers_of_different_processes_take_turns_to_claim_a_slot(path: Path) -> None:
+    with kafkalite.connect(path) as store, procs.python(OPEN + PAUSE + APPEND, path) as child:
+        child.wait_for("ready")
+
+        def while_locked() -> None:
+            child.say("")
+            while not any(f"reader lock is held by process {os.getpid()} " in line for line in child.complaints):
+                assert child.is_running()
+                time.sleep(0.05)
+
+        engine_of(store).index.env._locked(while_locked)
+        assert child.succeed()[-1] == "0"
