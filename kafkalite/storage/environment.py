@@ -68,7 +68,7 @@ class _Environment:
                 disk.lock_call(fd, FIRST_BYTE),
                 disk.unlock_call(fd, FIRST_BYTE),
                 functools.partial(operator.setitem, holder, 0, disk.process_id()),
-                functools.partial(operator.getitem, holder, 0),
+                lambda: holder[0],
             )
             self._env = self._locked(self._open, path, hash64(repr(disk.identity(fd)).encode()), options)
             self._resources.callback(self._env.close)

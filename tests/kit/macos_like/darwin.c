@@ -4,7 +4,8 @@
  * from the program, and mounted under HIDDEN, which the compiler defines.
  *
  * MACOS_LIKE_FILE_SYSTEM=name imitates another file system than APFS: "hfs" has no holes, "ntfs" has no F_FULLFSYNC
- * either, and any other is not local.
+ * either, and any other is not local. With MACOS_LIKE_KILL_HOLDER, a process is killed as soon as it holds one of
+ * LMDB's semaphores.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -12,6 +13,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <semaphore.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -195,6 +197,12 @@ sem_t *sem_open(const char *name, int flags, ...) {
     if (is_new) sem_init(&found->shared, 1, value);
     found->fd = fd;
     return &found->shared;
+}
+
+/* LMDB is compiled to call this, and Python's own locks are not. */
+int darwin_sem_wait(sem_t *semaphore) {
+    if (sem_wait(semaphore)) return -1;
+    return getenv("MACOS_LIKE_KILL_HOLDER") ? raise(SIGKILL) : 0;
 }
 
 int sem_close(sem_t *semaphore) {

@@ -2,7 +2,7 @@
 
 import ctypes
 import os
-import random
+import signal
 import time
 from pathlib import Path
 
@@ -11,6 +11,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.storage.environment import NAME_FIELDS, TRANSACTION_FIELD
+from kafkalite.storage.place import resolve
 from kafkalite.system import disk
 from tests.kit import procs
 
@@ -29,10 +30,11 @@ def write():
         input()
 engine_of(store).locks.write.holding(None, write)
 """
+DOOM = """
+__import__("os").environ["MACOS_LIKE_KILL_HOLDER"] = "1"
+"""
 READING = """
-print("ready", flush=True)
-while True:
-    index.begin().abort()
+index.begin()
 """
 PAUSE = """
 __import__("logging").basicConfig()
@@ -54,11 +56,21 @@ with open(f"{{index.path}}-lock", "r+b", buffering=0) as file:
 """The state after LMDB has written the meta page of a commit, and before it has published the transaction's number."""
 
 
-def kill_in(code: str, path: Path, after: float = 0.0) -> None:
+def kill_in(code: str, path: Path) -> None:
     with procs.python(OPEN + code, path) as child:
         child.wait_for("ready")
-        time.sleep(after)
         child.kill()
+
+
+def semaphore_names(path: Path) -> set[bytes]:
+    """Read them in another process: closing the lock file would release the POSIX locks of this one."""
+    with procs.python("import sys; print(open(sys.argv[1], 'rb').read(96).hex())", resolve(path).index_lock) as child:
+        header = bytes.fromhex(*child.succeed())
+    return {header[field].partition(b"\0")[0] for field in NAME_FIELDS}
+
+
+def is_removed_now(semaphore: bytes) -> bool:
+    return not ctypes.CDLL(None).sem_unlink(semaphore)
 
 
 def append_elsewhere(path: Path) -> int:
@@ -76,14 +88,16 @@ def test_a_killed_writer_blocks_neither_others_nor_the_next_opening(path: Path) 
     assert append_elsewhere(path) == 2
 
 
-def test_a_killed_reader_blocks_nobody(path: Path, seed: int) -> None:
-    """With shared semaphores, about one kill in twenty would hit the readers' one."""
-    choices = random.Random(seed)
+@pytest.mark.skipif("MACOS_LIKE" not in os.environ, reason="needs the emulation: .ci/macos-like")
+@pytest.mark.parametrize("code", [OPEN + DOOM + READING, DOOM + OPEN], ids=["reading", "opening"])
+def test_a_killed_reader_blocks_nobody_and_leaves_no_semaphore(path: Path, code: str) -> None:
     with kafkalite.connect(path) as store:
-        for _ in range(20):
-            kill_in(READING, path, choices.random() / 100)
+        with procs.python(code, path) as child:
+            assert child.wait() == -signal.SIGKILL
+        names = semaphore_names(path)
         assert append_elsewhere(path) == 0
         assert store.check().ok
+        assert not any(map(is_removed_now, names))
 
 
 @needs_semaphores
@@ -97,16 +111,14 @@ def test_a_writer_continues_after_a_commit_that_was_written_but_not_published(pa
 @needs_semaphores
 def test_no_semaphore_has_a_name_while_a_store_is_open(path: Path) -> None:
     """So none can be left behind, or be shared with a process that is killed."""
-    with procs.python(OPEN + READING, path) as first:
+    with procs.python(OPEN + PAUSE, path) as first:
         first.wait_for("ready")
-        lock_file = Path(f"{path / 'index' if path.is_dir() else f'{path}-index'}-lock")
-        headers = [lock_file.read_bytes()]
-        with procs.python(OPEN + READING, path) as second:
+        names = semaphore_names(path)
+        with procs.python(OPEN + PAUSE, path) as second:
             second.wait_for("ready")
-            headers.append(lock_file.read_bytes())
-            names = {header[field].partition(b"\0")[0] for header in headers for field in NAME_FIELDS}
+            names |= semaphore_names(path)
             assert [name[:1] for name in names] == [b"/"] * 4
-            assert [ctypes.CDLL(None).sem_unlink(name) for name in names] == [-1] * 4
+            assert not any(map(is_removed_now, names))
 
 
 @needs_semaphores
