@@ -14,13 +14,13 @@ from typing import Final, NamedTuple
 
 from kafkalite.errors import ConfigError
 from kafkalite.storage.segment import DirectorySegments, Segments, SingleFileSegments
-from kafkalite.system import permissions
+from kafkalite.system import disk, permissions
 from kafkalite.system.disk import Access
 
 SUPERBLOCK_NAME: Final = "superblock"
 BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
 """The format of `bootstrap.servers` in Kafka clients."""
-URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):/|(file|kafka):|[\w.-]+@[\w.-]+:")
+URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):[/\\]|(file|kafka):|[\w.-]+@[\w.-]+:")
 """The beginning of a URL, also after a `Path` has collapsed its double slash, or of an address for `scp`."""
 
 
@@ -90,7 +90,7 @@ def resolve(target: str | os.PathLike[str]) -> Place:
     if not text:
         raise ConfigError("the path '' is empty: pass a file, a directory, or ':memory:'")
     path = Path(os.path.realpath(text))
-    exists = os.path.exists(path)  # noqa: PTH110  (`Path.exists` raises if access is denied)
+    exists = disk.exists(path)
     if "://" in text or not exists:
         _refuse_non_path(text)
     # In this order, the answer stays the same if another process creates the store meanwhile.
@@ -118,3 +118,5 @@ def _refuse_non_path(text: str) -> None:
         )
     if text.startswith(("~/", f"~{os.sep}")):
         raise ConfigError(f"{text!r} would create a directory named '~': expand it with os.path.expanduser()")
+    if found := disk.FORBIDDEN_IN_NAMES.intersection(os.path.splitdrive(text)[1]):  # after ':' comes a stream's name
+        raise ConfigError(f"{text!r} contains {min(found)!r}, which file names cannot have here: choose another path")

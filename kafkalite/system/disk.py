@@ -397,6 +397,11 @@ def names_in(directory: int) -> list[str]:
         return native.names_in(directory)
 
 
+def exists(path: Path) -> bool:
+    """Like `Path.exists`, but return False if access is denied."""
+    return os.path.exists(path)  # noqa: PTH110  (see above)
+
+
 def may_write(path: Path) -> bool:
     return native.may_access(path, os.W_OK)
 
@@ -482,6 +487,7 @@ def is_taken(take: Callable[[], object]) -> bool:
 
 # The machine
 
+FORBIDDEN_IN_NAMES: Final = native.FORBIDDEN_IN_NAMES
 LISTS_PROCESSES: Final = native.LISTS_PROCESSES
 CAN_REPLICATE: Final = native.CAN_REPLICATE
 LMDB_USES_SEMAPHORES: Final = native.LMDB_USES_SEMAPHORES

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 assert sys.platform != "win32"
 
 __all__ = [
+    "FORBIDDEN_IN_NAMES",
     "address_space_limit", "can_map", "how_to_grant", "is_read_only_mount", "may_access", "user_name",
     "at_fork", "file_size", "grant", "grant_all", "is_running", "listen", "monotonic", "names_in",
     "notify", "open_directory", "open_file", "open_file_limit", "pread", "raise_open_file_limit", "rename", "space",
@@ -33,6 +34,7 @@ __all__ = [
 _OPEN_MAX: Final = 10240
 """The open files that macOS allows a process whose limit is "unlimited". On Linux the limit is always a number."""
 
+FORBIDDEN_IN_NAMES = frozenset("\0")
 pread = os.pread
 user_id = os.geteuid
 may_access = os.access
@@ -213,15 +215,11 @@ def notify(directory: int, name: str) -> None:
 
 
 def open_file_limit() -> int:
-    import resource  # noqa: PLC0415  (only servers need it)
-
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return _OPEN_MAX if soft == resource.RLIM_INFINITY else soft
 
 
 def raise_open_file_limit() -> None:
-    import resource  # noqa: PLC0415  (as above)
-
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     soft = max(open_file_limit(), _OPEN_MAX) if hard == resource.RLIM_INFINITY else hard
     with contextlib.suppress(OSError, ValueError):

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 assert sys.platform == "win32"
 
 NAME = "Windows"
+FORBIDDEN_IN_NAMES = frozenset('<>:"|?*')
 LISTS_PROCESSES = False
 CAN_REPLICATE = False
 LMDB_USES_SEMAPHORES = False

@@ -204,6 +204,7 @@ def test_a_field_may_be_null_at_both_ends(store: kafkalite.Store) -> None:
     assert list(store.sql("SELECT x->>0 FROM other WHERE x IS NOT NULL")) == [("1",)]
 
 
+@pytest.mark.needs("proc")
 def test_an_error_leaves_no_threads(store: kafkalite.Store) -> None:
     """DuckDB's threads end with its database, which an error must not keep until the next garbage collection."""
 

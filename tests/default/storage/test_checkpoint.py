@@ -175,7 +175,7 @@ def damaged(data: bytes, how: str) -> bytes:
         case "cut":
             return data[:-1]
         case "torn":
-            return data[:4096] + bytes(4096) + data[8192:]
+            return data[: disk.PAGE] + bytes(disk.PAGE) + data[2 * disk.PAGE :]
         case "another schema":
             return data[:-24] + bytes(4) + data[-20:]
     raise AssertionError(how)

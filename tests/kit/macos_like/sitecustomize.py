@@ -42,12 +42,24 @@ def choose_spawn(execute: Execute, module: ModuleType) -> None:
     module._default_context._default_context = module._concrete_contexts["spawn"]
 
 
+def avoid_dev_shm(execute: Execute, module: ModuleType) -> None:
+    execute(module)
+    module.Arena._dir_candidates = []
+
+
+CHANGES: Final = {
+    "kafkalite.system.platform": choose_darwin,
+    "multiprocessing.context": choose_spawn,
+    "multiprocessing.heap": avoid_dev_shm,
+}
+
+
 class Finder:
-    """Changes how two modules are executed."""
+    """Changes how these modules are executed."""
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, _target: object = None) -> ModuleSpec | None:
-        change = {"kafkalite.system.platform": choose_darwin, "multiprocessing.context": choose_spawn}.get(name)
+        change = CHANGES.get(name)
         spec: Any = change and PathFinder.find_spec(name, path)
         if change and spec:
             execute = spec.loader.exec_module

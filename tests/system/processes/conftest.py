@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from kafkalite.system import disk
 from tests.kit.forks import Board, Forked
 
 Fork = Callable[..., Forked]
@@ -40,7 +41,6 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 @pytest.fixture
 def scratch() -> Iterator[Path]:
     """A directory in memory where there is one: what SIGKILL can do has nothing to do with the disk."""
-    memory = Path("/dev/shm")
-    path = Path(tempfile.mkdtemp(prefix="kafkalite-test-", dir=memory if memory.is_dir() else None))
+    path = Path(tempfile.mkdtemp(prefix="kafkalite-test-", dir=disk.memory_directory()))
     yield path
     shutil.rmtree(path)

@@ -8,7 +8,7 @@ import pytest
 
 from kafkalite.replication.connection import accept, connect, connect_to_trusted
 
-pytestmark = pytest.mark.needs("root")
+pytestmark = pytest.mark.needs("root", "loopbacks")
 STRANGER = 4001
 
 
