@@ -153,7 +153,7 @@ def started(directory: Path, members: dict[str, Member]) -> Iterator[None]:
 
 
 @needs_etcd
-@pytest.mark.needs("openssl")
+@pytest.mark.needs("openssl", "loopbacks")
 def test_members_with_a_secret_accept_connections_from_any_address(tmp_path: Path) -> None:
     """These come from 127.0.0.1, which the certificate does not name."""
     addresses = {name: f"127.0.0.{number}" for number, name in enumerate("abc", 71)}
@@ -164,6 +164,7 @@ def test_members_with_a_secret_accept_connections_from_any_address(tmp_path: Pat
 
 
 @needs_etcd
+@pytest.mark.needs("loopbacks")
 def test_etcd_listens_only_at_the_address_of_its_name(tmp_path: Path) -> None:
     members = parse_peers(",".join(f"{name}=localhost:{free_ports()}" for name in "abc"))
     with started(tmp_path, members):
