@@ -22,6 +22,7 @@ import random
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -69,6 +70,12 @@ def _punches_holes() -> bool:
         return native.punch_hole(file.fileno(), 0, 1 << 20)
 
 
+def _has_loopback_addresses() -> bool:
+    with contextlib.suppress(OSError), socket.create_server(("127.0.0.2", 0)):
+        return True
+    return False
+
+
 def _makes_symlinks() -> bool:
     with tempfile.TemporaryDirectory() as directory, contextlib.suppress(OSError):
         Path(directory, "link").symlink_to(directory)
@@ -83,10 +90,11 @@ CAPABILITIES: dict[str, tuple[str, Callable[[], bool]]] = {
     "limits": ("resource limits", lambda: importlib.util.find_spec("resource") is not None),
     "terminal": ("pseudoterminals", lambda: hasattr(os, "openpty")),
     "movable": ("renaming or deleting a store that is open", lambda: native.NAME != "Windows"),
-    "replication": ("replication", lambda: native.NAME != "Windows"),
+    "replication": ("replication", lambda: native.CAN_REPLICATE),
     "proc": ("Linux's /proc", lambda: native.NAME == "Linux"),
     "processes": ("a list of the processes that have a file open", lambda: disk.LISTS_PROCESSES),
     "holes": ("holes in files", _punches_holes),
+    "loopbacks": ("other loopback addresses than 127.0.0.1", _has_loopback_addresses),
     "symlinks": ("symbolic links", _makes_symlinks),
 }
 """What only some platforms have: its description, and the test for it."""

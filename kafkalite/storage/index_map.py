@@ -18,6 +18,7 @@ import lmdb
 
 from kafkalite.config import MIB
 from kafkalite.errors import StoreFailedError, StoreFullError
+from kafkalite.storage.environment import open_environment
 from kafkalite.system import disk
 from kafkalite.system.locks import FIRST_BYTE, Lock
 
@@ -55,7 +56,7 @@ class IndexMap:
 
     def _open(self, read_only: bool, create: bool) -> lmdb.Environment:
         length = disk.path_size(self._path)
-        return lmdb.open(
+        return open_environment(
             str(self._path),
             subdir=False,
             map_size=length if read_only else max(length, MIN_SIZE),  # Windows maps no more of a read-only file

@@ -36,6 +36,7 @@ PAGE: Final = mmap.PAGESIZE
 MAP_ALIGNMENT: Final = mmap.ALLOCATIONGRANULARITY
 NETWORK_FILE_SYSTEMS: Final = frozenset(
     (
+        "remote",
         "nfs",
         "nfs4",
         "cifs",
@@ -494,6 +495,10 @@ def is_taken(take: Callable[[], object]) -> bool:
 
 FORBIDDEN_IN_NAMES: Final = native.FORBIDDEN_IN_NAMES
 LISTS_PROCESSES: Final = native.LISTS_PROCESSES
+CAN_REPLICATE: Final = native.CAN_REPLICATE
+LMDB_USES_SEMAPHORES: Final = native.LMDB_USES_SEMAPHORES
+user_id = native.user_id
+tcp_owners = native.tcp_owners
 open_file_limit = native.open_file_limit
 raise_open_file_limit = native.raise_open_file_limit
 process_state = native.process_state

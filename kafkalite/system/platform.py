@@ -48,6 +48,10 @@ class Platform(Protocol):
     FORBIDDEN_IN_NAMES: frozenset[str]
     LISTS_PROCESSES: bool
     """Whether `processes_with` can find any."""
+    CAN_REPLICATE: bool
+    """Whether it can run a host of a replicated store."""
+    LMDB_USES_SEMAPHORES: bool
+    """Whether LMDB's locks are POSIX semaphores, which the kernel does not release for a killed process."""
 
     # Files
 
@@ -161,6 +165,9 @@ class Platform(Protocol):
 
     def processes_with(self, file: Path, /) -> list[tuple[int, str]]:
         """Return the pid and command of each process that is known to have a file open."""
+
+    def tcp_owners(self, address: bytes, port: int, /, *, is_listening: bool) -> set[int]:
+        """Return the users who have a listening, or else a connected, socket at a local address."""
 
     def pid_namespace(self) -> int:
         """Return the id of this process's PID namespace, or 0."""

@@ -38,6 +38,7 @@ class Proxy:
         self.cuts: deque[Cut] = deque()
         self.target = ("", 0)
         self.is_refusing = False
+        self._is_closing = False
         self._held: list[tuple[socket.socket, bytes]] = []
         self._listening = socket.create_server(("127.0.0.1", 0))
         self.bootstrap = f"127.0.0.1:{self._listening.getsockname()[1]}"
@@ -48,7 +49,8 @@ class Proxy:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._listening.shutdown(socket.SHUT_RDWR)
+        self._is_closing = True
+        socket.create_connection(self._listening.getsockname()).close()  # ends `accept`
         for thread in self._threads:
             thread.join()
         self._listening.close()
@@ -64,9 +66,11 @@ class Proxy:
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
             while True:
-                self._threads.append(
-                    threading.Thread(target=self._relay, args=self._listening.accept()[:1], daemon=True)
-                )
+                client, _ = self._listening.accept()
+                if self._is_closing:
+                    client.close()
+                    return
+                self._threads.append(threading.Thread(target=self._relay, args=(client,), daemon=True))
                 self._threads[-1].start()
 
     def _relay(self, client: socket.socket) -> None:

@@ -20,7 +20,7 @@ def test_a_killed_process_is_seen_dead_and_a_stopped_one_alive(tmp_path: Path) -
     os.read(end, 1)
     (name,) = watcher.files.names()
     os.kill(pid, signal.SIGSTOP)
-    os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOWAIT)
+    os.waitpid(pid, os.WUNTRACED)
     assert watcher.files.is_alive(name)
     os.kill(pid, signal.SIGKILL)
     os.waitpid(pid, 0)
