@@ -93,6 +93,7 @@ CAPABILITIES: dict[str, tuple[str, Callable[[], bool]]] = {
     "replication": ("replication", lambda: native.CAN_REPLICATE),
     "proc": ("Linux's /proc", lambda: native.NAME == "Linux"),
     "processes": ("a list of the processes that have a file open", lambda: disk.LISTS_PROCESSES),
+    "special files": ("named pipes and sockets in the file system", lambda: hasattr(os, "mkfifo")),
     "holes": ("holes in files", _punches_holes),
     "loopbacks": ("other loopback addresses than 127.0.0.1", _has_loopback_addresses),
     "symlinks": ("symbolic links", _makes_symlinks),

@@ -116,7 +116,7 @@ def _refuse_non_path(text: str) -> None:
     if text.startswith("kafka://"):
         raise ConfigError(f"{text!r} is a Kafka cluster, and this works only on a local store: pass a path")
     if BOOTSTRAP.fullmatch(text) or text.startswith("kafka:"):
-        hosts = text if BOOTSTRAP.fullmatch(text) else text.removeprefix("kafka:").lstrip("/")
+        hosts = text if BOOTSTRAP.fullmatch(text) else text.removeprefix("kafka:").lstrip("/\\")
         raise ConfigError(
             f"{text!r} looks like the address of a Kafka cluster: write 'kafka://{hosts}', "
             f"or './{text}' for a directory"

@@ -88,6 +88,7 @@ def test_a_reader_follows_another_process(store: kafkalite.Store, orders: kafkal
         assert reader.lines == ["0", "1", "2"]
 
 
+@pytest.mark.needs('fork')
 def test_a_forked_child_uses_its_parents_store(orders: kafkalite.Topic[bytes, int]) -> None:
     orders.append(1)
     child = Forked(lambda: orders.append(2).offset)
@@ -166,6 +167,7 @@ def test_a_kafka_client_loses_nothing_when_the_server_is_killed(store: kafkalite
     assert [record.value for record in topic.read()] == sent
 
 
+@pytest.mark.needs('sh')
 def test_the_command_line_works_in_a_pipeline(store: kafkalite.Store) -> None:
     store.topic("orders")
     script = 'printf "tea\\ncake\\n" | "$0" -m kafkalite produce "$1" orders && "$0" -m kafkalite consume "$1" orders'

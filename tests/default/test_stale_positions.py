@@ -209,6 +209,7 @@ def test_the_registry_does_not_serve_a_part_of_its_schemas(store: Store) -> None
 # Restore
 
 
+@pytest.mark.needs('movable')
 def test_a_follower_of_a_store_that_a_backup_replaces_gets_an_error(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         follower = store.topic("t").read(until=None)
@@ -225,6 +226,8 @@ VALUE = b'{"a":"%s"}' % (b"x" * 20_000)
 @pytest.fixture
 def long(open_store: OpenStore, path: Path) -> tuple[Store, Callable[[], None]]:
     """A store whose topic has 100 batches, and a function that removes 95 of them and frees their segments."""
+    if path.suffix:
+        require("holes")  # otherwise a reader can still deliver the batches that it has located
     store = open_store(path, durability="none", segment_bytes=1 << 19)
     for _ in range(100):
         store.topic("t").append(VALUE)

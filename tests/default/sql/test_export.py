@@ -70,14 +70,15 @@ def test_a_failed_export_leaves_the_existing_file(store: kafkalite.Store, tmp_pa
 
 def test_the_target_must_be_a_file_and_keeps_its_mode(store: kafkalite.Store, tmp_path: Path) -> None:
     result = store.sql("SELECT n FROM orders WHERE n > 5")
-    with pytest.raises(FileNotFoundError, match=r"missing/out\.csv"):
+    with pytest.raises(FileNotFoundError, match=r"missing\W+out\.csv"):
         result.to_csv(tmp_path / "missing" / "out.csv")
     with pytest.raises(OSError, match="Not a regular file"):
         result.to_csv(tmp_path)
     private = tmp_path / "private.csv"
     private.touch(0o600)
+    mode = private.stat().st_mode
     assert result.to_csv(private) == 0
-    assert (private.read_text(), private.stat().st_mode & 0o777) == ("n\n", 0o600)
+    assert (private.read_text(), private.stat().st_mode) == ("n\n", mode)
 
 
 def test_the_text_of_a_query_cannot_write_a_file(store: kafkalite.Store, tmp_path: Path) -> None:

@@ -65,7 +65,7 @@ def produce(probe: Probe) -> None:
     for version in (7, 8, 13):
         keyless = batch(4, keys=[b"k", None, b"", None])
         probe.ask("records without keys", "Produce", version, **producing(compacted, keyless))
-    zipped = batch(2, payload=gzip.compress(kafka_v2.pack([b"v"] * 2, [b"k", None]), mtime=0), attributes=1)
+    zipped = batch(2, payload=_gzip(kafka_v2.pack([b"v"] * 2, [b"k", None])), attributes=1)
     probe.ask("compressed records without keys", "Produce", **producing(compacted, zipped))
     probe.ask("compacted", "DeleteRecords", **deleting(compacted, 0))
     small = probe.topic(max_message_bytes=str(len(batch(3))))
@@ -92,7 +92,7 @@ def unusual_batches(probe: Probe) -> None:
         "control": batch(attributes=0x20),
         "transactional without a producer": batch(attributes=0x10),
         "unknown codec": batch(attributes=7),
-        "gzip": batch(2, payload=gzip.compress(two, mtime=0), attributes=1, max_timestamp=NOON),
+        "gzip": batch(2, payload=_gzip(two), attributes=1, max_timestamp=NOON),
         "damaged gzip": batch(2, payload=two, attributes=1),
         "log append time": batch(attributes=8),
         "wrong max timestamp": batch(2, max_timestamp=5),
@@ -185,3 +185,9 @@ def offsets(probe: Probe) -> None:
 
 
 SCENARIOS = {one.__name__: one for one in (produce, unusual_batches, idempotence, fetch, offsets)}
+
+
+def _gzip(data: bytes) -> bytes:
+    """Compress to the same bytes on all platforms: byte 9 of the header names the operating system."""
+    compressed = gzip.compress(data, mtime=0)
+    return compressed[:9] + b"\x03" + compressed[10:]

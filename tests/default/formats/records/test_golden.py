@@ -154,7 +154,7 @@ def _needs_checksum(name: str) -> None:
 
 
 def _bytes(name: str) -> bytes:
-    return bytes.fromhex((GOLDEN / f"{name}.hex").read_text())
+    return bytes.fromhex((GOLDEN / f"{name}.hex").read_text("utf-8"))
 
 
 def _whole(case: Case) -> bytes:
@@ -215,7 +215,7 @@ def test_every_case_has_its_golden_file_and_every_file_its_case() -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_golden_bytes_still_mean_what_they_meant(name: str) -> None:
-    expected = json.loads((GOLDEN / f"{name}.json").read_text())
+    expected = json.loads((GOLDEN / f"{name}.json").read_text("utf-8"))
     del expected["about"]
     assert _meaning(_bytes(name)) == expected
 

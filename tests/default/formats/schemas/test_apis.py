@@ -6,6 +6,8 @@ of the fields as well. Without `--full` they try a few versions of each message.
 
 import dataclasses
 import io
+import re
+from kafkalite.system.platform import native
 from typing import Any, get_args
 
 import kafka.protocol.admin
@@ -74,6 +76,8 @@ def versions_of(api: Api, which: str) -> list[int]:
 def test_kio_has_the_same_fields_and_bytes(api: Api, kind: type[Struct], which: str) -> None:
     load = load_request_schema if kind is api.request else load_response_schema
     known = schema_name_map[api_key_map[api.key]]
+    if native.NAME == "Windows" and re.fullmatch(r"\w+DelegationTokenResponse", kind.__name__):
+        pytest.skip("kio cannot convert timestamps after the year 3000 on Windows")
     for version in known.keys() & versions_of(api, which):
         schema = load(api.key, version)
         assert names(kind, version) == kio_names(schema)
