@@ -1,11 +1,11 @@
 """The journal: frames written at positions, read back from read-only maps, flushed, rolled, scanned.
 
-Memory-mapped segments are a requirement of the project: `read` slices a map on Linux and macOS. Only a platform where a
-map pins disk space (Windows) may read without one.
-
 It knows nothing of offsets or the index. A segment is opened and mapped when it is first used. A map is never grown,
 and a segment in use is never truncated. Before a read, the file's size is checked: a process that touches a map beyond
 its file's end is killed.
+
+Where a map in any process prevents holes in its file (`disk.MAPS_PIN_SPACE`), only a scan has one, while it lasts. On a
+file system without holes, a map prevents the truncation of a removed segment, so all maps are released after a while.
 
 Threads share the open segments without a lock. A thread that uses a descriptor holds its file, so it stays open even if
 the journal drops it.
@@ -20,7 +20,7 @@ from kafkalite.errors import CorruptRecordError, StorePermissionError
 from kafkalite.storage import frame, segment
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.segment import BYTE_MASK, NUMBER_SHIFT, Extent, Header, Mark, OpenSegment, Segments
-from kafkalite.system import clock, disk
+from kafkalite.system import background, clock, disk
 
 MAX_MAPS: Final = 128
 """Segments that a process maps at one time, for all its stores: each needs a descriptor."""
@@ -29,6 +29,7 @@ ADDRESS_SPACE_SHARE: Final = 4
 MAX_FILES: Final = 4
 """Segments of a store that stay open for writing."""
 COPY_BYTES: Final = 1 << 20
+RELEASE_SECONDS: Final = 2.0
 
 
 class _Map(NamedTuple):
@@ -40,6 +41,8 @@ class _Map(NamedTuple):
     file: "ref[disk.OpenFile]"
     end: int
     data: memoryview
+    unmapped: OpenSegment | None = None
+    """The open segment, if `data` is empty because the platform reads without a map."""
 
     def file_size(self) -> int:
         """Return the file's size, as `disk.file_size`; for a file that other processes may write to."""
@@ -58,9 +61,11 @@ _all_maps: WeakValueDictionary[int, _Maps] = WeakValueDictionary()
 class Journal:
     """The frames of one store. It takes no locks: callers hold WRITE to write and roll, and nothing to read."""
 
-    def __init__(self, segments: Segments, store_id: bytes) -> None:
+    def __init__(self, segments: Segments, store_id: bytes, *, releases_maps: bool = False) -> None:
         self.segments = segments
         self.store_id = store_id
+        self._releases_maps = releases_maps
+        self._release_at = 0.0
         _all_maps[id(self)] = self._maps = _Maps()
         self._files: dict[int, OpenSegment] = {}
         """Segments that are open for writing: the newest of those in use."""
@@ -154,17 +159,32 @@ class Journal:
     def read(self, position: int, length: int) -> bytes:
         """Return a copy of `length` bytes; raises `CorruptRecordError` if the file does not have them (anymore)."""
         at = position & BYTE_MASK
-        data = self._whole(position)[at : at + length].tobytes()
+        found = self._checked(position)
+        if found.unmapped is None:
+            data = found.data[at : at + length].tobytes()
+        else:
+            fd, start, _held = found.unmapped
+            data = disk.read(fd, min(length, found.end - start - at), start + at)
         if len(data) != length:
             raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} has no {length} bytes at byte {at}")
         return data
 
     def _whole(self, position: int) -> memoryview:
+        """Return all bytes of the segment that a position lies in."""
+        found = self._checked(position)
+        if found.unmapped is None:
+            return found.data
+        fd, start, _held = found.unmapped
+        return disk.map_read_only(fd, start, found.end - start)
+
+    def _checked(self, position: int) -> _Map:
         """Return the map of the segment that a position lies in, after a check that the file is as long as the map."""
         found = self._maps.get(position >> NUMBER_SHIFT) or self._map(position)
         if found.file_size() < found.end:
+            if found.unmapped is not None and segment.is_stub(found.unmapped[0]):
+                return self._map(position)
             raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} was truncated below its size while in use")
-        return found.data
+        return found
 
     def _map(self, position: int) -> _Map:
         number = segment.number_of(position)
@@ -177,11 +197,20 @@ class Journal:
         header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, start), self.store_id)
         if header is None or header.number != number:
             raise CorruptRecordError(f"segment {number} has no valid header")
-        if disk.file_size(fd) < start + header.size:
+        if not (self.segments.is_single_file or disk.MAPS_PIN_SPACE):
+            segment.prevent_truncation(fd)
+        size = min(header.size, disk.file_size(fd) - start)
+        if size < header.size and not segment.is_stub(fd):
             raise CorruptRecordError(f"segment {number} is shorter than its header's {header.size} bytes")
-        _make_room(header.size)
-        data = disk.map_read_only(fd, start, header.size)
-        self._maps[number] = found = _Map(ref(file), start + header.size, data)
+        _make_room(size)
+        if disk.MAPS_PIN_SPACE:
+            found = _Map(ref(file), start + size, memoryview(b""), (fd, start, file))
+        else:
+            found = _Map(ref(file), start + size, disk.map_read_only(fd, start, size))
+        self._maps[number] = found
+        if self._releases_maps and (now := clock.monotonic()) >= self._release_at:
+            background.after(RELEASE_SECONDS, self._release)
+            self._release_at = now + RELEASE_SECONDS
         return found
 
     # Replication
@@ -275,6 +304,10 @@ class Journal:
     def close(self) -> None:
         """Close all files. Threads that still read continue with the maps that they hold."""
         self.segments.root.close()
+        self._release()
+
+    def _release(self) -> None:
+        self._release_at = 0.0
         self._maps.clear()
         self._files.clear()
 

@@ -40,7 +40,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
-from kafkalite.storage import catalog, checkpoint, frame, index, recovery, segment, superblock, unwritable
+from kafkalite.storage import catalog, checkpoint, frame, index, recovery, replacement, segment, superblock, unwritable
 from kafkalite.storage.index import Index
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import SUPERBLOCK_NAME, Place, resolve
@@ -79,14 +79,14 @@ def open_store(
     with disk.translated(f"cannot open {place.path}"), unwritable.explained(place, read_only=read_only):
         _check_location(place)
         while True:
-            fd = _open_file(place, create=create and not read_only, read_only=read_only)
+            fd = _find_file(place, create=create and not read_only, read_only=read_only)
             try:
                 if read_only and unwritable.applies(place):  # no process opens or closes the store meanwhile
                     return shared_lock(fd, RECOVER).holding(OPEN_TIMEOUT, _open_unwritable, place, fd)
                 locks = Locks(fd)
                 locks.recover.take(OPEN_TIMEOUT)
                 try:
-                    if disk.identity(fd) == disk.path_identity(place.file):
+                    if replacement.is_current(place, fd):
                         return _open_locked(place, fd, locks, settings if create and not read_only else None)
                 finally:
                     locks.recover.release()
@@ -106,6 +106,19 @@ def _check_location(place: Place) -> None:
             f"{place.path} is on a network file system ({kind}), whose locks and maps cannot be relied on: "
             "use a local disk"
         )
+
+
+def _find_file(place: Place, *, create: bool, read_only: bool) -> int:
+    """Open the store's file. It is missing for a moment while the store is replaced, and must not be created then."""
+    while True:
+        before = disk.path_identity(place.file)
+        if replacement.finish(place):
+            continue
+        try:
+            return _open_file(place, create=create and before is None, read_only=read_only)
+        except (FileNotFoundError, NotAStoreError):
+            if not replacement.finish(place) and disk.path_identity(place.file) == before:
+                raise
 
 
 def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
@@ -235,7 +248,8 @@ def _open_journal(place: Place, fd: int, found: Superblock) -> Journal:
 
     The path referred to this store before the other files were opened. If it still does, they all belong to this store.
     """
-    journal = Journal(place.segments(found.store_id), found.store_id)
+    releases_maps = place.is_directory and disk.file_system_type(place.path) in disk.FILE_SYSTEMS_WITHOUT_HOLES
+    journal = Journal(place.segments(found.store_id), found.store_id, releases_maps=releases_maps)
     if disk.identity(fd) != disk.path_identity(place.file):
         raise StoreGoneError(f"{place.path} was moved or deleted while it was being opened: open it again")
     return journal

@@ -24,6 +24,7 @@ from kafkalite.system.posix import *  # noqa: F403  (the shared part of this mod
 assert sys.platform == "darwin"
 
 NAME = "macOS"
+MAPS_PIN_SPACE = False
 LISTS_PROCESSES = True
 CAN_REPLICATE = True
 LMDB_USES_SEMAPHORES = True

@@ -20,6 +20,7 @@ from kafkalite.system.posix import *  # noqa: F403  (the shared part of this mod
 assert sys.platform == "linux"
 
 NAME = "Linux"
+MAPS_PIN_SPACE = False
 PROCESSES: Final = Path("/proc")
 LISTS_PROCESSES = PROCESSES.joinpath("self").is_dir()
 CAN_REPLICATE = True

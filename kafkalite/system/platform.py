@@ -42,6 +42,8 @@ class Receiver(Protocol):
 class Platform(Protocol):
     """What a platform provides. With `directory`, a descriptor, the last name of a path is resolved in it."""
 
+    MAPS_PIN_SPACE: bool
+    """Whether a map of a file, in any process, prevents holes in it."""
     NAME: str
     FORBIDDEN_IN_NAMES: frozenset[str]
     LISTS_PROCESSES: bool

@@ -1,5 +1,6 @@
 """Repair: each kind of damage gives exactly the right report."""
 
+import errno
 import os
 import shutil
 from pathlib import Path
@@ -7,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import NotAStoreError, RepairReport, StoreBusyError, StoreNotFoundError, UnsupportedError
+from kafkalite import NotAStoreError, RepairReport, StoreBusyError, StoreNotFoundError
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreLocationError
 from kafkalite.formats.records import native
@@ -126,7 +127,7 @@ def test_an_index_whose_pages_are_damaged_is_built_anew(path: Path) -> None:
 
 def test_an_index_that_ends_who_reads_it_is_built_anew(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shop(path)
-    monkeypatch.setattr("kafkalite.storage.maintenance.check.sys.executable", shutil.which("false"))
+    monkeypatch.setattr("kafkalite.storage.maintenance.check.__name__", "no_such_module")  # the child imports it
     report = kafkalite.repair(path)
     assert report.problems == ["the index cannot be read: a process that reads it exits with status 1"]
     monkeypatch.undo()
@@ -466,7 +467,7 @@ def test_a_store_of_many_segments_is_rebuilt_in_many(tmp_path: Path) -> None:
 def test_this_process_is_refused_too(path: Path) -> None:
     with kafkalite.connect(shop(path)) as store:
         store.topic("t").append(b"x", partition=0)
-        with pytest.raises(StoreBusyError, match="this process: close it there"):
+        with pytest.raises(StoreBusyError, match=r"this process( or another one)?: close it there"):
             kafkalite.repair(path)
         assert store.check().ok
 
@@ -493,18 +494,18 @@ def test_a_hard_link_is_refused(tmp_path: Path) -> None:
     assert_sound(path)
 
 
-def test_where_names_cannot_be_exchanged_the_store_stays_as_it_is(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_where_it_cannot_be_renamed_the_store_stays_as_it_is(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flip(path, batch_at(shop(path), LOG, 1) + BODY)
     before = image(path)
 
     def refuse(one: Path, other: Path) -> None:
-        raise UnsupportedError("this file system cannot")
+        raise PermissionError(errno.EACCES, "another program has it open")
 
-    monkeypatch.setattr(disk, "exchange", refuse)
-    with pytest.raises(UnsupportedError):
+    monkeypatch.setattr(disk, "rename_new", refuse)
+    with pytest.raises(kafkalite.StorePermissionError, match="another program has it open"):
         kafkalite.repair(path)
     assert image(path) == before
-    assert [file.name for file in path.parent.iterdir() if "repairing" in file.name or "damaged" in file.name] == []
+    assert [file.name for file in path.parent.iterdir() if "replacing" in file.name or "damaged" in file.name] == []
 
 
 # Killed, and failing
