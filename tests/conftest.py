@@ -215,8 +215,11 @@ def repetitions(items: list[pytest.Item]) -> Iterator[pytest.Item]:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    require(*(tool for marker in item.iter_markers("needs") for tool in marker.args))
+
+
+def require(*needed: str) -> None:
     """Skip a test that needs what the machine lacks; in CI that is an error."""
-    needed = [tool for marker in item.iter_markers("needs") for tool in marker.args]
     implied = [IMPLIED[tool] for tool in needed if tool in IMPLIED]
     for name in (*implied, *needed):
         if name in CAPABILITIES and not has(name):

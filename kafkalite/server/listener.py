@@ -43,7 +43,7 @@ class SocketListener:
         self._tls = tls
         self._max_connections = min(broker.settings["max_connections"], descriptors().connections - LOGIN_SLOTS)
         if self._max_connections < broker.settings["max_connections"]:
-            log().info("the limit of open files (ulimit -n) allows only %s connections", self._max_connections)
+            log().info("%s allows only %s connections", disk.OPEN_FILE_LIMIT, self._max_connections)
         self._buffers = Buffers(broker.settings["socket_request_max_bytes"])
         self._peers: dict[RequestStream, _Accepted] = {}
         """The connections that count toward the limit, oldest first."""

@@ -493,6 +493,7 @@ def is_taken(take: Callable[[], object]) -> bool:
 
 # The machine
 
+OPEN_FILE_LIMIT: Final = native.OPEN_FILE_LIMIT
 FORBIDDEN_IN_NAMES: Final = native.FORBIDDEN_IN_NAMES
 LISTS_PROCESSES: Final = native.LISTS_PROCESSES
 CAN_REPLICATE: Final = native.CAN_REPLICATE

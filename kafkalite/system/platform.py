@@ -45,6 +45,8 @@ class Platform(Protocol):
     MAPS_PIN_SPACE: bool
     """Whether a map of a file, in any process, prevents holes in it."""
     NAME: str
+    OPEN_FILE_LIMIT: str
+    """What `open_file_limit` is called in messages."""
     FORBIDDEN_IN_NAMES: frozenset[str]
     LISTS_PROCESSES: bool
     """Whether `processes_with` can find any."""

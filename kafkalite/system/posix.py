@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 assert sys.platform != "win32"
 
 __all__ = [
-    "FORBIDDEN_IN_NAMES",
+    "FORBIDDEN_IN_NAMES", "OPEN_FILE_LIMIT",
     "address_space_limit", "can_map", "how_to_grant", "is_read_only_mount", "may_access", "user_name",
     "at_fork", "file_size", "grant", "grant_all", "is_running", "listen", "monotonic", "names_in",
     "notify", "open_directory", "open_file", "open_file_limit", "pread", "raise_open_file_limit", "rename", "space",
@@ -35,6 +35,7 @@ _OPEN_MAX: Final = 10240
 """The open files that macOS allows a process whose limit is "unlimited". On Linux the limit is always a number."""
 
 FORBIDDEN_IN_NAMES = frozenset("\0")
+OPEN_FILE_LIMIT = "the limit of open files (ulimit -n)"
 pread = os.pread
 user_id = os.geteuid
 may_access = os.access

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 assert sys.platform == "win32"
 
 NAME = "Windows"
+OPEN_FILE_LIMIT = "Windows"
 MAPS_PIN_SPACE = True
 FORBIDDEN_IN_NAMES = frozenset('<>:"|?*')
 LISTS_PROCESSES = False

@@ -136,7 +136,15 @@ def _directory(path: Path) -> None:
 
 # Once broken: the system's ENXIO comes out as it is.
 @pytest.mark.parametrize(
-    "make", [_text, _short, _sqlite, *(pytest.param(make, marks=pytest.mark.needs("special files")) for make in (_fifo, _socket)), _directory], ids=lambda make: make.__name__[1:]
+    "make",
+    [
+        _text,
+        _short,
+        _sqlite,
+        *(pytest.param(make, marks=pytest.mark.needs("special files")) for make in (_fifo, _socket)),
+        _directory,
+    ],
+    ids=lambda make: make.__name__[1:],
 )
 @pytest.mark.parametrize("settings", [{}, {"create": False}, {"read_only": True}], ids=str)
 def test_what_is_no_store_is_named_and_left_as_it_is(

@@ -88,7 +88,7 @@ def test_a_reader_follows_another_process(store: kafkalite.Store, orders: kafkal
         assert reader.lines == ["0", "1", "2"]
 
 
-@pytest.mark.needs('fork')
+@pytest.mark.needs("fork")
 def test_a_forked_child_uses_its_parents_store(orders: kafkalite.Topic[bytes, int]) -> None:
     orders.append(1)
     child = Forked(lambda: orders.append(2).offset)
@@ -148,8 +148,8 @@ def test_a_worker_pool_handles_each_record_and_keeps_dead_letters(store: kafkali
 def test_a_kafka_client_loses_nothing_when_the_server_is_killed(store: kafkalite.Store) -> None:
     topic, sent = store.topic("orders"), [b"%d" % number for number in range(100)]
     with command("serve", store.path, "--port", 0) as server:
-        until(lambda: server.complaints, "the server listens")
-        (address,) = re.findall(r"127\.0\.0\.1:\d+", server.complaints[0])
+        until(lambda: any("is served at" in line for line in server.complaints), "the server listens")
+        (address,) = re.findall(r"127\.0\.0\.1:\d+", " ".join(server.complaints))
         outcomes: list[object] = []
         producer = confluent_kafka.Producer({"bootstrap.servers": address, "enable.idempotence": True})
         for value in sent:
@@ -167,7 +167,7 @@ def test_a_kafka_client_loses_nothing_when_the_server_is_killed(store: kafkalite
     assert [record.value for record in topic.read()] == sent
 
 
-@pytest.mark.needs('sh')
+@pytest.mark.needs("sh")
 def test_the_command_line_works_in_a_pipeline(store: kafkalite.Store) -> None:
     store.topic("orders")
     script = 'printf "tea\\ncake\\n" | "$0" -m kafkalite produce "$1" orders && "$0" -m kafkalite consume "$1" orders'

@@ -29,7 +29,7 @@ from kafkalite.server import offsets
 from kafkalite.server.classic_events import Code
 from kafkalite.server.partition_log import PartitionLogs, Wanted
 from kafkalite.storage.maintenance import copy_topics
-from tests.conftest import OpenStore
+from tests.conftest import OpenStore, require
 from tests.default.local.read.test_log_reader_isolation import Wire
 from tests.default.storage.maintenance.test_repartition import Raw, by_key, expected, fill
 
@@ -209,7 +209,7 @@ def test_the_registry_does_not_serve_a_part_of_its_schemas(store: Store) -> None
 # Restore
 
 
-@pytest.mark.needs('movable')
+@pytest.mark.needs("movable")
 def test_a_follower_of_a_store_that_a_backup_replaces_gets_an_error(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         follower = store.topic("t").read(until=None)

@@ -163,10 +163,6 @@ class Child:
         """Send a signal, and wait for nothing."""
         self.process.send_signal(number)
 
-    def terminate(self) -> None:
-        """Ask it to exit, as a service manager does."""
-        self.process.send_signal(getattr(signal, "CTRL_BREAK_EVENT", signal.SIGTERM))
-
     def stop(self) -> None:
         """SIGSTOP, and wait until it stands still, or has ended."""
         need_signals()

@@ -101,7 +101,9 @@ EVENTS = {
 }
 
 
-@pytest.mark.parametrize("event", [pytest.param(name, marks=pytest.mark.needs(*["movable"] * ("restore" in name))) for name in EVENTS])
+@pytest.mark.parametrize(
+    "event", [pytest.param(name, marks=pytest.mark.needs(*["movable"] * ("restore" in name))) for name in EVENTS]
+)
 def test_a_running_and_a_restarted_mirror_stop(
     shop: Store, copy: Store, event: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -3,12 +3,13 @@
 from pathlib import Path
 
 import pytest
+
 import kafkalite
 from kafkalite.mirror import Mirror
 from tests.default.system.test_permissions import modes
 
 
-@pytest.mark.needs('modes')
+@pytest.mark.needs("modes")
 def test_a_new_mirror_is_as_private_as_its_source(tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
     with kafkalite.connect(path) as store:

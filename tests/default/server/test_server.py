@@ -1,10 +1,10 @@
 """The server's life: where it listens, who may serve a store, and its end."""
 
 import contextlib
+import errno
 import socket
 import sys
 import threading
-import errno
 from pathlib import Path
 
 import pytest
@@ -72,7 +72,10 @@ def test_it_listens_on_this_machine_unless_told_otherwise(tmp_path: Path) -> Non
 
 
 def test_an_address_in_use_is_an_error(tmp_path: Path) -> None:
-    with kafkalite.serve(tmp_path / "a.klite", port=0) as server, pytest.raises(OSError, match=rf"Errno {errno.EADDRINUSE}\]"):
+    with (
+        kafkalite.serve(tmp_path / "a.klite", port=0) as server,
+        pytest.raises(OSError, match=rf"Errno {errno.EADDRINUSE}\]"),
+    ):
         kafkalite.serve(tmp_path / "b.klite", port=server.port)
     with kafkalite.connect(tmp_path / "b.klite"):
         pass

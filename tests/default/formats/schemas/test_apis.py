@@ -7,7 +7,6 @@ of the fields as well. Without `--full` they try a few versions of each message.
 import dataclasses
 import io
 import re
-from kafkalite.system.platform import native
 from typing import Any, get_args
 
 import kafka.protocol.admin
@@ -26,6 +25,7 @@ from kafkalite.formats.schemas.apis.api_versions import ApiVersionsResponse
 from kafkalite.formats.schemas.extension import FIRST_KEY
 from kafkalite.formats.schemas.fields import Array, Struct, fields_of
 from kafkalite.formats.schemas.message import decode, encode
+from kafkalite.system.platform import native
 from tests.kit.messages import generated
 
 KAFKA_PYTHON = {
