@@ -70,10 +70,7 @@ class Child:
             errors="backslashreplace",
             env=_environment() | dict(env or {}),
             cwd=cwd,
-            process_group=None if sys.platform == "win32" else 0,
-            creationflags=getattr(
-                subprocess, "CREATE_NEW_PROCESS_GROUP", 0
-            ),  # Ctrl-C at the terminal is for the test alone, and grandchildren can be found
+            process_group=None if sys.platform == "win32" else 0,  # Ctrl-C at the terminal is for the test alone, and grandchildren can be found
         )
         self._readers = [
             Thread(target=self._listen, args=(pipe, lines), daemon=True)
