@@ -70,7 +70,8 @@ class Child:
             errors="backslashreplace",
             env=_environment() | dict(env or {}),
             cwd=cwd,
-            process_group=None if sys.platform == "win32" else 0,  # Ctrl-C at the terminal is for the test alone, and grandchildren can be found
+            # Ctrl-C at the terminal is for the test alone, and grandchildren can be found.
+            process_group=None if sys.platform == "win32" else 0,
         )
         self._readers = [
             Thread(target=self._listen, args=(pipe, lines), daemon=True)
@@ -158,6 +159,7 @@ class Child:
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal, and wait for nothing."""
+        need_signals()
         self.process.send_signal(number)
 
     def stop(self) -> None:
