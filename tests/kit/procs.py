@@ -38,6 +38,9 @@ PATIENCE_S: Final = 60.0
 GRANDCHILD_PATIENCE_S: Final = 10.0
 """How long to listen to pipes that outlive the child, because what it started holds them."""
 
+KILL: Final = getattr(signal, "SIGKILL", signal.SIGTERM)
+"""For `os.kill`. On Windows every signal kills."""
+
 _CALL: Final = """\
 import json, sys
 from pkgutil import resolve_name

@@ -2,7 +2,6 @@
 
 import os
 import random
-import signal
 import threading
 import uuid
 from collections.abc import Iterator
@@ -19,6 +18,7 @@ from kafkalite.api.workers.messages import MAX_KILLS
 from tests.default.api.workers.test_pool import fill
 from tests.default.contract.kit import over
 from tests.kit.manual_clock import until
+from tests.kit.procs import KILL
 from tests.system.api.workers import scripted_handlers as handlers
 from tests.system.api.workers.test_async_and_lifespan import both_kinds, letters, run
 from tests.system.api.workers.worker_handlers import DIRECTORY, events, values
@@ -145,7 +145,7 @@ def test_kills_under_concurrency_lose_nothing(store: kafkalite.Store, is_queue: 
         if busy and len(killed) < kills and status.handled > 150 * (len(killed) + 1):
             killed.add(pid := chance.choice(busy))
             with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+                os.kill(pid, KILL)
 
     options = {"attempts": 9, "workers": 2, "concurrency": 3, "watch": watch, "watch_seconds": 0}
     run(store, handlers.concurrent, is_queue=is_queue, **options)

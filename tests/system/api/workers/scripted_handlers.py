@@ -3,7 +3,6 @@
 import asyncio
 import atexit
 import os
-import signal
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -12,6 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import kafkalite
+from tests.kit.procs import KILL
 from tests.system.api.workers.worker_handlers import PATIENCE_S, directory, note, values
 
 
@@ -36,7 +36,7 @@ def _act(record: Any) -> None:
         case b"never":
             raise kafkalite.DoNotRetry("no such address") from KeyError("x")
         case b"kill":
-            os.kill(os.getpid(), signal.SIGKILL)
+            os.kill(os.getpid(), KILL)
         case b"exit":
             raise SystemExit(5)
         case b"block":

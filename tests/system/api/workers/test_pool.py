@@ -24,6 +24,7 @@ from kafkalite.errors import StoreBusyError, WorkerError
 from kafkalite.local.groups.admin import describe_group
 from tests.default.api.workers.test_pool import fill, store
 from tests.kit.manual_clock import until
+from tests.kit.procs import KILL
 from tests.system.api.workers import worker_handlers as handlers
 from tests.system.api.workers.worker_handlers import PATIENCE_S, events, values
 
@@ -251,7 +252,7 @@ def test_worker_killed_between_records_is_started_anew(store: kafkalite.Store) -
         (one,) = status.workers
         if not killed and one.handled == 1 and one.pid is not None and committed(store) == [1]:  # it waits for more
             killed.append(one.pid)
-            os.kill(one.pid, signal.SIGKILL)
+            os.kill(one.pid, KILL)
             topic.append(b"b")
         elif one.handled == 2:
             group.stop()
@@ -270,7 +271,7 @@ def test_killed_workers_lose_nothing_and_repeat_at_most_the_record_in_hand(store
         living = [one.pid for one in status.workers if one.state == "running" and one.pid is not None]
         if living and len(killed) < 5:
             killed.append(chance.choice(living))
-            os.kill(killed[-1], signal.SIGKILL)
+            os.kill(killed[-1], KILL)
 
     group = store.consumer_group("g", "jobs")
     status = pool.run(group, handlers.handle_slowly, workers=3, until="end", watch=watch, watch_seconds=0.15)
@@ -314,7 +315,7 @@ def test_sigterm_finishes_the_record_in_hand_of_a_share_group(store: kafkalite.S
             (tmp_path / "release").touch()
         elif status.workers[0].in_flight is not None:
             assert status.workers[0].in_flight == ("jobs", 0, 0)
-            os.kill(os.getpid(), signal.SIGTERM)
+            signal.raise_signal(signal.SIGTERM)
 
     pool.run_share_group(store.share_group("g", "jobs"), handlers.wait_for_release, watch=watch)
     (partition,) = describe_group(engine_of(store), "g").partitions
@@ -334,7 +335,7 @@ def test_first_signal_finishes_the_record_in_hand(
             (tmp_path / "release").touch()
         elif status.workers[0].in_flight is not None:
             assert status.workers[0].in_flight == ("jobs", 0, 0)
-            os.kill(os.getpid(), number)
+            signal.raise_signal(number)
 
     pool.run(store.consumer_group("g", "jobs"), handlers.wait_for_release, watch=watch)
     assert (values("handled"), committed(store)) == (["a"], [1])
@@ -350,7 +351,7 @@ def test_second_signal_ends_at_once_and_the_record_is_handed_out_again(
 
     def watch(status: Status) -> None:
         if status.is_stopping or status.workers[0].in_flight is not None:
-            os.kill(os.getpid(), number)
+            signal.raise_signal(number)
 
     with pytest.raises(error):
         pool.run(store.consumer_group("g", "jobs"), handlers.wait_for_release, watch=watch)

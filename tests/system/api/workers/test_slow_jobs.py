@@ -44,6 +44,7 @@ def test_a_slow_job_does_not_hold_up_the_records_that_were_acquired_with_it(stor
     assert len(values("began")) == len(values("handled")) == 203
 
 
+@pytest.mark.needs("signals")
 def test_the_lock_of_a_stopped_worker_expires(store: kafkalite.Store) -> None:
     fill(store, [b"slow"])
     queue = store.share_group("g", "jobs", acquire_timeout_ms=100)

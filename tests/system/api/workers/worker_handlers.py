@@ -6,12 +6,11 @@ One line per event, appended to a file: "began VALUE PID", "handled VALUE PID".
 import atexit
 import ctypes
 import os
-import signal
 import time
 from pathlib import Path
 from typing import Any
 
-from tests.kit.procs import append
+from tests.kit.procs import KILL, append
 
 DIRECTORY = "KAFKALITE_TEST_DIRECTORY"
 PATIENCE_S = 60
@@ -84,7 +83,7 @@ def fail_twice_at_bad(record: Any) -> None:
 def die_of_bad(record: Any) -> None:
     note("began", record)
     if record.value == b"bad":
-        os.kill(os.getpid(), signal.SIGKILL)
+        os.kill(os.getpid(), KILL)
     note("handled", record)
 
 
@@ -107,7 +106,7 @@ def wait_for_release(record: Any) -> None:
 def reset_at_bad(record: Any) -> None:
     """Of numbers: handle those that can be decoded at all."""
     with (directory() / "events").open("ab", buffering=0) as file:
-        file.write(f"handled {record.value} {os.getpid()}\n".encode())
+        append(file.fileno(), f"handled {record.value} {os.getpid()}\n".encode())
 
 
 def take_long_at_slow(record: Any) -> None:
