@@ -4,7 +4,6 @@ Windows has only Ctrl-C and Ctrl-Break, which reach all processes of a console. 
 does not end a wait for a lock or a socket there, so the main thread waits at most `WAIT_SECONDS` at a time.
 """
 
-import _thread
 import contextlib
 import signal
 import sys
@@ -43,6 +42,8 @@ else:
 
 STOPPING: Final = (*TERMINATION, signal.SIGINT)
 
+_is_terminating: Final = threading.Event()
+
 Handler = Callable[[int, FrameType | None], object]
 
 
@@ -76,15 +77,21 @@ def blocked_in_children() -> Iterator[None]:
 
 def start_child(on_termination: Handler) -> None:
     """Handle the `TERMINATION` signals. Ignore Ctrl-C, which reaches the parent too."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
+
+    def on_interrupt(number: int, frame: FrameType | None) -> None:
+        if _is_terminating.is_set():
+            on_termination(number, frame)
+
+    signal.signal(signal.SIGINT, signal.SIG_IGN if CAN_SEND else on_interrupt)
     for number in TERMINATION:
         signal.signal(number, on_termination)
     _unblock(STOPPING)
 
 
 def terminate_main_thread() -> None:
-    """Run this process's SIGTERM handler, from another thread."""
-    if sys.platform == "win32":
-        _thread.interrupt_main(signal.SIGTERM)
+    """Run the handler of `start_child`, from another thread."""
+    if sys.platform == "win32":  # only SIGINT ends a sleep there
+        _is_terminating.set()
+        signal.raise_signal(signal.SIGINT)
     else:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)

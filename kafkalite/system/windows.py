@@ -67,7 +67,7 @@ _lock: Final = _function("LockFileEx", BOOL, HANDLE, DWORD, DWORD, DWORD, DWORD,
 _unlock: Final = _function("UnlockFileEx", BOOL, HANDLE, DWORD, DWORD, DWORD, POINTER(_At))
 _final_path: Final = _function("GetFinalPathNameByHandleW", DWORD, HANDLE, LPWSTR, DWORD, DWORD)
 _control: Final = _function("DeviceIoControl", BOOL, HANDLE, DWORD, c_void_p, DWORD, c_void_p, DWORD, _COUNT, c_void_p)
-_stored_size: Final = _function("GetCompressedFileSizeW", DWORD, LPCWSTR, _COUNT)
+_information: Final = _function("GetFileInformationByHandleEx", BOOL, HANDLE, DWORD, c_void_p, DWORD)
 _space: Final = _function("GetDiskFreeSpaceExW", BOOL, LPCWSTR, POINTER(c_uint64), POINTER(c_uint64), c_void_p)
 _drive_type: Final = _function("GetDriveTypeW", DWORD, LPCWSTR)
 _open_process: Final = _function("OpenProcess", HANDLE, DWORD, BOOL, DWORD)
@@ -87,6 +87,7 @@ _CANNOT_PUNCH: Final = (1, 50, 87)
 """ERROR_INVALID_FUNCTION, ERROR_NOT_SUPPORTED and ERROR_INVALID_PARAMETER."""
 _ERRNOS: Final = {8: errno.ENOMEM, 39: errno.ENOSPC, 223: errno.EFBIG, 1295: errno.EDQUOT}
 """Errors that Python reports as EINVAL."""
+_STANDARD_INFO: Final = 1
 _DRIVE_REMOTE: Final = 4
 _VOLUME_NAME_DOS, _VOLUME_NAME_NT = 0, 2
 _SYSTEM_TIME_OF_DAY: Final = 3
@@ -281,12 +282,13 @@ def known_path(fd: int) -> str:
 
 
 def used_bytes(path: Path) -> int:
-    high = DWORD()
-    ctypes.set_last_error(0)
-    low: int = _stored_size(os.fspath(path), high)
-    if low == 0xFFFF_FFFF and ctypes.get_last_error():
-        raise _error(path)
-    return high.value << 32 | low
+    handle, found = _opened(path, 0, flags=_BACKUP_SEMANTICS), ctypes.create_string_buffer(24)
+    try:
+        if not _information(handle, _STANDARD_INFO, found, len(found)):
+            raise _error(path)
+    finally:
+        _close(handle)
+    return int.from_bytes(found.raw[:8], "little")  # AllocationSize
 
 
 def space(path: Path) -> tuple[int, int]:

@@ -32,6 +32,7 @@ from unittest import SkipTest
 
 import kafkalite
 from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import FIRST_BYTE, Lock
 from kafkalite.system.platform import native
 
 PATIENCE_S: Final = 60.0
@@ -240,7 +241,10 @@ def need_signals() -> None:
 
 def append(fd: int, data: bytes) -> int:
     """Append atomically. With O_APPEND, the C runtime of Windows seeks and then writes."""
-    return native.pwritev(fd, [data], 2**64 - 1) if sys.platform == "win32" else os.write(fd, data)
+    if native.NAME != "Windows":
+        return os.write(fd, data)
+    lock = Lock("append", native.lock_call(fd, FIRST_BYTE), native.unlock_call(fd, FIRST_BYTE))
+    return lock.holding(PATIENCE_S, os.write, fd, data)
 
 
 def whole_lines(data: bytes) -> Iterator[tuple[int, ...]]:

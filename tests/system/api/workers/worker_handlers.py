@@ -6,6 +6,7 @@ One line per event, appended to a file: "began VALUE PID", "handled VALUE PID".
 import atexit
 import ctypes
 import os
+import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -113,7 +114,7 @@ def take_long_at_slow(record: Any) -> None:
     """Longer than any lock or session in these tests, and without letting another thread run."""
     note("began", record)
     if record.value == b"slow":
-        ctypes.PyDLL(None).sleep(4)
+        ctypes.PyDLL("kernel32").Sleep(4000) if sys.platform == "win32" else ctypes.PyDLL(None).sleep(4)
     note("handled", record)
 
 
