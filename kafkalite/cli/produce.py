@@ -29,6 +29,7 @@ from kafkalite.cli.options import (
 )
 from kafkalite.cli.position import span_ms
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, read_json
+from kafkalite.system import streams
 
 MAX_SHOWN_FAILURES: Final = 10
 CHUNK_BYTES: Final = 1 << 18
@@ -113,7 +114,7 @@ def produce(
         with opened.producer(config=settings) as producer:
             sender = _Sender(producer, topic, common._replace(partition=partition), read, seconds, nulls=nulls)
             if not files and not quiet and sys.stdin.isatty():
-                output.note("Type records, one per line. Press Ctrl-D to finish.")
+                output.note(f"Type records, one per line. Press {streams.END_OF_INPUT} to finish.")
             for name in files or [STANDARD_INPUT]:
                 sender.send_all(name, end)
         if not quiet:
@@ -211,8 +212,7 @@ def _watched(stream: IO[Any], name: str, total: int | None) -> AbstractContextMa
 def pieces(stream: BufferedIOBase, end: bytes) -> Iterator[bytes]:
     """Split a stream at `end`. A nonempty remainder is the last piece."""
     if end == b"\n":
-        for line in stream:
-            yield line[:-1] if line.endswith(b"\n") else line
+        yield from streams.lines(stream)
         return
     rest = b""
     while chunk := stream.read1(CHUNK_BYTES):

@@ -21,6 +21,7 @@ it can detect a dead writer.
 import contextlib
 import functools
 import operator
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
@@ -48,7 +49,7 @@ def open_environment(path: str, **options: Any) -> lmdb.Environment:
     """Call `lmdb.open`. With `lock`, the lock file must exist in full."""
     if disk.LMDB_USES_SEMAPHORES and options["lock"]:
         return cast("lmdb.Environment", _Environment(path, options))
-    return lmdb.open(path, **options)
+    return lmdb.open(os.fsencode(path), **options)
 
 
 class _Environment:
@@ -88,7 +89,7 @@ class _Environment:
                 self._header[field] = name.ljust(field.stop - field.start, b"\0")
                 with disk.translated(f"cannot create a semaphore for {path}"):
                     semaphores.create(name)
-            env = lmdb.open(path, lib_version=0, **options)
+            env = lmdb.open(os.fsencode(path), lib_version=0, **options)
         finally:
             found = [self._header[field].partition(b"\0")[0] for field in NAME_FIELDS]
             chosen = [name for name in found if name.startswith(LMDB_PREFIX)]

@@ -61,6 +61,11 @@ class Place(NamedTuple):
         """The file that exists while `replacement` takes the store's place."""
         return Path(f"{self.path}.replacing-intent")
 
+    @property
+    def vacuumed(self) -> Path:
+        """The name of a single file after a vacuum has replaced it, until it is removed."""
+        return Path(f"{self.path}.replaced")
+
     def access(self) -> Access:
         """Return the mode, owner and group that all files of the store have. Raises `OSError` if there is no store."""
         if not self.is_directory:
@@ -99,6 +104,9 @@ def resolve(target: str | os.PathLike[str]) -> Place:
     text = os.fspath(target)
     if not text:
         raise ConfigError("the path '' is empty: pass a file, a directory, or ':memory:'")
+    if problem := disk.path_problem(text):
+        _refuse_non_path(text)
+        raise ConfigError(f"{text!r} is not a valid path, because {problem}: choose another one")
     path = Path(os.path.realpath(text))
     exists = disk.exists(path)
     if "://" in text or not exists:
@@ -128,5 +136,3 @@ def _refuse_non_path(text: str) -> None:
         )
     if text.startswith(("~/", f"~{os.sep}")):
         raise ConfigError(f"{text!r} would create a directory named '~': expand it with os.path.expanduser()")
-    if found := disk.FORBIDDEN_IN_NAMES.intersection(os.path.splitdrive(text)[1]):  # after ':' comes a stream's name
-        raise ConfigError(f"{text!r} contains {min(found)!r}, which file names cannot have here: choose another path")

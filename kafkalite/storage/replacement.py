@@ -5,7 +5,7 @@ The new store is complete and on disk as NAME.replacing. The directory is flushe
     1  the empty file NAME.replacing-intent is created and locked; then the old store's file is closed
     2  the old store is renamed, and then the index of a single file
     3  NAME.replacing is renamed to NAME
-    4  the intent file is removed
+    4  after a vacuum, the old store is removed; then the intent file is
 
 Any process that finds an intent file waits for its lock, and finishes the work. If NAME is missing, it performs step 3.
 Otherwise step 2 has not happened, or step 3 has. So it never displaces a store, whatever a user has put there.
@@ -17,6 +17,7 @@ file excludes other processes instead. It is created under RECOVER, and whoever 
 import contextlib
 import os
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final
 
 from kafkalite.errors import KafkaliteError, StorePermissionError
@@ -110,7 +111,15 @@ def _settle(place: Place) -> None:
         disk.flush_directory(place.path.parent)
         disk.rename_new(place.replacement, place.path)
     disk.flush_directory(place.path.parent)
+    if place.vacuumed.is_file() and place.path.exists() and not place.replacement.exists():
+        remove_vacuumed(place)
     disk.unlink(place.intent)
+
+
+def remove_vacuumed(place: Place) -> None:
+    """Remove the single file that a vacuum has replaced, and its index."""
+    for suffix in ("-index", "-index-lock", ""):
+        disk.unlink(Path(f"{place.vacuumed}{suffix}"))
 
 
 def _vacate(place: Place) -> bool:

@@ -18,8 +18,10 @@ from typing import Final, NamedTuple, cast
 from kafkalite.errors import (
     KafkaliteError,
     NotAStoreError,
+    StoreBusyError,
     StoreFailedError,
     StoreFullError,
+    StoreLocationError,
     StorePermissionError,
 )
 from kafkalite.system.platform import native
@@ -63,6 +65,7 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
 
 FILE_SYSTEMS_WITHOUT_HOLES: Final = frozenset(("hfs", "hfsplus", "msdos", "vfat", "exfat", "ramfs"))
 
+_SHARING_VIOLATION: Final = 32
 _READ_ONLY_ERRNOS: Final = (errno.EACCES, errno.EPERM, errno.EROFS)
 _FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _DESCRIPTOR_ERRNOS: Final = (errno.EMFILE, errno.ENFILE)
@@ -89,6 +92,8 @@ def translate_error(error: OSError, doing: str) -> Exception:
     if isinstance(error, _KEPT_ERRORS):
         return error
     problem = f"{doing}: {error.strerror or error}"
+    if getattr(error, "winerror", 0) == _SHARING_VIOLATION:
+        return StoreBusyError(f"{doing}: another program has the file open: close it there, then try again")
     if error.errno in _FULL_ERRNOS:
         return StoreFullError(f"{problem}: free space, then try again")
     if error.errno in _DESCRIPTOR_ERRNOS:
@@ -374,6 +379,8 @@ def make_directory(path: Path, mode: int = 0o775) -> None:
             path.mkdir(mode=mode, parents=True, exist_ok=True)
         except (NotADirectoryError, FileExistsError) as error:
             raise NotAStoreError(f"{error.filename} is a file, not a directory: choose another path") from error
+        except FileNotFoundError as error:  # a missing drive or share, or too long a path for Windows
+            raise StoreLocationError(f"cannot create {path}: {error.strerror}: choose another path") from error
 
 
 def remove_files(directory: Path, keep: str = "") -> None:
@@ -494,7 +501,8 @@ def is_taken(take: Callable[[], object]) -> bool:
 # The machine
 
 OPEN_FILE_LIMIT: Final = native.OPEN_FILE_LIMIT
-FORBIDDEN_IN_NAMES: Final = native.FORBIDDEN_IN_NAMES
+path_problem = native.path_problem
+how_to_resume = native.how_to_resume
 LISTS_PROCESSES: Final = native.LISTS_PROCESSES
 CAN_REPLICATE: Final = native.CAN_REPLICATE
 LMDB_USES_SEMAPHORES: Final = native.LMDB_USES_SEMAPHORES

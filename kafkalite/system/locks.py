@@ -172,8 +172,8 @@ class Lock:
         pid = self.holder()
         holder = f"process {pid} ({disk.process_state(pid)})" if pid else "another process"
         return (
-            f"the {self.name} lock is held by {holder}: resume or stop that process (kill -CONT "
-            f"{pid or 'PID'}), or allow more time"
+            f"the {self.name} lock is held by {holder}: resume or stop that process{disk.how_to_resume(pid)}, "
+            "or allow more time"
         )
 
 

@@ -47,7 +47,6 @@ class Platform(Protocol):
     NAME: str
     OPEN_FILE_LIMIT: str
     """What `open_file_limit` is called in messages."""
-    FORBIDDEN_IN_NAMES: frozenset[str]
     LISTS_PROCESSES: bool
     """Whether `processes_with` can find any."""
     CAN_REPLICATE: bool
@@ -56,6 +55,9 @@ class Platform(Protocol):
     """Whether LMDB's locks are POSIX semaphores, which the kernel does not release for a killed process."""
 
     # Files
+
+    def path_problem(self, text: str, /) -> str:
+        """Say why a path cannot name a file, or would name another one than it seems to. Otherwise return ""."""
 
     def open_file(self, path: Path, flags: int, mode: int, directory: int | None, /) -> int:
         """Open a file with the flags of `os.open`. Others may rename or delete it while it is open."""
@@ -161,6 +163,9 @@ class Platform(Protocol):
 
     def is_running(self, pid: int, /) -> bool:
         """Return whether a process has this pid. It may be a later one."""
+
+    def how_to_resume(self, pid: int, /) -> str:
+        """Return the command that resumes a suspended process, in parentheses after a space, or ""."""
 
     def process_state(self, pid: int, /) -> str:
         """Describe a process for error messages. That of a suspended process begins with "stopped"."""

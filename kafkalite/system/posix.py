@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 assert sys.platform != "win32"
 
 __all__ = [
-    "FORBIDDEN_IN_NAMES", "OPEN_FILE_LIMIT",
+    "how_to_resume", "path_problem", "OPEN_FILE_LIMIT",
     "address_space_limit", "can_map", "how_to_grant", "is_read_only_mount", "may_access", "user_name",
     "at_fork", "file_size", "grant", "grant_all", "is_running", "listen", "monotonic", "names_in",
     "notify", "open_directory", "open_file", "open_file_limit", "pread", "raise_open_file_limit", "rename", "space",
@@ -34,7 +34,6 @@ __all__ = [
 _OPEN_MAX: Final = 10240
 """The open files that macOS allows a process whose limit is "unlimited". On Linux the limit is always a number."""
 
-FORBIDDEN_IN_NAMES = frozenset("\0")
 OPEN_FILE_LIMIT = "the limit of open files (ulimit -n)"
 pread = os.pread
 user_id = os.geteuid
@@ -67,6 +66,10 @@ def is_supported(name: str, *arguments: object, path: Path | None = None) -> boo
 
 
 # Files
+
+
+def path_problem(text: str) -> str:
+    return "file names cannot contain a null character" if "\0" in text else ""
 
 
 def open_file(path: Path, flags: int, mode: int, directory: int | None) -> int:
@@ -225,6 +228,10 @@ def raise_open_file_limit() -> None:
     soft = max(open_file_limit(), _OPEN_MAX) if hard == resource.RLIM_INFINITY else hard
     with contextlib.suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+def how_to_resume(pid: int) -> str:
+    return f" (kill -CONT {pid or 'PID'})"
 
 
 def is_running(pid: int) -> bool:

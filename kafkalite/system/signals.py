@@ -42,8 +42,6 @@ else:
 
 STOPPING: Final = (*TERMINATION, signal.SIGINT)
 
-_is_terminating: Final = threading.Event()
-
 Handler = Callable[[int, FrameType | None], object]
 
 
@@ -77,12 +75,11 @@ def blocked_in_children() -> Iterator[None]:
 
 def start_child(on_termination: Handler) -> None:
     """Handle the `TERMINATION` signals. Ignore Ctrl-C, which reaches the parent too."""
+    if sys.platform == "win32":  # SIGINT then comes only from `terminate_main_thread`
+        import ctypes  # noqa: PLC0415  (other platforms do not need it)
 
-    def on_interrupt(number: int, frame: FrameType | None) -> None:
-        if _is_terminating.is_set():
-            on_termination(number, frame)
-
-    signal.signal(signal.SIGINT, signal.SIG_IGN if CAN_SEND else on_interrupt)
+        ctypes.windll.kernel32.SetConsoleCtrlHandler(None, True)
+    signal.signal(signal.SIGINT, signal.SIG_IGN if CAN_SEND else on_termination)
     for number in TERMINATION:
         signal.signal(number, on_termination)
     _unblock(STOPPING)
@@ -91,7 +88,6 @@ def start_child(on_termination: Handler) -> None:
 def terminate_main_thread() -> None:
     """Run the handler of `start_child`, from another thread."""
     if sys.platform == "win32":  # only SIGINT ends a sleep there
-        _is_terminating.set()
         signal.raise_signal(signal.SIGINT)
     else:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)

@@ -3,6 +3,11 @@
 import errno
 import io
 import sys
+from codecs import BOM_UTF8
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+END_OF_INPUT: Final = "Ctrl-Z and Enter" if sys.platform == "win32" else "Ctrl-D"
 
 
 def prepare() -> None:
@@ -17,3 +22,14 @@ def is_broken_pipe(error: OSError) -> bool:
     """Return whether the reader of an output has exited. The C runtime of Windows reports that as EINVAL."""
     is_from_the_runtime = getattr(error, "winerror", 0) is None and error.filename is None
     return isinstance(error, BrokenPipeError) or (is_from_the_runtime and error.errno == errno.EINVAL)
+
+
+def lines(stream: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield lines without their endings. On Windows, also drop carriage returns and a byte order mark."""
+    if sys.platform == "win32":
+        for number, line in enumerate(stream):
+            content = line[:-2] if line.endswith(b"\r\n") else line.removesuffix(b"\n")
+            yield content if number else content.removeprefix(BOM_UTF8)
+    else:
+        for line in stream:
+            yield line.removesuffix(b"\n")

@@ -32,7 +32,6 @@ assert sys.platform == "win32"
 NAME = "Windows"
 OPEN_FILE_LIMIT = "Windows"
 MAPS_PIN_SPACE = True
-FORBIDDEN_IN_NAMES = frozenset('<>:"|?*')
 LISTS_PROCESSES = False
 CAN_REPLICATE = False
 LMDB_USES_SEMAPHORES = False
@@ -141,6 +140,17 @@ def _entry(path: Path, directory: int | None) -> Path:
 
 
 # Files
+
+
+def path_problem(text: str) -> str:
+    for name in re.split(r"[\\/]", os.path.splitdrive(text)[1]):
+        if found := re.search(r'[<>:"|?*\0-\x1f]', name):  # after ':' comes the name of a stream
+            return f"file names on Windows cannot contain {found[0]!r}"
+        if name.endswith((" ", ".")) and name not in (".", ".."):
+            return f"Windows ignores the {name[-1]!r} at the end of {name!r}"
+        if re.fullmatch(r"(?i)(con|prn|aux|nul|com[1-9]|lpt[1-9]) *(\..*)?", name):
+            return f"{name!r} is the name of a device on Windows"
+    return ""
 
 
 def open_file(path: Path, flags: int, _mode: int, directory: int | None) -> int:
@@ -428,6 +438,10 @@ def is_running(pid: int) -> bool:
         return bool(_wait(handle, 0))
     finally:
         _close(handle)
+
+
+def how_to_resume(_pid: int) -> str:
+    return ""
 
 
 def process_state(pid: int) -> str:

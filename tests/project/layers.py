@@ -201,7 +201,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
 }
 """Imports that break the rules: the module, what it imports, and why. Both names include everything inside them."""
 
-HARMLESS: Final = {"os", "os.PathLike", "os.fspath", "os.path", "os.pathsep", "os.sep"}
+HARMLESS: Final = {"os", "os.PathLike", "os.fsencode", "os.fspath", "os.path", "os.pathsep", "os.sep"}
 """These compute values only. Of a plain `import os`, each name that the module uses is checked."""
 
 FILE_METHODS: Final = {

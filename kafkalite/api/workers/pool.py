@@ -423,7 +423,8 @@ class _Pool:
                 if slot.connection is not None and not slot.connection.closed:
                     watched.append(slot.connection)
         if watched:
-            wait(watched[: signals.MAX_WAITED], TICK_SECONDS)
+            with suppress(InterruptedError):  # Ctrl-C on Windows, which the handler has recorded
+                wait(watched[: signals.MAX_WAITED], TICK_SECONDS)
         else:
             clock.sleep(TICK_SECONDS)
         for slot in self._slots:
@@ -491,6 +492,8 @@ class _Pool:
         try:
             while slot.process is not None and slot.connection.poll():
                 self._handle_message(slot, slot.connection.recv())
+        except InterruptedError:  # as in `_round`
+            return
         except (EOFError, OSError):  # the pipe is closed, but the process may still be shutting down
             slot.connection.close()
         if has_ended and slot.process is not None:

@@ -2,23 +2,21 @@
 
 The cleaner frees dead segments by punching holes, so the file keeps its length. A vacuum writes what was not removed
 into a new file next to the store, as a repair does, and reads it back. If that file is shorter, it replaces the old
-one (`storage.replacement`), which is then removed. After a kill, the next process finds one of the two in place. The
-next vacuum removes the other: NAME.replacing or NAME.replaced.
+one (`storage.replacement`), which is then removed. After a kill, the next process finds one of the two in place. If
+that is the old one, the next vacuum removes NAME.replacing.
 """
 
 import os
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import replacement, segment
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.maintenance import repair
 from kafkalite.storage.maintenance.salvage import Progress, Rescued, Salvage
-from kafkalite.storage.place import Place
+from kafkalite.storage.place import Place, resolve
 from kafkalite.storage.removal import Removed
 from kafkalite.system import disk
-
-REPLACED: Final = ".replaced"
 
 
 class VacuumReport(NamedTuple):
@@ -59,16 +57,14 @@ def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) ->
     if place.is_directory:
         return VacuumReport(before, before)
     removed = _removed(place)
-    old = repair.beside(place, REPLACED)
     with repair.alone(place) as release, repair.new_store(place) as work:
-        _remove(old)
+        replacement.remove_vacuumed(place)
         _rewrite(place, work, Salvage(place, progress=progress), removed)
         if disk.path_size(work.file) + segment.FIRST_SIZE >= before:  # its first opening adds a segment
             repair.remove(work)
             return VacuumReport(before, before)
-        replacement.replace(place, old, release)
+        replacement.replace(place, resolve(place.vacuumed), release)
     repair.open_once(place)
-    _remove(old)
     return VacuumReport(before, disk.path_size(place.file))
 
 
@@ -94,8 +90,3 @@ def _rewrite(place: Place, work: Place, salvage: Salvage, removed: Removed) -> N
     if problems:
         raise CorruptRecordError(f"{place.path} is damaged: {problems[0]}; nothing was changed: repair it first")
     repair.prove(work)
-
-
-def _remove(old: Place) -> None:
-    for path in (old.path, old.index, old.index_lock):
-        disk.unlink(path)

@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,9 @@ def sent(path: Path, topic: str = "orders") -> list[tuple[bytes | None, bytes | 
 
 
 def test_lines_of_standard_input_become_values(run: Run, layout_path: Path) -> None:
-    result = run("produce", "-s", layout_path, "orders", "--create", input=b"a\n\n\xff\r\nlast")
+    result = run(
+        "produce", "-s", layout_path, "orders", "--create", input=b"a\n\n\xff\r" + os.linesep.encode() + b"last"
+    )
     assert (result.exit_code, result.stdout) == (0, "")
     assert result.stderr.startswith("4 records (7 B) to orders in ")
     assert sent(layout_path) == [(None, b"a"), (None, b""), (None, b"\xff\r"), (None, b"last")]

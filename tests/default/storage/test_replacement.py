@@ -147,3 +147,19 @@ def test_a_user_who_may_not_finish_it_is_told_so(place: Place, monkeypatch: pyte
     with pytest.raises(StorePermissionError, match=r"has not finished.*s\.db\.replacing-intent"):
         kafkalite.connect(place.path)
     assert not place.path.exists()
+
+
+def test_the_old_file_of_an_interrupted_vacuum_is_removed(tmp_path: Path) -> None:
+    def on_step(name: str) -> None:
+        if name == "rename s.db.replacing":
+            kill()
+
+    with kafkalite.connect(tmp_path / "s.db", durability="none") as store:
+        store.topic("large").append_many([os.urandom(500_000)] * 6)
+        store.delete_topic("large")
+        store.topic("t").append(b"kept")
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
+        patch.setattr(disk, "on_step", on_step)
+        kafkalite.vacuum(tmp_path / "s.db")
+    assert read(tmp_path / "s.db") == [b"kept"]
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["s.db", "s.db-index"]

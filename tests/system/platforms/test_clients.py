@@ -1,5 +1,6 @@
 """The command line in other processes, on every platform."""
 
+import os
 import socket
 import subprocess
 import sys
@@ -55,7 +56,7 @@ def test_the_command_line_writes_the_same_bytes_everywhere(tmp_path: Path) -> No
 
     (tmp_path / "together").touch()  # `t*` must not become this name
     run("topic", "create", "é 仓.klite", "t")
-    run("produce", "é 仓.klite", "t", given="Zürich 東京\n")
+    run("produce", "é 仓.klite", "t", given=f"Zürich 東京{os.linesep}")
     assert run("consume", "é 仓.klite", "t") == "Zürich 東京\n".encode()
     assert run("sql", "é 仓.klite", "--csv", given="SELECT '東京' AS é") == "é\n東京\n".encode()
     assert b"\nt " in run("topic", "list", "é 仓.klite", "--match", "t*")
