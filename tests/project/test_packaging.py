@@ -22,6 +22,8 @@ EXTRAS = set(tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8")
 INSTALL_BY_NAME = re.compile(r"""\b(?:pip[3x]? install|uv add) (?:[^`&|;#\n]* )?['"]?kafkalite(?![\w/-]| checkout)""")
 INSTALL_BY_PATH = re.compile(r"pip install [^\n]*?(?:'\.|/kafkalite|\.tar\.gz)\[([\w,]+)\]")
 SDIST_CONTENTS = {
+    ".gitattributes",
+    ".github",
     *("kafkalite", "docs", "examples", "tests", ".ci"),
     *("CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "README.md"),
     *(".gitignore", "MANIFEST.in", "pyproject.toml", "zensical.toml"),
