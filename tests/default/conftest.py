@@ -33,6 +33,8 @@ SLOW = {
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.path.relative_to(HERE).as_posix() in SLOW:
         item.add_marker(pytest.mark.slow)
+    if item.path.relative_to(HERE).parts[0] == "replication":
+        item.add_marker(pytest.mark.needs("replication"))
 
 
 @pytest.fixture(autouse=True)

@@ -47,5 +47,8 @@ def follow(path: str) -> None:
     """Read all retained records, and then stay idle with the store open."""
     with kafkalite.connect(path) as store:
         while True:
-            print("read", sum(1 for _ in store.topic("expiring").read()))
+            try:
+                print("read", sum(1 for _ in store.topic("expiring").read()))
+            except kafkalite.OffsetOutOfRangeError:  # the background cleaner has overtaken it
+                continue
             input()
