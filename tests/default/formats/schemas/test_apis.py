@@ -76,7 +76,7 @@ def versions_of(api: Api, which: str) -> list[int]:
 def test_kio_has_the_same_fields_and_bytes(api: Api, kind: type[Struct], which: str) -> None:
     load = load_request_schema if kind is api.request else load_response_schema
     known = schema_name_map[api_key_map[api.key]]
-    if native.NAME == "Windows" and re.fullmatch(r"\w+DelegationTokenResponse", kind.__name__):
+    if native.NAME == "Windows" and re.fullmatch(r"(\w+DelegationToken|DescribeTransactions)Response", kind.__name__):
         pytest.skip("kio cannot convert timestamps after the year 3000 on Windows")
     for version in known.keys() & versions_of(api, which):
         schema = load(api.key, version)
