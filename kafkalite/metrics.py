@@ -11,13 +11,16 @@ backend does not report has no sample: Apache Kafka has only offsets and groups.
 `kafkalite metrics STORE` serves them. This module needs the extra `metrics`.
 """
 
+import contextlib
 import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from kafkalite import GroupInfo, PartitionStats, Stats, Store
-from kafkalite.errors import missing_extra
+from kafkalite.api.store import engine_of
+from kafkalite.errors import UnsupportedError, missing_extra
+from kafkalite.system import disk
 
 try:
     from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily
@@ -65,6 +68,8 @@ FAMILIES: Final = {
     "kafkalite_segments": _Family(GaugeMetricFamily, "Segments of the journal."),
     "kafkalite_journal_bytes": _Family(GaugeMetricFamily, "Bytes of the journal's segments."),
     "kafkalite_index_bytes": _Family(GaugeMetricFamily, "Disk space used by the index."),
+    "kafkalite_disk_free_bytes": _Family(GaugeMetricFamily, "Available space on the store's file system."),
+    "kafkalite_disk_size_bytes": _Family(GaugeMetricFamily, "Size of the store's file system."),
     "kafkalite_unpublished_bytes": _Family(
         GaugeMetricFamily, "Bytes appended, and neither flushed nor visible to readers yet."
     ),
@@ -103,7 +108,8 @@ class StoreCollector(Collector):
             name: kind(name, description, labels=labels.split())
             for name, (kind, description, labels) in FAMILIES.items()
         }
-        for name, labels, *values in (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats)):
+        samples = (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats))
+        for name, labels, *values in (*samples, *_disk_samples(self._store)):
             if None not in values:
                 families[name].add_metric(labels, *values)
         return families.values()
@@ -144,6 +150,14 @@ def _group_samples(groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
         for topic, offset in offsets.items():
             yield "kafka_consumergroup_current_offset_sum", [name, topic], offset
             yield "kafka_consumergroup_lag_sum", [name, topic], lags[topic]
+
+
+def _disk_samples(store: Store) -> Iterator[_Sample]:
+    with contextlib.suppress(UnsupportedError, OSError):  # a remote store, or one that was just moved
+        path = engine_of(store).place.path
+        path = path if path.is_dir() else path.parent  # a directory may be a mount point
+        yield "kafkalite_disk_free_bytes", [], disk.free_bytes(path)
+        yield "kafkalite_disk_size_bytes", [], disk.total_bytes(path)
 
 
 def _store_samples(stats: Stats) -> Iterator[_Sample]:

@@ -12,7 +12,7 @@ for the imports of another. rich omits color and progress where the output is no
 
 import contextlib
 import errno
-import re
+import logging
 import sys
 from collections.abc import Mapping
 from difflib import get_close_matches
@@ -26,13 +26,11 @@ from rich.text import Text
 
 from kafkalite import KafkaliteError, __version__
 from kafkalite.cli.command import StoreCommand, looks_like_store
-from kafkalite.system import streams
+from kafkalite.system import log_lines, streams
 
 FAILED = 1
 INTERRUPTED = 130
 BROKEN_PIPE = 141
-_UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
-"""Control characters, and the characters that break a line or reorder its text."""
 
 
 class CommandFailedError(Exception):
@@ -97,6 +95,14 @@ class RootCommand(LazyGroup):
             is_taken = error.errno == errno.EADDRINUSE
             show_error(CommandFailedError(f"{error}: choose another port") if is_taken else error)
             ctx.exit(FAILED)
+        except click.ClickException as error:
+            if not log_lines.write_json(logging.ERROR, error.format_message()):
+                raise
+            ctx.exit(error.exit_code)
+        except Exception as error:
+            if isinstance(error, Exit) or not log_lines.write_json(logging.CRITICAL, repr(error), error):
+                raise
+            ctx.exit(FAILED)
         return result
 
 
@@ -120,15 +126,11 @@ def examples(*commands: str) -> str:
     return "\n\n".join(["Examples:", *(f"$ {command}" for command in commands)])
 
 
-def printable(text: str) -> str:
-    """Replace control characters with escape sequences as in Python, so that data cannot control the terminal."""
-    return _UNPRINTABLE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
-
-
 def show_error(error: Exception) -> None:
     """Print an error as one line on standard error, without its line breaks."""
-    line = printable(" ".join(str(error).split())) or type(error).__name__
-    Console(stderr=True, soft_wrap=True).print(Text.assemble(("kafkalite: ", "bold red"), line))
+    line = log_lines.printable(log_lines.redacted(" ".join(str(error).split()))) or type(error).__name__
+    if not log_lines.write_json(logging.ERROR, line):
+        Console(stderr=True, soft_wrap=True).print(Text.assemble(("kafkalite: ", "bold red"), line))
 
 
 COMMANDS = {

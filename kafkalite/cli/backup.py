@@ -4,13 +4,13 @@ import rich_click as click
 
 from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, open_store, store_argument
 from kafkalite.cli.output import print_facts, print_json, size
+from kafkalite.cli.service import ServiceCommand
 
 
 @click.command(
-    cls=StoreCommand,
+    cls=ServiceCommand,
     epilog=examples(
         "kafkalite backup shop.klite shop-monday.klite",
         "kafkalite backup shop.klite backups/shop/",

@@ -1,7 +1,6 @@
 """`kafkalite cluster`: replicate a store across three or more hosts."""
 
 import contextlib
-import logging
 import signal
 import sys
 import threading
@@ -14,6 +13,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import FAILED, LazyGroup, examples
 from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
 from kafkalite.cli.serve import Access, start_registry
+from kafkalite.cli.service import ServiceCommand, http_port_option, monitoring
 from kafkalite.replication.etcd import existing_etcd
 from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.host import Host
@@ -54,10 +54,12 @@ def cluster() -> None:
 
 
 @cluster.command(
+    cls=ServiceCommand,
+    log_level="warning",
     epilog=examples(
         f"kafkalite cluster run data/ --name a --peers {PEERS} --secret cluster.pem",
         f"kafkalite cluster run data/ --name a --peers {PEERS} --secret cluster.pem --etcd https://10.0.0.9:2379",
-    )
+    ),
 )
 @store_argument
 @click.option("--name", required=True, metavar="NAME", help="This host's name in `--peers`.")
@@ -72,6 +74,7 @@ def cluster() -> None:
     "--registry-port", type=click.IntRange(0, 65535), metavar="PORT",
     help="Also serve a schema registry on this port. It is a client of the hosts: --command-config has its login.",
 )  # fmt: skip
+@http_port_option
 @command_config_option
 @settings_option
 def run(
@@ -83,6 +86,7 @@ def run(
     etcd: tuple[str, ...],
     insecure: bool,
     registry_port: int | None,
+    http_port: int | None,
     settings: dict[str, str],
 ) -> None:
     """Run this host's replica until SIGTERM or Ctrl-C.
@@ -96,11 +100,13 @@ def run(
     A host uses four consecutive ports, starting with its own. Hosts on non-loopback addresses require a secret, and the
     store needs a user before the first start (`kafkalite user add`).
     """
-    logging.basicConfig(format="%(asctime)s %(message)s")
     disk.raise_open_file_limit()
     host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: host.stop())
+    tls = None if secret is None else secret.for_clients
+    port = monitoring(host.members[name].host, http_port, tls, host.state, settings)
+    click.get_current_context().with_resource(port)
     output.note(f"host {name} replicates {store}, and serves Kafka clients at {host.members[name].bootstrap}")
     if registry_port is None:
         host.run()

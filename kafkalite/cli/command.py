@@ -7,7 +7,7 @@ arguments, such as topics. Their first argument is the store only if it looks li
 
 import os
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import rich_click as click
 
@@ -31,12 +31,19 @@ class StoreCommand(click.RichCommand):
         found = super().get_params(ctx)
         return found if ctx.meta.get(_IS_GIVEN, True) else [each for each in found if each.name != ARGUMENT]
 
+    def parse_options(self, ctx: click.Context, args: list[str]) -> tuple[dict[str, Any], list[str]]:
+        """Return the options on a command line as text, by parameter name, and its other words."""
+        options: list[click.Parameter] = [each for each in self.params if isinstance(each, click.Option)]
+        given, words, _ = click.Command(self.name, params=options).make_parser(ctx).parse_args(list(args))
+        return given, words
+
     def _is_store_given(self, ctx: click.Context, args: list[str]) -> bool:
-        options = [each for each in self.params if isinstance(each, click.Option)]
-        given, words, _ = click.Command(self.name, params=list(options)).make_parser(ctx).parse_args(list(args))
+        given, words = self.parse_options(ctx, args)
         others = [each.nargs for each in self.params if isinstance(each, click.Argument) and each.name != ARGUMENT]
         has_fixed_number = all(number > 0 for number in others)
-        has_default = any(each.resolve_envvar_value(ctx) for each in options if each.name == OPTION)
+        has_default = OPTION in (ctx.default_map or {}) or any(
+            each.resolve_envvar_value(ctx) for each in self.params if each.name == OPTION
+        )
         if has_fixed_number and len(words) > sum(others):
             return True
         if given.get(OPTION) or (has_default and (has_fixed_number or not words)):

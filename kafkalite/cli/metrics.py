@@ -7,8 +7,8 @@ import rich_click as click
 
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import open_store, store_or_url_argument
+from kafkalite.cli.service import ServiceCommand
 from kafkalite.errors import missing_extra
 
 PORT: Final = 9308
@@ -16,7 +16,9 @@ PORT: Final = 9308
 SLEEP_SECONDS: Final = 86400
 
 
-@click.command(cls=StoreCommand, epilog=examples("kafkalite metrics shop.klite", "kafkalite metrics data/ --port 9309"))
+@click.command(
+    cls=ServiceCommand, epilog=examples("kafkalite metrics shop.klite", "kafkalite metrics data/ --port 9309")
+)
 @store_or_url_argument
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="The address to listen on.")
 @click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 picks a free port.")

@@ -1,19 +1,18 @@
 """`kafkalite mirror`: continuously copy topics and group offsets from one store to another."""
 
 import contextlib
-import logging
 from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import Final
 
 import rich_click as click
-from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
 from kafkalite.cli.options import read_settings
+from kafkalite.cli.service import ServiceCommand, log_screen
 from kafkalite.mirror import Mirror, Status
 from kafkalite.system import signals
 
@@ -21,11 +20,13 @@ DRAW_SECONDS: Final = 0.5
 
 
 @click.command(
+    cls=ServiceCommand,
+    log_level="warning",
     epilog=examples(
         "kafkalite mirror shop.klite copy.klite",
         "kafkalite mirror shop.klite copy.klite --once",
         "kafkalite mirror shop.klite kafka://kafka-1:9092 -t 'orders-*' -x '*-test'",
-    )
+    ),
 )
 @click.argument("source", metavar="FROM", type=click.Path())
 @click.argument("target", metavar="TO", type=click.Path())
@@ -83,27 +84,13 @@ def mirror(
 
 @contextlib.contextmanager
 def _shown(what: str) -> Iterator[Callable[[Status], None]]:
-    """Print what the mirror logs. On a terminal, also show the records copied, the rate, and the lag."""
-    screen = Console(stderr=True)
-    log = logging.getLogger("kafkalite.mirror")
-    handler = _Notes()
-    log.addHandler(handler)
-    try:
-        if not screen.is_terminal:
-            yield lambda _: None
-            return
-        with Live(console=screen, transient=True, auto_refresh=False) as live:
-            yield _Line(what, live).draw
-    finally:
-        log.removeHandler(handler)
-
-
-class _Notes(logging.Handler):
-    """Prints log records as notes."""
-
-    def emit(self, record: logging.LogRecord) -> None:
-        """Print a log record."""
-        output.note(record.getMessage())
+    """On a terminal, show the records copied, the rate, and the lag."""
+    screen = log_screen()
+    if not screen.is_terminal:
+        yield lambda _: None
+        return
+    with Live(console=screen, transient=True, auto_refresh=False) as live:
+        yield _Line(what, live).draw
 
 
 class _Line:

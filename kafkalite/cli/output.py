@@ -16,6 +16,7 @@ BrokenPipeError, which the root command handles quietly.
 import base64
 import contextlib
 import json
+import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
@@ -40,6 +41,7 @@ from rich.table import Table
 from rich.text import Text
 
 from kafkalite.model import utc_time
+from kafkalite.system import log_lines
 
 Unit = Literal["bytes", "items"]
 SILENT_SECONDS: Final = 1.0
@@ -148,7 +150,8 @@ def preview(data: bytes | None, length: int = 60) -> str:
 
 def note(text: str) -> None:
     """Print a message on standard error."""
-    Console(stderr=True, highlight=False, soft_wrap=True).print(Text(text))
+    if not log_lines.write_json(logging.INFO, text):
+        Console(stderr=True, highlight=False, soft_wrap=True).print(Text(log_lines.redacted(text)))
 
 
 # Progress

@@ -13,10 +13,19 @@ from rich.text import Text
 import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import connect, is_url, settings_option, store_or_url_argument
-from kafkalite.cli.service import query_runner_class, showing_log
+from kafkalite.cli.service import (
+    ServiceCommand,
+    http_port_option,
+    log_screen,
+    monitoring,
+    query_runner_class,
+    super_users_of,
+)
 from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
+from kafkalite.server.monitoring import BrokerState, Counters
+from kafkalite.server.server import state_of
+from kafkalite.server.tls import server_context
 from kafkalite.system import disk, signals
 
 if TYPE_CHECKING:
@@ -38,7 +47,7 @@ PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compile
 
 
 @click.command(
-    cls=StoreCommand,
+    cls=ServiceCommand,
     epilog=examples(
         "kafkalite serve shop.klite",
         "kafkalite serve shop.klite --port 19092 -c num.partitions=3",
@@ -67,6 +76,7 @@ PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compile
     "--registry-port", type=click.IntRange(0, 65535), metavar="PORT",
     help="Also serve a schema registry on this port; Confluent's is 8081.",
 )  # fmt: skip
+@http_port_option
 @click.option("--sql", "runs_sql", is_flag=True, help="Also run the persistent SQL queries of the store.")
 @settings_option
 def serve(
@@ -78,6 +88,7 @@ def serve(
     tls_key: str | None,
     insecure: bool,
     registry_port: int | None,
+    http_port: int | None,
     runs_sql: bool,
     settings: dict[str, str],
 ) -> None:
@@ -93,11 +104,18 @@ def serve(
     """
     if is_url(store) and registry_port is None and not runs_sql:
         raise click.UsageError(f"{store} is already served: pass a path, or add --registry-port to run only a registry")
+    if is_url(store) and http_port is not None:
+        raise click.UsageError(f"--http-port needs a store's path: for the metrics of {store}, run `kafkalite metrics`")
     runner_class = query_runner_class() if runs_sql else None
     signals.terminate_like_ctrl_c()
     disk.raise_open_file_limit()  # as Java does: it limits connections and group members
-    screen = Console(stderr=True)
-    with showing_log(screen), contextlib.ExitStack() as stack:
+    server: kafkalite.Server | None = None
+
+    def state() -> BrokerState:
+        return BrokerState(Counters(), obstacle="the store is being opened") if server is None else state_of(server)
+
+    tls = None if tls_cert is None or http_port is None else server_context(tls_cert, tls_key)
+    with monitoring(host, http_port, tls, state, settings), contextlib.ExitStack() as stack:
         access = Access(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
         server = None if is_url(store) else kafkalite.serve(store, host, port, config=settings, **access)
         if server is not None:
@@ -112,7 +130,7 @@ def serve(
             if server is not None:
                 check = "records are checked in C" if HAS_C_CHECK else PYTHON_CHECK
                 output.note(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
-            _watch(server, screen)
+            _watch(server, log_screen())
         except KeyboardInterrupt:
             output.note("stopping")
 
@@ -125,8 +143,7 @@ def start_registry(
         from kafkalite.registry import Registry  # noqa: PLC0415  (it needs the extra)
     except ModuleNotFoundError as error:
         raise CommandFailedError(str(error)) from error  # the message names the extra
-    super_users = settings.get("super.users", settings.get("super_users", ""))
-    return Registry(store, host, port, **access, super_users=super_users)
+    return Registry(store, host, port, **access, super_users=super_users_of(settings))
 
 
 def _watch(server: kafkalite.Server | None, screen: Console) -> None:

@@ -1,46 +1,144 @@
-"""What `kafkalite serve` and `kafkalite sql --run` share: the log, and the runner of persistent queries."""
+"""What the long-running commands share: their configuration, their log, and the port for probes and metrics."""
 
 import contextlib
 import logging
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+import os
+import ssl
+import warnings
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final
 
+import rich_click as click
+from click import get_current_context
 from rich.console import Console
 from rich.logging import RichHandler
 
-from kafkalite.cli.app import CommandFailedError, printable
+from kafkalite.cli import output
+from kafkalite.cli.app import CommandFailedError
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.configuration import FILE_OPTION, SECTIONS, Configuration
 from kafkalite.errors import missing_extra
+from kafkalite.system import log_lines
 
 if TYPE_CHECKING:
+    from kafkalite.server.monitoring import BrokerState
     from kafkalite.sql import QueryRunner
 
+FILE_VARIABLE: Final = "KAFKALITE_CONFIG_FILE"
+FORMAT_VARIABLE: Final = "KAFKALITE_LOG_FORMAT"
+_SCREEN: Final = f"{__name__}.screen"
 
-class _Formatter(logging.Formatter):
-    """Escapes control characters, because a message may quote a record."""
+http_port_option = click.option(
+    "--http-port", type=click.IntRange(0, 65535), metavar="PORT",
+    help="Also serve /healthz, /readyz and /metrics on this port, with the address and certificate of the Kafka port.",
+)  # fmt: skip
 
-    def format(self, record: logging.LogRecord) -> str:
-        return "\n".join(map(printable, super().format(record).split("\n")))
+
+class ServiceCommand(StoreCommand):
+    """A command that also takes its options from the environment and a TOML file, and that prints the log."""
+
+    def __init__(self, *args: Any, log_level: str = "info", **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.section = next(one for one in SECTIONS if one.rpartition(".")[2] == self.name)
+        variables = f"KAFKALITE_{self.section.replace('.', '_').upper()}_OPTION"
+        click.option(
+            "--log-level", type=click.Choice(["debug", "info", "warning", "error"], case_sensitive=False),
+            default=log_level, show_default=True, envvar="KAFKALITE_LOG_LEVEL", show_envvar=True, metavar="LEVEL",
+            help="The lowest level to log: debug, info, warning or error.",
+        )(self)  # fmt: skip
+        click.option(
+            "--log-format", type=click.Choice(["text", "json"]), default="text", show_default=True,
+            envvar=FORMAT_VARIABLE, show_envvar=True, expose_value=False,
+            help="With json, each line on standard error is a JSON object.",
+        )(self)  # fmt: skip
+        click.option(
+            "--config-file", FILE_OPTION, type=click.Path(), metavar="FILE", envvar=FILE_VARIABLE, show_envvar=True,
+            expose_value=False,
+            help=f"A TOML file with options in the section `{self.section}`. Variables named {variables} override it.",
+        )(self)  # fmt: skip
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the command line, with defaults from the environment and the file."""
+        if ctx.resilient_parsing or not set(ctx.help_option_names).isdisjoint(args):
+            return super().parse_args(ctx, args)
+        found = Configuration(self.section, self.params)
+        given: dict[str, Any] = {}
+        try:
+            given = self.parse_options(ctx, args)[0]
+            if path := given.get(FILE_OPTION) or os.environ.get(FILE_VARIABLE):
+                found.read_file(path)
+            found.read_environment()
+        finally:  # also for an error, which the root command prints
+            if (given.get("log_format") or os.environ.get(FORMAT_VARIABLE) or found.values.get("log_format")) == "json":
+                ctx.find_root().with_resource(log_lines.json_stderr())
+        ctx.default_map = found.values
+        return super().parse_args(ctx, [*(f"--config={name}={text}" for name, text in found.settings.items()), *args])
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the command, and print its log."""
+        with showing_log(Console(stderr=True), ctx.params.pop("log_level").upper()):
+            return super().invoke(ctx)
+
+
+def log_screen() -> Console:
+    """Return the console of the log. A live display must use it, so that log lines appear above the display."""
+    screen: Console = get_current_context().meta[_SCREEN]
+    return screen
 
 
 @contextlib.contextmanager
-def showing_log(screen: Console) -> Iterator[None]:
-    """Print kafkalite's log on standard error during the block."""
-    handler: logging.Handler
-    if screen.is_terminal:
+def showing_log(screen: Console, level: str = "INFO") -> Iterator[None]:
+    """Print the log and warnings on standard error during the block, unless an outer block already does."""
+    meta, root = get_current_context().meta, logging.root
+    if _SCREEN in meta:
+        yield
+        return
+    handler = log_lines.handler()
+    if screen.is_terminal and not log_lines.is_json():
         handler = RichHandler(console=screen, show_path=False, log_time_format="%X")
-        handler.setFormatter(_Formatter("%(message)s"))
-    else:
-        handler = logging.StreamHandler()
-        handler.setFormatter(_Formatter("%(asctime)s %(message)s"))
-    logger = logging.getLogger("kafkalite")
-    level = logger.level
-    logging.root.addHandler(handler)
-    logger.setLevel(logging.INFO)
+        handler.setFormatter(log_lines.TextFormatter("%(message)s"))
+    before, meta[_SCREEN] = root.level, screen
+    root.addHandler(handler)
+    root.setLevel(level)
+    shown, warnings.showwarning = warnings.showwarning, lambda message, *_, **__: root.warning("%s", message)
     try:
         yield
     finally:
-        logger.setLevel(level)
-        logging.root.removeHandler(handler)
+        warnings.showwarning = shown
+        root.setLevel(before)
+        root.removeHandler(handler)
+        del meta[_SCREEN]
+
+
+def super_users_of(settings: Mapping[str, str]) -> str:
+    """Return the server setting `super.users`, which also applies to the HTTP ports."""
+    return settings.get("super.users", "")
+
+
+@contextlib.contextmanager
+def monitoring(
+    host: str,
+    port: int | None,
+    tls: ssl.SSLContext | None,
+    state: "Callable[[], BrokerState]",
+    settings: Mapping[str, str],
+) -> Iterator[None]:
+    """Serve probes and metrics during the block, if there is a port."""
+    if port is None:
+        yield
+        return
+    try:
+        from kafkalite.metrics import StoreCollector  # noqa: PLC0415  (it needs the extra)
+        from kafkalite.server.monitoring_port import MonitoringPort  # noqa: PLC0415  (as above)
+    except ModuleNotFoundError as error:
+        raise CommandFailedError(missing_extra("--http-port", "metrics", error)) from error
+    try:
+        server = MonitoringPort((host, port), tls, state, StoreCollector, super_users_of(settings))
+    except OSError as error:
+        raise CommandFailedError(f"cannot listen on {host}:{port}: {error}; choose another --http-port") from error
+    with contextlib.closing(server):
+        output.note(f"/healthz, /readyz and /metrics are at {server.url}")
+        yield
 
 
 def query_runner_class() -> "type[QueryRunner]":

@@ -13,8 +13,8 @@ from prompt_toolkit.formatted_text.utils import split_lines
 from prompt_toolkit.lexers import Lexer
 
 from kafkalite import KafkaliteError, Store
-from kafkalite.cli.app import printable
 from kafkalite.cli.sql_text import Token, code_tokens, split, tokenize
+from kafkalite.system.log_lines import printable
 
 KEYWORDS: Final = """
     ADVANCE ALL AND AS ASC BETWEEN BIGINT BLOB BOOLEAN BY CASE CAST CHANGES COPY CREATE CROSS DATE DAY DAYS DECIMAL DESC

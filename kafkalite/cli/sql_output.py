@@ -19,8 +19,8 @@ from rich.cells import cell_len
 from kafkalite import QueryResult
 from kafkalite.api.query_result import Row
 from kafkalite.cli import output
-from kafkalite.cli.app import printable
 from kafkalite.formats.row_text import as_text, csv_line, for_json, unique_names
+from kafkalite.system.log_lines import printable
 
 Format = Literal["table", "csv", "json"]
 

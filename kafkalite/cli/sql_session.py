@@ -13,10 +13,11 @@ import rich_click as click
 
 from kafkalite import QueryResult, Row
 from kafkalite.cli import output
-from kafkalite.cli.app import CommandFailedError, printable
+from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.options import connect, is_url, open_store
 from kafkalite.cli.sql_output import Format, print_rows
 from kafkalite.cli.sql_text import Export, first_keyword, is_declaration, is_write, parse_copy
+from kafkalite.system.log_lines import printable
 
 MAX_CHARACTERS: Final = 2000
 """The limit for one value in a result whose number of rows is limited."""

@@ -17,11 +17,12 @@ from prompt_toolkit.output import create_output
 
 import kafkalite
 from kafkalite.cli import output
-from kafkalite.cli.app import CommandFailedError, printable
+from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.options import connection_config, open_store
 from kafkalite.cli.sql_completion import SqlCompleter, SqlLexer
 from kafkalite.cli.sql_session import Printed, Session, Terminated
 from kafkalite.cli.sql_text import code_tokens, split, statements, tokenize
+from kafkalite.system.log_lines import printable
 
 PROMPT: Final = "sql> "
 CONTINUATION: Final = "...> "

@@ -9,7 +9,6 @@ them. On a terminal, a table shows the workers and the lag.
 import importlib
 import logging
 import sys
-import warnings
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from difflib import get_close_matches
@@ -20,9 +19,8 @@ from typing import Any, Final, Literal
 from uuid import UUID
 
 import rich_click as click
-from rich.console import Console, Group
+from rich.console import Group
 from rich.live import Live
-from rich.logging import RichHandler
 from rich.table import Table
 from rich.text import Text
 
@@ -32,11 +30,11 @@ from kafkalite.api.workers import pool
 from kafkalite.api.workers.arguments import MAX_CONCURRENCY, MAX_WORKERS
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.group import complete_group
 from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_or_url_argument
+from kafkalite.cli.service import ServiceCommand, log_screen
+from kafkalite.system import log_lines
 
-FORMAT: Final = "[%(asctime)s] [PID %(process)d] [%(name)s] [%(levelname)s] %(message)s"
 BACKOFF: Final = "initial=1,factor=5,maximum=600,jitter=0.2"
 TYPES: Final[dict[str, Any]] = {
     "bytes": None,
@@ -64,7 +62,7 @@ def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkali
 
 
 @click.command(
-    cls=StoreCommand,
+    cls=ServiceCommand,
     epilog=examples(
         "kafkalite work shop.klite billing:bill --group billing --topic orders --workers 4",
         "kafkalite work shop.klite billing:bill -g billing -t orders --retries 5 --dead-letter orders.failed",
@@ -131,7 +129,7 @@ def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkali
     "--path", "path", type=click.Path(exists=True, file_okay=False), default=".", show_default=True,
     help="The first directory to search for the module.",
 )  # fmt: skip
-@click.option("-v", "--verbose", is_flag=True, help="Also print log lines of level DEBUG.")
+@click.option("-v", "--verbose", is_flag=True, help="The same as --log-level debug.")
 @settings_option
 def work(
     store: str,
@@ -160,10 +158,12 @@ def work(
 
     Without --burst, the command waits for topics that do not exist yet. The dead letter topic must exist.
     """
+    if verbose:
+        logging.root.setLevel(logging.DEBUG)
+    begin = partial(log_lines.start_worker, logging.root.level, as_json=log_lines.is_json())
     found = load_handler(handler, path)
-    level = logging.DEBUG if verbose else logging.INFO
     options["lifespan"] = None if lifespan is None else load_handler(lifespan, path)
-    options |= {"until": "end" if burst else None, "begin": partial(logging.basicConfig, format=FORMAT, level=level)}
+    options |= {"until": "end" if burst else None, "begin": begin}
     types = {"key": _load_type(key, path), "value": _load_type(value, path)}
     if is_share_group and on_error is not None:
         raise click.UsageError(
@@ -171,7 +171,7 @@ def work(
         )
     limits = _share_settings(settings) if is_share_group else {}
     started = monotonic()
-    with open_store(store, write=True) as opened, _shown(opened, group, level) as watch:
+    with open_store(store, write=True) as opened, _shown(opened, group) as watch:
         if dead_letter is not None and dead_letter not in opened.topics():
             raise CommandFailedError(
                 f"there is no topic {dead_letter!r} for dead letters: create it with `kafkalite topic create "
@@ -199,7 +199,7 @@ def _share_settings(given: dict[str, str]) -> dict[str, int]:
     for name, text in known.items():
         if name != "acquire_timeout_ms" or not text.isdecimal():
             raise click.UsageError(
-                f"-c {name}={text} cannot be used with --share: use -c acquire.timeout.ms=MILLISECONDS"
+                f"-c {name} cannot be used with --share, or has an invalid value: use -c acquire.timeout.ms=MILLISECONDS"
             )
     return {name: int(text) for name, text in known.items()}
 
@@ -244,32 +244,15 @@ def _summary(status: pool.Status, seconds: float) -> str:
 
 
 @contextmanager
-def _shown(opened: kafkalite.Store, group: str, level: int) -> Iterator[Callable[[pool.Status], object] | None]:
-    """Print log lines on standard error. On a terminal, also show a table of the workers; the block's callable redraws
-    it.
-    """
-    screen = Console(stderr=True)
-    log = logging.getLogger()
-    before = log.level
-    handler: logging.Handler = logging.StreamHandler()
-    if screen.is_terminal:
-        handler = RichHandler(console=screen, show_path=False, log_time_format="%X")
-    else:
-        handler.setFormatter(logging.Formatter(FORMAT))
-    log.addHandler(handler)
-    log.setLevel(level)
-    shown, warnings.showwarning = warnings.showwarning, lambda message, *_, **__: log.warning("%s", message)
-    try:
-        if not screen.is_terminal:
-            yield None
-            return
-        with Live(console=screen, transient=True, auto_refresh=False) as live:
-            view = _View(opened, group)
-            yield lambda status: live.update(view.drawn(status), refresh=True)
-    finally:
-        warnings.showwarning = shown
-        log.removeHandler(handler)
-        log.setLevel(before)
+def _shown(opened: kafkalite.Store, group: str) -> Iterator[Callable[[pool.Status], object] | None]:
+    """On a terminal, show a table of the workers; the block's callable redraws it."""
+    screen = log_screen()
+    if not screen.is_terminal:
+        yield None
+        return
+    with Live(console=screen, transient=True, auto_refresh=False) as live:
+        view = _View(opened, group)
+        yield lambda status: live.update(view.drawn(status), refresh=True)
 
 
 class _View:

@@ -48,11 +48,12 @@ from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
 from kafkalite.replication.leader import LATE
 from kafkalite.replication.member import Member, addresses, parse_peers
 from kafkalite.replication.node import MANAGE_SECONDS, POLL_SECONDS, Node
-from kafkalite.replication.record import RECORD, LeadershipRecord, host_of
+from kafkalite.replication.record import MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import ask, ask_host, peer_problems
 from kafkalite.server.brokers import Brokers, ForwardedRequest, Replication
-from kafkalite.server.server import Server
+from kafkalite.server.monitoring import BrokerState, Counters
+from kafkalite.server.server import Server, state_of
 from kafkalite.storage import superblock
 from kafkalite.storage.opening import new_copy
 from kafkalite.storage.place import resolve
@@ -132,6 +133,26 @@ class Host:
         """The published end of the store to be replaced; None if there is none, or it cannot be opened."""
         self._got_damage = False
         """Whether the last copy from a leader failed verification."""
+        self._counters = Counters()
+        self._server: Server | None = None
+        self._role = "is starting"
+        """What this host does while it has no node."""
+
+    def state(self) -> BrokerState:
+        """Return the state for probes and metrics. Any thread may call this."""
+        node, server = self._node, self._server
+        if node is None or server is None:
+            return BrokerState(self._counters, obstacle=f"this host {self._role}")
+        state, leader = state_of(server), node.leader
+        is_restarting = node.changed.is_set() or bool(state.obstacle)
+        return state._replace(
+            obstacle="this host is stopping or changing its role" if is_restarting else node.obstacle(),
+            is_leader=leader is not None and node.is_leading,
+            has_leader=node.has_leader,
+            replicas=len(node.members),
+            in_sync=0 if leader is None else len(leader.in_sync_now()),
+            min_in_sync=MIN_IN_SYNC,
+        )
 
     def stop(self) -> None:
         """Stop this host."""
@@ -189,7 +210,7 @@ class Host:
     @contextlib.contextmanager
     def _answering(self, listening: socket.socket, role: str, *, is_copying: bool = False) -> Iterator[None]:
         """Respond to status requests in a thread for the duration of the block."""
-        is_over = threading.Event()
+        is_over, self._role = threading.Event(), role
 
         def answer() -> None:
             while not is_over.is_set():
@@ -364,6 +385,7 @@ class Host:
         If none connects, return: this host's own replica may be eligible to lead.
         """
         deadline, report = Deadline(COPY_SECONDS), Deadline(REPORT_SECONDS)
+        self._role = "waits for a copy"
         log().warning("%s is waiting for a copy of the leader's store", self.path)
         with self._listening() as listening:
             listening.settimeout(POLL_SECONDS)
@@ -466,8 +488,9 @@ class Host:
         with self._listening() as listening:
             own = self._own_etcd
             self._node = node = Node(
-                engine_of(store), self.name, self.members, etcd, listening, str if own is None else own.problem
-            )
+                engine_of(store), self.name, self.members, etcd, listening, str if own is None else own.problem,
+                self._counters,
+            )  # fmt: skip
             try:
                 while True:
                     node.changed.clear()  # before the check, so that no signal is missed
@@ -475,7 +498,7 @@ class Host:
                         break
                     self._serve(store, node)
             finally:
-                self._node = None
+                self._node, self._server, self._role = None, None, "closes its store"
                 node.close()
         if node.is_ahead:
             raise self._ahead()
@@ -491,13 +514,16 @@ class Host:
         def on_start(answer: Callable[[ForwardedRequest], "Future[bytes]"]) -> None:
             node.answer = answer if is_leading else None
 
-        cluster = Replication(is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect)
+        cluster = Replication(
+            is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect, self._counters
+        )
         tls = None if self._secret is None else self._secret.for_clients
         try:
             server = Server(store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster)
         except OSError as error:
             raise self._misplaced(me.host, me.port, error) from None
         with server:
+            self._server = server
             node.changed.wait()
             node.answer = None
 

@@ -69,6 +69,7 @@ from kafkalite.replication.member import Member, addresses
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.scrubber import Scrubber
 from kafkalite.server.brokers import ForwardedRequest
+from kafkalite.server.monitoring import Counters
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.leadership import write_leader
@@ -99,7 +100,7 @@ class Node:
 
     def __init__(
         self, engine: Engine, name: str, members: Mapping[str, Member], etcd: Etcd, listening: socket.socket,
-        etcd_problem: Callable[[], str] = str,
+        etcd_problem: Callable[[], str] = str, counters: Counters | None = None,
     ) -> None:  # fmt: skip
         self.engine = engine
         self.name = name
@@ -117,6 +118,8 @@ class Node:
         self.ended = threading.Event()
         self.changed = threading.Event()
         """Set when this host gains or loses leadership."""
+        self._counters = counters or Counters()
+        self._elected_at = 0.0
         self._etcd = etcd
         self._etcd_problem = etcd_problem
         self._etcd_error = ""
@@ -363,7 +366,9 @@ class Node:
                     if self.scrubber.damage and leader.has_intact_successor():
                         leader.stop(f"its journal is damaged: {self.scrubber.damage}")
                         continue
+                    before = leader.record.in_sync
                     leader.manage(self._etcd)
+                    self._counters.record_in_sync(before, leader.record.in_sync)
                     self.record = leader.record
                     self._etcd_answered()
             except Unanswered as error:
@@ -440,6 +445,8 @@ class Node:
             won = self._replace(found, wanted)
             if won is None:
                 return
+            self._elected_at = clock.monotonic()
+            self._counters.record_in_sync(record.in_sync, in_sync)
             self._promise(wanted.epoch)
             published = self._follower.published
             self._follower.begin(wanted.epoch)
@@ -479,6 +486,7 @@ class Node:
             if leader.ended:
                 return
             self._follower.publish(leader.found.position)
+            self._counters.record_election(clock.monotonic() - self._elected_at)
             leader.is_open = True
         log().warning(
             "%s leads epoch %d, with in-sync replicas %s", self.copy, leader.record.epoch, leader.record.in_sync
@@ -546,6 +554,30 @@ class Node:
         """Whether this host accepts appends."""
         leader = self.leader
         return leader is not None and leader.is_open and not leader.ended
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether this host leads, or hears from the leader of the latest epoch that it knows."""
+        record, (epoch, heard_at) = self.record, self._heard
+        if self.leader is not None or record is None or self._session is None:
+            return self.is_leading
+        return record.epoch == self.epoch == epoch != self._suspected and clock.monotonic() - heard_at < SILENCE
+
+    def obstacle(self) -> str:
+        """Return why this host is not ready, without names or addresses.
+
+        A leader is ready if it accepts appends. A follower is ready if it could take over.
+        """
+        record, leader = self.record, self.leader
+        if self.scrubber.damage:
+            return "this replica is damaged"
+        if record is None or not self.has_leader:
+            return "this host knows no leader"
+        if leader is not None:
+            return "" if len(leader.in_sync_now()) >= MIN_IN_SYNC else "this leader has too few in-sync replicas"
+        if self._etcd_error or self._etcd_problem():
+            return "etcd is unavailable"
+        return "" if self.copy in record.in_sync else "this replica is not in sync"
 
     def status(self) -> dict[str, Any]:
         """Return this host's status."""

@@ -19,6 +19,7 @@ from kafkalite.server.coordinator import GroupCoordinator
 from kafkalite.server.error_code import NOT_COORDINATOR, RefusalError
 from kafkalite.server.faults import Faults
 from kafkalite.server.leader_epoch import NOT_LEADING
+from kafkalite.server.monitoring import Counters
 from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.share_groups import ShareGroups
 from kafkalite.server.throttle import Throttle
@@ -64,6 +65,7 @@ class Broker:
         self.advertised = _address(settings["advertised_listeners"])
         """The host and port advertised to clients, or None for the address that they connected to."""
         self.request_count = 0
+        self.counters = Counters() if cluster is None or cluster.counters is None else cluster.counters
         self.faults = Faults()
         self.cluster = cluster
         """The other brokers, if the store is replicated."""

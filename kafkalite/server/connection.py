@@ -27,6 +27,7 @@ from kafkalite.server.faults import Injection
 from kafkalite.server.limits import without_repeats
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.storage.quotas import PRODUCER
+from kafkalite.system import clock
 
 MAX_PENDING_BYTES: Final = 1024 * 1024
 """The maximum total size of requests that are appended together."""
@@ -37,7 +38,7 @@ MAX_TURN_ITEMS: Final = 64
 
 
 class _Pending(NamedTuple):
-    """A response to send, or a function that waits for it."""
+    """A response to send, a function that waits for it, or None if the request has none."""
 
     response: Any
     endpoint: Endpoint
@@ -46,6 +47,7 @@ class _Pending(NamedTuple):
     client_id: str
     request_size: int
     injection: Injection | None
+    started: float
 
     def encode(self, response: Any) -> list[Chunk]:
         """Encode the response."""
@@ -85,6 +87,7 @@ class ClientConnection:
         await self._stream.close()
 
     async def _handle(self, request: bytes | memoryview) -> None:
+        started = clock.monotonic()
         header, at = decode_header(request)
         endpoint, version = ENDPOINTS.get(header.api_key), header.api_version
         if endpoint is None:
@@ -111,11 +114,10 @@ class ClientConnection:
                 raise
             return  # the client no longer waits: see `RequestStream.cancelable`
         self._broker.request_count += 1
-        if response is not None:
-            version = version if is_known else 0
-            self._pending.append(
-                _Pending(response, endpoint, version, header.correlation_id, client_id, len(request), injection)
-            )
+        version = version if is_known else 0
+        self._pending.append(
+            _Pending(response, endpoint, version, header.correlation_id, client_id, len(request), injection, started)
+        )
 
     async def _check_login(self, endpoint: Endpoint) -> None:
         if endpoint.needs_login:
@@ -144,6 +146,10 @@ class ClientConnection:
         while self._pending:
             one = self._pending.popleft()
             response = await one.response() if callable(one.response) else one.response
+            counters = self._broker.counters.apis[one.endpoint.api.key]
+            counters.record(clock.monotonic() - one.started, response, one.version)
+            if one.response is None:
+                continue
             fault = None if one.injection is None else one.injection.response_fault
             if fault is not None and fault.drops_response:
                 self._stream.drop("a test has dropped a response")

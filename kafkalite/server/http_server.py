@@ -39,6 +39,7 @@ MAX_SKIPPED_BYTES: Final = 16 << 20
 MAX_PASSWORDS: Final = 1000
 IDLE_SECONDS: Final = 60
 POLL_SECONDS: Final = 0.05
+TEXT: Final = "text/plain; charset=utf-8"
 LOCAL_NAMES: Final = (".localhost", ".local", ".internal")
 """Suffixes that cannot be registered on the internet. Containers reach their host as host.docker.internal."""
 
@@ -162,17 +163,16 @@ class HttpServer(ThreadingHTTPServer):
             if self._connections.pop(connection, None) is not None:
                 self._connections[connection] = True
 
-    def is_password(self, name: str, password: str, connection: Any) -> bool:
+    def is_password(self, gate: Gate, name: str, password: str, connection: Any) -> bool:
         """Return whether a user has this password, or False if the connection is replaced before its turn."""
-        assert self.gate is not None
-        digest, epoch = hmac.digest(self._key, f"{name}:{password}".encode(), "sha256"), self.gate.rules().epoch
+        digest, epoch = hmac.digest(self._key, f"{name}:{password}".encode(), "sha256"), gate.rules().epoch
         if self._passwords.get(digest) == epoch:
             return True
         while not self._hashing.acquire(timeout=POLL_SECONDS):
             if connection not in self._connections:
                 return False
         try:
-            is_correct = self.gate.is_password(name, password)
+            is_correct = gate.is_password(name, password)
             if is_correct:
                 if len(self._passwords) >= MAX_PASSWORDS:
                     self._passwords.clear()
@@ -212,15 +212,27 @@ class Handler(BaseHTTPRequestHandler):
     answer: Callable[[ClientIdentity, bytes], Response]
     """Returns the response for an authenticated client and a request body. May raise `HttpError`."""
 
+    def setup(self) -> None:
+        """Prepare the connection."""
+        super().setup()
+        self.gate = self.server.gate
+
+    def respond(self) -> Response:
+        """Authenticate the client, and answer its request. May raise `HttpError`."""
+        with self._body() as size:
+            client = ClientIdentity(f"User:{self._user()}", self.client_address[0])
+        self.server.record_accepted(self.request)
+        return self.answer(client, self.rfile.read(size))
+
     def refusal(self, error: HttpError) -> Response:
         """Return the response to a refused request."""
-        return Response(error.status, "text/plain; charset=utf-8", f"{error}\n".encode())
+        return Response(error.status, TEXT, f"{error}\n".encode())
 
     def missing_right(
         self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, name: str
     ) -> str | None:
         """Return the error message if a client lacks a permission, or else None."""
-        if self.server.gate is None or self.server.gate.rules().allows(client, operation, kind, name):
+        if self.gate is None or self.gate.rules().allows(client, operation, kind, name):
             return None
         what = f"{operation} on {kind} {name!r}"
         return f"{client.principal} is not authorized for {what}: grant it with `kafkalite acl add`"
@@ -237,10 +249,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         """Handle a request."""
         try:
-            with self._body() as size:
-                client = ClientIdentity(f"User:{self._user()}", self.client_address[0])
-            self.server.record_accepted(self.request)
-            response = self.answer(client, self.rfile.read(size))
+            response = self.respond()
         except HttpError as error:
             response = self.refusal(error)
         except KafkaliteError as error:
@@ -287,19 +296,19 @@ class Handler(BaseHTTPRequestHandler):
         """Authenticate the client, and return its username."""
         if "Origin" in self.headers:
             raise HttpError(403, "this port does not answer web pages")
-        if self.server.gate is None or not self.server.gate.requires_login():
+        if self.gate is None or not self.gate.requires_login():
             host = self.headers.get("Host", "")
             if ip_address(self.server.host).is_loopback and _is_public(host):
                 raise HttpError(403, f"this port needs no password, and does not answer at {host!r}: use 127.0.0.1")
             return ANONYMOUS
         if not self.server.is_private:
-            raise HttpError(403, "the store has users now, and this port has no TLS for passwords: restart it with TLS")
+            raise HttpError(403, "the store has users, and this port has no TLS for passwords: restart it with TLS")
         kind, _, token = self.headers.get("Authorization", "").partition(" ")
         try:
             name, _, password = base64.b64decode(token, validate=True).decode().partition(":")
         except ValueError:
             name = password = ""
-        if kind.lower() != "basic" or not self.server.is_password(name, password, self.request):
+        if kind.lower() != "basic" or not self.server.is_password(self.gate, name, password, self.request):
             raise HttpError(401, "the user name or the password is wrong: `kafkalite user list` shows the names")
         return name
 

@@ -50,6 +50,7 @@ class SocketListener:
         self._streams: dict[asyncio.Task[None], RequestStream] = {}
         self._sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet([listening])
         self._loop = asyncio.get_running_loop()
+        self._sweep_due = self._loop.time() + SWEEP_SECONDS
         self._sweeper = self._loop.create_task(self._sweep())
         listening.setblocking(False)
         self._listen()
@@ -58,6 +59,11 @@ class SocketListener:
     def connection_count(self) -> int:
         """Number of connected clients."""
         return len(self._streams)
+
+    @property
+    def delay_seconds(self) -> float:
+        """How late the event loop is with its periodic task. Any thread may read this."""
+        return max(0.0, self._loop.time() - self._sweep_due)
 
     async def close(self) -> None:
         """Stop accepting clients, finish the requests that have arrived, and close all connections."""
@@ -181,6 +187,8 @@ class SocketListener:
         """Drop peers that were silent for too long. Once there is a user, peers without a login are untrusted."""
         while True:
             await asyncio.sleep(SWEEP_SECONDS)
+            self._broker.counters.loop_delay_seconds += self.delay_seconds
+            self._sweep_due = self._loop.time() + SWEEP_SECONDS
             for stream in list(self._streams.values()):
                 if stream.user is None and self._broker.authorizer.had_users:
                     stream.is_trusted = False

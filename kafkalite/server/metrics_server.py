@@ -4,10 +4,12 @@ So a scrape needs what these need: a login, and DESCRIBE on the cluster. This mo
 """
 
 import threading
+from collections.abc import Iterable
 from ipaddress import ip_address
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
+from prometheus_client.metrics_core import Metric
 
 from kafkalite.api.store import Store
 from kafkalite.errors import ConfigError, KafkaliteError
@@ -28,7 +30,7 @@ def serve_metrics(
     """Serve the metrics in `registry` to the users of a store. Raises `ConfigError`, `OSError`."""
     tls = None if tls_cert is None else server_context(tls_cert, tls_key)
     gate = gate_of(store)
-    server = _MetricsServer(address, _MetricsHandler, HttpAccess(tls, insecure=True, gate=gate))
+    server = _MetricsServer(address, MetricsHandler, HttpAccess(tls, insecure=True, gate=gate))
     if gate is None and not ip_address(server.host).is_loopback:
         server.close()
         raise ConfigError(
@@ -46,8 +48,14 @@ class _MetricsServer(HttpServer):
     """Held for each scrape, which keeps all samples in memory."""
 
 
-class _MetricsHandler(Handler):
+class MetricsHandler(Handler):
+    """A connection that scrapes. It is the collector of its responses."""
+
     server: _MetricsServer
+
+    def collect(self) -> Iterable[Metric]:
+        """Return the current metrics."""
+        return self.server.registry.collect()
 
     def answer(self, client: ClientIdentity, _body: bytes) -> Response:
         """Return the current metrics, at any path."""
@@ -56,6 +64,6 @@ class _MetricsHandler(Handler):
         encode, content_type = choose_encoder(self.headers.get("Accept", ""))
         try:
             with self.server.scraping:
-                return Response(200, content_type, encode(self.server.registry))
+                return Response(200, content_type, encode(self))
         except KafkaliteError as error:
             raise HttpError(500, str(error)) from error

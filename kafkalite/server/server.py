@@ -28,6 +28,7 @@ from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.broker import Broker
 from kafkalite.server.brokers import ForwardedRequest, Replication
 from kafkalite.server.listener import SocketListener
+from kafkalite.server.monitoring import STOPPING_SECONDS, STUCK_SECONDS, BrokerState, store_failure
 from kafkalite.server.tls import server_context
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
@@ -218,6 +219,19 @@ class Server:
         if not self._is_closed:
             self._is_closed = True
             self._listener.abandon()
+
+
+def state_of(server: Server) -> BrokerState:
+    """Return a server's state, as the only broker of its store. Any thread may call this."""
+    broker, listener, is_closed = server._broker, server._listener, server._is_closed  # noqa: SLF001
+    delay, limit = listener.delay_seconds, STOPPING_SECONDS if is_closed else STUCK_SECONDS
+    failure = f"the event loop has been stuck for {delay:.0f} s" if delay > limit else ""
+    if is_closed:
+        return BrokerState(broker.counters, failure=failure, obstacle="the server is stopping")
+    return BrokerState(
+        broker.counters, broker.store, failure or store_failure(broker.engine),
+        connections=listener.connection_count, is_leader=True, has_leader=True,
+    )  # fmt: skip
 
 
 def listen(host: str, port: int, *, has_tls: bool, has_users: bool, insecure: bool) -> socket.socket:

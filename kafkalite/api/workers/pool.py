@@ -476,7 +476,9 @@ class _Pool:
         names = ("client_id", "group_instance_id")  # a share group has none
         given = {name: self._job.settings.get(name) for name in names}
         own = {name: f"{value}-{slot.number}" for name, value in given.items() if value is not None}
-        job = pickle.dumps(self._job._replace(settings=self._job.settings | own))
+        job = pickle.dumps(
+            (self._job.handling.begin, pickle.dumps(self._job._replace(settings=self._job.settings | own)))
+        )
         name = f"{WORKER_NAME}{slot.number}"
         slot.process = self._context.Process(target=main, args=(child_end, slot.words, job), name=name)
         with child_end, signals.blocked_in_children():

@@ -114,10 +114,11 @@ def _limit_exit(seconds: float, status: int) -> None:
 
 
 def _run(link: Link, job: bytes, runner: asyncio.Runner) -> None:
+    begin, pickled = pickle.loads(job)  # noqa: S301  (its own parent pickled it)
+    if begin is not None:
+        begin()  # before the handler's module is imported, which may already log
     with _failing_the_pool(link, "a worker cannot load its handler"):
-        given: Job = pickle.loads(job)  # noqa: S301  (its own parent pickled it)
-    if given.handling.begin is not None:
-        given.handling.begin()
+        given: Job = pickle.loads(pickled)  # noqa: S301  (as above)
     with closing(given.connect()) as backend:
         worker = Worker(Handle(backend, read_only=False), given, link)
         if given.handling.is_async:

@@ -1,0 +1,121 @@
+"""What a broker counts, and the state that its probes and metrics report; see `monitoring_port`.
+
+Each counter has one writing thread, so counting takes no lock. A scrape copies what it reads.
+"""
+
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+from kafkalite.api.store import Store
+from kafkalite.errors import ClosedError, KafkaliteError
+from kafkalite.formats.schemas.fields import Array, Struct, fields_of
+from kafkalite.storage.engine import Engine
+from kafkalite.system.locks import is_free_within
+
+BOUNDS: Final = tuple(2 ** (step / 8) for step in range(-16 * 8, 12 * 8))
+"""The upper bounds of the latency buckets in seconds, 9% apart, from 15 microseconds to an hour."""
+STUCK_SECONDS: Final = 10.0
+"""An event loop that is this late fails the liveness probe."""
+STOPPING_SECONDS: Final = 120.0
+"""The same while the server stops, and waits for its threads."""
+INDEX_SECONDS: Final = 0.2
+"""How long a probe waits for the index. A backup may hold it for longer, which is no failure."""
+
+
+@dataclass(slots=True)
+class ApiCounters:
+    """The requests of one API."""
+
+    buckets: list[int] = field(default_factory=lambda: [0] * len(BOUNDS))
+    seconds: float = 0.0
+    errors: Counter[int] = field(default_factory=Counter)
+    """By error code. As in Kafka, each partition or other item of a response counts."""
+
+    def record(self, seconds: float, response: Struct | None, version: int) -> None:
+        """Count a request that took `seconds`."""
+        self.buckets[bisect_left(BOUNDS, seconds, 0, len(BOUNDS) - 1)] += 1
+        self.seconds += seconds
+        if response is not None:
+            self._count_errors((response,), _error_fields(type(response), version))
+
+    def _count_errors(self, items: Any, fields: "_ErrorFields") -> None:
+        codes, arrays = fields
+        for item in items:
+            for name in codes:
+                if code := getattr(item, name):
+                    self.errors[code] += 1
+            for name, inner in arrays:
+                self._count_errors(getattr(item, name) or (), inner)
+
+
+_ErrorFields = tuple[tuple[str, ...], tuple[tuple[str, "_ErrorFields"], ...]]
+"""The names of a struct's error codes, and its arrays of structs that have more."""
+
+
+@cache
+def _error_fields(struct: type[Struct], version: int) -> _ErrorFields:
+    present = [one for one in fields_of(struct) if version in one.versions]
+    arrays = (
+        (one.name, _error_fields(one.type.item, version))
+        for one in present
+        if isinstance(one.type, Array) and isinstance(one.type.item, type)
+    )
+    codes = tuple(one.name for one in present if one.name.endswith("error_code"))
+    return codes, tuple((name, inner) for name, inner in arrays if any(inner))
+
+
+@dataclass(slots=True)
+class Counters:
+    """The counters of a broker. A host of a replicated store keeps them while its server restarts."""
+
+    apis: defaultdict[int, ApiCounters] = field(default_factory=lambda: defaultdict(ApiCounters))
+    """By API key."""
+    loop_delay_seconds: float = 0.0
+    isr_shrinks: int = 0
+    isr_expands: int = 0
+    elections: int = 0
+    election_seconds: float = 0.0
+
+    def record_in_sync(self, before: Collection[str], after: Collection[str]) -> None:
+        """Count a change of the in-sync replicas that this host made."""
+        self.isr_shrinks += any(one not in after for one in before)
+        self.isr_expands += any(one not in before for one in after)
+
+    def record_election(self, seconds: float) -> None:
+        """Count an election that this host won, `seconds` before it accepted appends."""
+        self.elections += 1
+        self.election_seconds += seconds
+
+
+class BrokerState(NamedTuple):
+    """A broker at one moment. Anyone may read `failure` and `obstacle`, so they contain no names or addresses."""
+
+    counters: Counters
+    store: Store | None = None
+    failure: str = ""
+    """Why the process should be restarted; empty if it is live."""
+    obstacle: str = ""
+    """Why it is not ready, apart from a failure."""
+    connections: int = 0
+    is_leader: bool = False
+    has_leader: bool = False
+    replicas: int = 1
+    in_sync: int = 1
+    """The number of in-sync replicas. Only the leader knows it."""
+    min_in_sync: int = 1
+
+
+def store_failure(engine: Engine) -> str:
+    """Return why an open store has failed, or an empty string."""
+    try:
+        if is_free_within(engine.reading, INDEX_SECONDS) and engine.positions().flush_failed:
+            return "the store could not be flushed: check the disk and the kernel log"
+    except ClosedError:  # the process is stopping, or replacing its replica
+        pass
+    except KafkaliteError:
+        return "the store cannot be read: check the disk and the kernel log"
+    return ""

@@ -1,0 +1,125 @@
+"""The log of a long-running command on standard error, as text or as JSON lines.
+
+For JSON, `sys.stderr` is replaced, so that prints, warnings and other log handlers produce JSON too. Worker processes
+use this module, so it must not import the command line.
+"""
+
+import contextlib
+import io
+import json
+import logging
+import re
+import sys
+import threading
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any, Final, TextIO
+
+FORMAT: Final = "[%(asctime)s] [PID %(process)d] [%(name)s] [%(levelname)s] %(message)s"
+MAX_PENDING: Final = 1 << 16
+"""Characters of an unfinished line that are kept back."""
+_UNPRINTABLE: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+"""Control characters, and the characters that break a line or reorder its text."""
+_PASSWORD: Final = re.compile(r"(://[^\s/:@]{0,256}:)[^\s/]{1,1024}@")
+_STANDARD: Final = {*vars(logging.makeLogRecord({})), "message", "asctime"}
+
+
+def printable(text: str) -> str:
+    """Replace control characters with escape sequences as in Python, so that data cannot control the terminal."""
+    return _UNPRINTABLE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
+
+
+def redacted(text: str) -> str:
+    """Hide the passwords in URLs."""
+    return _PASSWORD.sub(r"\1***@", text)
+
+
+class TextFormatter(logging.Formatter):
+    """Escapes control characters, because a message may quote a record."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return "\n".join(map(printable, redacted(super().format(record)).split("\n")))
+
+
+class _JsonFormatter(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        fields: dict[str, Any] = {
+            "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
+            "level": record.levelname.lower(),
+            "logger": record.name,
+            "pid": record.process,
+            "message": redacted(record.getMessage()),
+        }
+        if record.exc_info:
+            fields["exception"] = redacted(self.formatException(record.exc_info))
+        for name, value in vars(record).items():  # the `extra` of a logging call
+            if name not in _STANDARD:
+                fields.setdefault(name, value if isinstance(value, int | None) else redacted(str(value)))
+        return json.dumps(fields)
+
+
+class _JsonStream(io.TextIOBase):
+    """Replaces `sys.stderr`, and turns the lines that are written to it into log records."""
+
+    encoding = "utf-8"
+
+    def __init__(self, stream: TextIO) -> None:
+        self.stream = stream
+        self.handler = logging.StreamHandler(stream)
+        self.handler.setFormatter(_JsonFormatter())
+        self._pending = threading.local()
+
+    def fileno(self) -> int:
+        return self.stream.fileno()
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, text: str) -> int:
+        lines = getattr(self._pending, "text", "") + text
+        lines, _, self._pending.text = lines.rpartition("\n") if len(lines) < MAX_PENDING else (lines, "", "")
+        if lines.strip():
+            self.emit("stderr", logging.WARNING, lines)
+        return len(text)
+
+    def close(self) -> None:
+        self.write("\n")
+
+    def emit(self, name: str, level: int, text: str, error: BaseException | None = None) -> None:
+        details = None if error is None else (type(error), error, error.__traceback__)
+        self.handler.handle(logging.LogRecord(name, level, "", 0, text, None, details))
+
+
+def is_json() -> bool:
+    """Return whether standard error is JSON."""
+    return isinstance(sys.stderr, _JsonStream)
+
+
+def write_json(level: int, text: str, error: BaseException | None = None) -> bool:
+    """If standard error is JSON, write a message regardless of the log level. Return whether it is."""
+    if isinstance(sys.stderr, _JsonStream):
+        sys.stderr.emit("kafkalite", level, text, error)
+    return is_json()
+
+
+@contextlib.contextmanager
+def json_stderr() -> Iterator[None]:
+    """Make standard error JSON during the block."""
+    with contextlib.closing(_JsonStream(sys.stderr)) as stream, contextlib.redirect_stderr(stream):  # type: ignore[type-var]
+        yield
+
+
+def handler() -> logging.Handler:
+    """Return a handler that writes to standard error, in its format."""
+    if isinstance(sys.stderr, _JsonStream):
+        return sys.stderr.handler
+    text = logging.StreamHandler()
+    text.setFormatter(TextFormatter(FORMAT))
+    return text
+
+
+def start_worker(level: int, *, as_json: bool) -> None:
+    """Set up the log of a worker process, for the rest of its life."""
+    if as_json:
+        sys.stderr = _JsonStream(sys.stderr)
+    logging.basicConfig(level=level, handlers=[handler()])
