@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable
 
 import rich_click as click
+from click import get_current_context
 
 import kafkalite
 from kafkalite.cli import output
@@ -106,7 +107,7 @@ def run(
         signal.signal(number, lambda *_: host.stop())
     tls = None if secret is None else secret.for_clients
     port = monitoring(host.members[name].host, http_port, tls, host.state, settings)
-    click.get_current_context().with_resource(port)
+    get_current_context().with_resource(port)
     output.note(f"host {name} replicates {store}, and serves Kafka clients at {host.members[name].bootstrap}")
     if registry_port is None:
         host.run()

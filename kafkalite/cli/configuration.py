@@ -121,14 +121,14 @@ def _load(path: str) -> dict[str, Any]:
     except ValueError as error:  # its message may quote the file
         place = re.search(r" \(at [^()]*\)$", str(error))
         raise click.UsageError(
-            f"{path} is not valid TOML in UTF-8{place[0] if place else ''}: put strings in quotes, and set each key once"
+            f"{path} is not valid TOML in UTF-8{place[0] if place else ''}: quote strings, and set each key once"
         ) from None
 
 
 def _sections(document: Mapping[str, Any]) -> dict[str, Any]:
     """Return the top-level entries, with the commands of a group as `group.command`."""
     groups = {name.partition(".")[0] for name in SECTIONS if "." in name}
-    found = {}
+    found: dict[str, Any] = {}
     for name, value in document.items():
         if name in groups and isinstance(value, dict):
             if loose := [key for key, inner in value.items() if not isinstance(inner, dict)]:

@@ -199,7 +199,7 @@ def _share_settings(given: dict[str, str]) -> dict[str, int]:
     for name, text in known.items():
         if name != "acquire_timeout_ms" or not text.isdecimal():
             raise click.UsageError(
-                f"-c {name} cannot be used with --share, or has an invalid value: use -c acquire.timeout.ms=MILLISECONDS"
+                f"-c {name} cannot be used with --share, or is not a number: use -c acquire.timeout.ms=MILLISECONDS"
             )
     return {name: int(text) for name, text in known.items()}
 

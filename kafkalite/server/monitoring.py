@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from kafkalite.api.store import Store
 from kafkalite.errors import ClosedError, KafkaliteError
-from kafkalite.formats.schemas.fields import Array, Struct, fields_of
+from kafkalite.formats.schemas.fields import Array, fields_of
 from kafkalite.storage.engine import Engine
 from kafkalite.system.locks import is_free_within
 
@@ -35,7 +35,7 @@ class ApiCounters:
     errors: Counter[int] = field(default_factory=Counter)
     """By error code. As in Kafka, each partition or other item of a response counts."""
 
-    def record(self, seconds: float, response: Struct | None, version: int) -> None:
+    def record(self, seconds: float, response: Any, version: int) -> None:
         """Count a request that took `seconds`."""
         self.buckets[bisect_left(BOUNDS, seconds, 0, len(BOUNDS) - 1)] += 1
         self.seconds += seconds
@@ -57,7 +57,7 @@ _ErrorFields = tuple[tuple[str, ...], tuple[tuple[str, "_ErrorFields"], ...]]
 
 
 @cache
-def _error_fields(struct: type[Struct], version: int) -> _ErrorFields:
+def _error_fields(struct: Any, version: int) -> _ErrorFields:
     present = [one for one in fields_of(struct) if version in one.versions]
     arrays = (
         (one.name, _error_fields(one.type.item, version))

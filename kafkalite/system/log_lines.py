@@ -105,7 +105,7 @@ def write_json(level: int, text: str, error: BaseException | None = None) -> boo
 @contextlib.contextmanager
 def json_stderr() -> Iterator[None]:
     """Make standard error JSON during the block."""
-    with contextlib.closing(_JsonStream(sys.stderr)) as stream, contextlib.redirect_stderr(stream):  # type: ignore[type-var]
+    with contextlib.closing(_JsonStream(sys.stderr)) as stream, contextlib.redirect_stderr(stream):
         yield
 
 

@@ -26,6 +26,7 @@ SLOW = {
     "server/test_differential.py", "server/test_hostile.py", "server/test_rights.py", "sql/test_changes.py",
     "sql/test_columns.py", "sql/test_insertion.py", "sql/test_persistent.py", "storage/maintenance/test_repair.py",
     "storage/test_encoder.py", "test_lost_outcomes.py",
+    "cli/test_configuration.py", "server/test_monitoring_port.py",
 }  # fmt: skip
 """Modules with many cases of one feature. Their tests all count as marked `slow`."""
 

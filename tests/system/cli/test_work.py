@@ -1,5 +1,6 @@
 """System tests that extend `tests/default/cli/test_work.py`."""
 
+import json
 import os
 import pty
 import re
@@ -16,6 +17,7 @@ import pytest
 import kafkalite
 from tests.default.cli.conftest import Run
 from tests.default.cli.test_work import directory
+from tests.kit.procs import Child
 
 __all__ = ["directory"]  # fixtures
 PATIENCE_S = 60
@@ -205,3 +207,31 @@ def test_waits_for_its_topic(directory: Path, path: Path, kind: tuple[str, ...],
         process.terminate()
         log += process.stderr.read()
     assert (process.returncode, "does not exist" in log, "closed" in log) == (0, False, is_created)
+
+
+NOISY = """
+import logging, os, sys
+print("imported", file=sys.stderr)
+
+def handle(record):
+    logging.info("below the level")
+    logging.warning("handling %s", record.value.decode())
+    if record.value == b"a" and not os.path.exists("crashed"):
+        os.mkdir("crashed")
+        raise KeyboardInterrupt("a crash")
+"""
+
+
+def test_with_json_logs_the_workers_write_only_json(orders: Path) -> None:
+    (orders.parent / "noisy.py").write_text(NOISY)
+    command = [sys.executable, "-m", "kafkalite", "work", str(orders), "noisy:handle", "-g", "g", "-t", "orders"]
+    variables = {"KAFKALITE_LOG_FORMAT": "json", "KAFKALITE_LOG_LEVEL": "warning", "KAFKALITE_WORK_BURST": "1"}
+    with Child(command, env=variables, cwd=orders.parent) as child:
+        child.succeed()
+    lines = [json.loads(line) for line in child.complaints]
+    messages = [line["message"] for line in lines]
+    assert {f"handling {value}" for value in "abcde"} <= set(messages)
+    assert "below the level" not in messages
+    assert any("KeyboardInterrupt: a crash" in message for message in messages)
+    assert len({line["pid"] for line in lines if line["message"] == "imported"}) >= 2
+    assert "handled in" in messages[-1]

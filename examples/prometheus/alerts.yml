@@ -1,0 +1,97 @@
+# Alert rules for kafkalite. Use one Prometheus job for each store, with a name that starts with "kafkalite".
+# The thresholds for latency and lag are starting points: adjust them to your application.
+groups:
+  - name: kafkalite
+    rules:
+      - alert: KafkaliteDown
+        expr: up{job=~"kafkalite.*"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped. Check the process and its log."
+      - alert: KafkaliteNotLive
+        expr: kafkalite_live == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is stuck or its store has failed. /healthz has the reason."
+      - alert: KafkaliteNotReady
+        expr: kafkalite_ready == 0 and kafkalite_live == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready. /readyz has the reason."
+      - alert: KafkaliteNoSingleLeader
+        expr: sum by (job) (kafka_controller_kafkacontroller_activecontrollercount{job=~"kafkalite.*"}) != 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has {{ $value }} leaders. Run kafkalite cluster status."
+      - alert: KafkaliteOfflinePartitions
+        expr: min by (job) (kafka_controller_kafkacontroller_offlinepartitionscount{job=~"kafkalite.*"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} have no leader. Run kafkalite cluster status."
+      - alert: KafkaliteUnderMinIsr
+        expr: sum by (job) (kafka_server_replicamanager_underminisrpartitioncount{job=~"kafkalite.*"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} rejects appends. Start a second replica."
+      - alert: KafkaliteUnderReplicatedPartitions
+        expr: sum by (job) (kafka_server_replicamanager_underreplicatedpartitions{job=~"kafkalite.*"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica of {{ $labels.job }} is out of sync. Run kafkalite cluster status."
+      - alert: KafkaliteIsrFlapping
+        expr: sum by (job) (increase(kafka_server_replicamanager_isrshrinks_total{job=~"kafkalite.*"}[30m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "Replicas of {{ $labels.job }} keep falling out of sync. Check their disks and the network."
+      - alert: KafkaliteFrequentElections
+        expr: >
+          sum by (job) (
+            increase(kafka_controller_controllerstats_leaderelectionrateandtimems_count{job=~"kafkalite.*"}[30m])
+          ) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader of {{ $labels.job }} keeps changing. Check the logs of its hosts."
+      - alert: KafkaliteSlowAppends
+        expr: >
+          kafka_network_requestmetrics_totaltimems{job=~"kafkalite.*", request=~"Produce|Commit", quantile="0.99"} > 500
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 latency of {{ $labels.request }} on {{ $labels.instance }} is high. Check the flush latency."
+      - alert: KafkaliteServerErrors
+        expr: >
+          sum by (job, instance, error) (
+            rate(kafka_network_requestmetrics_errors_total{
+              job=~"kafkalite.*", error=~"KAFKA_STORAGE_ERROR|UNKNOWN_SERVER_ERROR|CORRUPT_MESSAGE"
+            }[5m])
+          ) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} responds with {{ $labels.error }}. Check its log."
+      - alert: KafkaliteConsumerLagGrowing
+        expr: >
+          max by (job, consumergroup, topic) (kafka_consumergroup_lag_sum{job=~"kafkalite.*"}) > 1000
+          and max by (job, consumergroup, topic) (deriv(kafka_consumergroup_lag_sum[10m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumergroup }} cannot keep up with {{ $labels.topic }}. Add members, or speed them up."
+      - alert: KafkaliteDiskAlmostFull
+        expr: kafkalite_disk_free_bytes / kafkalite_disk_size_bytes < 0.1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is over 90% full. Add space, or shorten the retention."
+      - alert: KafkaliteBackupLagging
+        expr: kafkalite_backup_lag_seconds > 300
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup of {{ $labels.instance }} is behind. Check the uploader's log and the bucket."

@@ -1,0 +1,141 @@
+"""The deployment files and alert rules: each passes its own tool, and their commands run, outside containers."""
+
+import configparser
+import contextlib
+import json
+import re
+import shlex
+import subprocess
+import sys
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from tests.kit.cluster import free_ports
+from tests.kit.manual_clock import until
+from tests.kit.probes import get, scrape
+from tests.kit.procs import Child
+
+ROOT = Path(__file__).parents[3]
+DEPLOY = ROOT / "examples" / "deploy"
+RULES = ROOT / "examples" / "prometheus"
+
+
+def output_of(*command: str | Path) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+class Machine:
+    """Moves the files' paths, ports and host names to a directory and to the loopback interface."""
+
+    def __init__(self, directory: Path) -> None:
+        self.kafka = free_ports()
+        self.http, self.web = self.kafka + 1, self.kafka + 2
+        self._changes = {
+            "/opt/kafkalite/bin/": "", "/etc/kafkalite": directory, "/var/lib/kafkalite": directory,
+            "kafkalite:9092": f"127.0.0.1:{self.kafka}", "9092": self.kafka, "9308": self.http, "8000": self.web,
+        }  # fmt: skip
+        (directory / "kafkalite.toml").write_text(self.moved((DEPLOY / "kafkalite.toml").read_text()))
+
+    def moved(self, text: str) -> str:
+        return re.sub("|".join(self._changes), lambda found: str(self._changes[found[0]]), text)
+
+    def start(self, command: list[str], variables: dict[str, str]) -> Child:
+        program, *arguments = map(self.moved, command)
+        python = [sys.executable] if program == "python" else [sys.executable, "-m", program]
+        return Child([*python, *arguments], env={key: self.moved(text) for key, text in variables.items()}, cwd=DEPLOY)
+
+
+def image(stage: str) -> tuple[dict[str, str], dict[str, list[str]]]:
+    """Return the variables of a stage of the Dockerfile, and its CMD and HEALTHCHECK."""
+    text = (DEPLOY / "Dockerfile").read_text().replace("\\\n", "")
+    stages = {
+        name: body for name, body in re.findall(r"^FROM \S+ AS (\w+)$(.*?)(?=^FROM|\Z)", text, re.DOTALL | re.MULTILINE)
+    }
+    variables = " ".join(re.findall(r"^ENV (.*)", stages["base"] + stages[stage], re.MULTILINE))
+    commands = re.findall(r"^(CMD|HEALTHCHECK) [^\[]*(\[.*)", stages[stage], re.MULTILINE)
+    return dict(re.findall(r"(KAFKALITE_\w+)=(\S+)", variables)), {name: json.loads(words) for name, words in commands}
+
+
+@pytest.mark.needs("dockerfile-utils")
+def test_the_dockerfile_is_valid_and_copies_what_exists() -> None:
+    assert output_of("dockerfile-utils", "lint", DEPLOY / "Dockerfile") == ""
+    copies = re.findall(r"^COPY (?!--from)(.*) \S+$", (DEPLOY / "Dockerfile").read_text(), re.MULTILINE)
+    included = re.findall(r"^!(.*)", (DEPLOY / "Dockerfile.dockerignore").read_text(), re.MULTILINE)
+    for source in " ".join(copies).split():
+        assert (ROOT / source).exists()
+        assert source.startswith(tuple(included))
+
+
+@pytest.mark.needs("docker-compose", "promtool")
+def test_the_services_of_the_compose_file_bill_an_order(tmp_path: Path) -> None:
+    machine, children = Machine(tmp_path), {}
+    services = json.loads(output_of("docker-compose", "-f", DEPLOY / "compose.yaml", "config", "--format", "json"))
+
+    def is_healthy() -> bool:
+        with machine.start(image("server")[1]["HEALTHCHECK"], {}) as check:
+            return check.wait() == 0
+
+    assert not is_healthy()
+    with contextlib.ExitStack() as stack:
+        for name in ("kafkalite", "web", "worker"):
+            service = services["services"][name]
+            variables, commands = image(service["build"]["target"])
+            command = service.get("command") or commands["CMD"]
+            children[name] = stack.enter_context(machine.start(command, variables | service["environment"]))
+            until(is_healthy)
+        until(lambda: get(machine.web, "/docs")[0] == 200)
+        url, headers = f"http://127.0.0.1:{machine.web}/orders", {"Content-Type": "application/json"}
+        urllib.request.urlopen(urllib.request.Request(url, b'{"item": "tea"}', headers)).close()
+        until(lambda: any("billed tea" in line for line in children["worker"].complaints))
+        until(lambda: scrape(machine.http).get("kafka_consumergroup_current_offset_sum billing orders") == 1)
+        check_exposition(get(machine.http, "/metrics")[1] + "\n")
+        for name in ("worker", "kafkalite"):
+            children[name].process.terminate()
+            children[name].succeed()
+            assert all(json.loads(line)["level"] == "info" for line in children[name].complaints)
+
+
+def check_exposition(text: str) -> None:
+    """promtool objects only to two names of kafka_exporter, which dashboards depend on."""
+    done = subprocess.run(["promtool", "check", "metrics"], input=text, capture_output=True, text=True, check=False)
+    assert sorted(done.stderr.splitlines()) == [
+        f'kafka_consumergroup_{name}_sum non-histogram and non-summary metrics should not have "_sum" suffix'
+        for name in ("current_offset", "lag")
+    ]
+
+
+@pytest.mark.needs("systemd-analyze")
+def test_the_unit_is_valid_and_its_command_serves(tmp_path: Path) -> None:
+    text = (DEPLOY / "kafkalite.service").read_text()
+    (tmp_path / "kafkalite.service").write_text(text.replace("/opt/kafkalite/bin/kafkalite", sys.executable))
+    assert "kafkalite.service" not in output_of("systemd-analyze", "verify", tmp_path / "kafkalite.service")
+    unit, machine = configparser.ConfigParser(), Machine(tmp_path)
+    unit.read_string(text)
+    command = shlex.split(unit["Service"]["ExecStart"])
+    with machine.start(command, {}) as server:
+        until(lambda: get(machine.http, "/readyz") == (200, "ok"))
+        server.process.terminate()
+        server.succeed()
+    with machine.start(command, {"KAFKALITE_SERVE_PROT": "1"}) as misconfigured:
+        assert misconfigured.wait() == int(unit["Service"]["RestartPreventExitStatus"])
+
+
+@pytest.mark.needs("promtool")
+def test_each_alert_rule_passes_its_unit_test() -> None:
+    output_of("promtool", "check", "rules", RULES / "alerts.yml")
+    output_of("promtool", "test", "rules", RULES / "alerts_test.yml")
+    tested = set(re.findall(r"- alertname: (\w+)", (RULES / "alerts_test.yml").read_text()))
+    assert tested == set(re.findall(r"alert: (\w+)", (RULES / "alerts.yml").read_text()))
+
+
+@pytest.mark.needs("promtool")
+def test_the_queries_of_the_dashboard_are_valid(tmp_path: Path) -> None:
+    text = (ROOT / "examples" / "grafana" / "kafkalite.json").read_text().replace("$__rate_interval", "1m")
+    queries = [target["expr"] for panel in json.loads(text)["panels"] for target in panel["targets"]]
+    rules = [{"record": f"query{number}", "expr": query} for number, query in enumerate(queries)]
+    (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
+    output_of("promtool", "check", "rules", tmp_path / "rules.yml")
