@@ -98,7 +98,7 @@ class Configuration:
         if not all(_is_valid(parameter, text) for text in texts):
             raise click.UsageError(f"{where} is not valid: it must be {_expected(parameter)}")
         value: Any = texts if parameter.multiple else texts[0]
-        self.values[str(parameter.name)] = click.BOOL(value) if parameter.type is click.BOOL else value
+        self.values[str(parameter.name)] = click.BOOL(value) if _toml_types(parameter) == (bool,) else value
 
 
 def _key(parameter: click.Parameter) -> str:
@@ -158,7 +158,7 @@ def _unknown(problem: str, name: str, known: Iterable[str]) -> click.UsageError:
 
 
 def _toml_types(parameter: click.Parameter) -> tuple[type, ...]:
-    if parameter.type is click.BOOL:
+    if isinstance(parameter.type, click.types.BoolParamType):
         return (bool,)
     if isinstance(parameter.type, click.types.IntParamType):
         return (int,)

@@ -10,9 +10,11 @@ from prometheus_client import CollectorRegistry
 
 import kafkalite
 from kafkalite.metrics import FAMILIES, StoreCollector
+from kafkalite.server import broker_metrics
 
 ROOT = Path(__file__).parents[2]
 DASHBOARD = ROOT / "examples" / "grafana" / "kafkalite.json"
+ONLY_WITH_A_BACKUP = {"kafkalite_backup_lag_seconds", "kafkalite_backup_lag_bytes"}
 NAME = re.compile(r"\bkafka(?:lite)?_(?!exporter)\w+")
 
 
@@ -56,12 +58,15 @@ def test_a_scrape_of_a_closed_store_fails(open_store: Callable[..., kafkalite.St
         collector.collect()
 
 
-def test_the_dashboard_and_the_page_name_what_is_exported(registry: CollectorRegistry) -> None:
+def test_the_dashboard_the_alerts_and_the_page_name_what_is_exported(registry: CollectorRegistry) -> None:
+    summaries = [name for name, (kind, _) in broker_metrics.FAMILIES.items() if kind == "summary"]
     exported = {sample.name for family in registry.collect() for sample in family.samples}
+    exported |= {*broker_metrics.FAMILIES, *(f"{name}_count" for name in summaries), *ONLY_WITH_A_BACKUP}
     dashboard = json.loads(DASHBOARD.read_text())
     shown = {target["expr"] for panel in dashboard["panels"] for target in panel["targets"]}
     assert set(NAME.findall(" ".join(shown))) <= exported
     assert set(NAME.findall(DASHBOARD.read_text())) <= exported
+    assert set(NAME.findall((ROOT / "examples" / "prometheus" / "alerts.yml").read_text())) <= exported
     page = (ROOT / "docs" / "how-to" / "watching.md").read_text()
     assert set(NAME.findall(page)) - exported == {"kafka_log_logflushstats_logflushrateandtimems"}
-    assert set(NAME.findall(page)) >= FAMILIES.keys()
+    assert set(NAME.findall(page)) >= {*FAMILIES, *broker_metrics.FAMILIES}

@@ -52,9 +52,7 @@ class Machine:
 def image(stage: str) -> tuple[dict[str, str], dict[str, list[str]]]:
     """Return the variables of a stage of the Dockerfile, and its CMD and HEALTHCHECK."""
     text = (DEPLOY / "Dockerfile").read_text().replace("\\\n", "")
-    stages = {
-        name: body for name, body in re.findall(r"^FROM \S+ AS (\w+)$(.*?)(?=^FROM|\Z)", text, re.DOTALL | re.MULTILINE)
-    }
+    stages = dict(re.findall(r"^FROM \S+ AS (\w+)$(.*?)(?=^FROM|\Z)", text, re.DOTALL | re.MULTILINE))
     variables = " ".join(re.findall(r"^ENV (.*)", stages["base"] + stages[stage], re.MULTILINE))
     commands = re.findall(r"^(CMD|HEALTHCHECK) [^\[]*(\[.*)", stages[stage], re.MULTILINE)
     return dict(re.findall(r"(KAFKALITE_\w+)=(\S+)", variables)), {name: json.loads(words) for name, words in commands}
