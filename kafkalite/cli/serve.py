@@ -22,10 +22,10 @@ from kafkalite.cli.service import (
     query_runner_class,
     super_users_of,
 )
+from kafkalite.config import resolved
 from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
-from kafkalite.server.monitoring import BrokerState, Counters
-from kafkalite.server.server import state_of
-from kafkalite.server.tls import server_context
+from kafkalite.server.probe import Probe
+from kafkalite.server.server import tls_of
 from kafkalite.system import disk, signals
 
 if TYPE_CHECKING:
@@ -109,16 +109,12 @@ def serve(
     runner_class = query_runner_class() if runs_sql else None
     signals.terminate_like_ctrl_c()
     disk.raise_open_file_limit()  # as Java does: it limits connections and group members
-    server: kafkalite.Server | None = None
-
-    def state() -> BrokerState:
-        return BrokerState(Counters(), obstacle="the store is being opened") if server is None else state_of(server)
-
-    tls = None if tls_cert is None or http_port is None else server_context(tls_cert, tls_key)
-    with monitoring(host, http_port, tls, state, settings), contextlib.ExitStack() as stack:
+    server, probe, tls = None, Probe(), tls_of(tls_cert, tls_key)
+    with monitoring(host, http_port, tls, probe.state, settings), contextlib.ExitStack() as stack:
         access = Access(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
-        server = None if is_url(store) else kafkalite.serve(store, host, port, config=settings, **access)
-        if server is not None:
+        if not is_url(store):
+            found, served = resolved("server", {}, settings), stack.enter_context(connect(store))
+            server = kafkalite.Server(served, host, port, found, tls, insecure=insecure, on_start=probe.attach)
             stack.enter_context(server)
         if registry_port is not None:
             opened = stack.enter_context(connect(store))

@@ -52,8 +52,9 @@ from kafkalite.replication.record import MIN_IN_SYNC, RECORD, LeadershipRecord, 
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import ask, ask_host, peer_problems
 from kafkalite.server.brokers import Brokers, ForwardedRequest, Replication
-from kafkalite.server.monitoring import BrokerState, Counters
-from kafkalite.server.server import Server, state_of
+from kafkalite.server.monitoring import BrokerState
+from kafkalite.server.probe import Probe
+from kafkalite.server.server import Server
 from kafkalite.storage import superblock
 from kafkalite.storage.opening import new_copy
 from kafkalite.storage.place import resolve
@@ -133,20 +134,19 @@ class Host:
         """The published end of the store to be replaced; None if there is none, or it cannot be opened."""
         self._got_damage = False
         """Whether the last copy from a leader failed verification."""
-        self._counters = Counters()
-        self._server: Server | None = None
+        self._probe = Probe()
         self._role = "is starting"
         """What this host does while it has no node."""
 
     def state(self) -> BrokerState:
         """Return the state for probes and metrics. Any thread may call this."""
-        node, server = self._node, self._server
-        if node is None or server is None:
-            return BrokerState(self._counters, obstacle=f"this host {self._role}")
-        state, leader = state_of(server), node.leader
+        node = self._node
+        if node is None:
+            return BrokerState(self._probe.counters, obstacle=f"this host {self._role}")
+        state, leader = self._probe.state(), node.leader
         is_restarting = node.changed.is_set() or bool(state.obstacle)
         return state._replace(
-            obstacle="this host is stopping or changing its role" if is_restarting else node.obstacle(),
+            obstacle="this host is starting or stopping its server" if is_restarting else node.obstacle(),
             is_leader=leader is not None and node.is_leading,
             has_leader=node.has_leader,
             replicas=len(node.members),
@@ -489,7 +489,7 @@ class Host:
             own = self._own_etcd
             self._node = node = Node(
                 engine_of(store), self.name, self.members, etcd, listening, str if own is None else own.problem,
-                self._counters,
+                self._probe.counters,
             )  # fmt: skip
             try:
                 while True:
@@ -498,7 +498,8 @@ class Host:
                         break
                     self._serve(store, node)
             finally:
-                self._node, self._server, self._role = None, None, "closes its store"
+                self._node, self._role = None, "closes its store"
+                self._probe.detach()
                 node.close()
         if node.is_ahead:
             raise self._ahead()
@@ -514,16 +515,16 @@ class Host:
         def on_start(answer: Callable[[ForwardedRequest], "Future[bytes]"]) -> None:
             node.answer = answer if is_leading else None
 
-        cluster = Replication(
-            is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect, self._counters
-        )
+        cluster = Replication(is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect)
         tls = None if self._secret is None else self._secret.for_clients
         try:
-            server = Server(store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster)
+            server = Server(
+                store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster,
+                on_start=self._probe.attach,
+            )  # fmt: skip
         except OSError as error:
             raise self._misplaced(me.host, me.port, error) from None
         with server:
-            self._server = server
             node.changed.wait()
             node.answer = None
 

@@ -65,7 +65,7 @@ class Broker:
         self.advertised = _address(settings["advertised_listeners"])
         """The host and port advertised to clients, or None for the address that they connected to."""
         self.request_count = 0
-        self.counters = Counters() if cluster is None or cluster.counters is None else cluster.counters
+        self.counters = Counters()
         self.faults = Faults()
         self.cluster = cluster
         """The other brokers, if the store is replicated."""

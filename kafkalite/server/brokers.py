@@ -4,8 +4,6 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Final, NamedTuple
 
-from kafkalite.server.monitoring import Counters
-
 NODE_ID: Final = 1
 """The id of a store's only broker."""
 
@@ -59,5 +57,3 @@ class Replication(NamedTuple):
     """Called once the server runs, with the function that handles the requests that followers forward."""
     on_damage: Callable[[], object] = lambda: None
     """Called when a client fetches a damaged batch."""
-    counters: Counters | None = None
-    """The counters to continue."""

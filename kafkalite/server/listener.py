@@ -38,6 +38,7 @@ class SocketListener:
     """Serves the clients that connect to a socket, until it is closed."""
 
     def __init__(self, listening: socket.socket, broker: Broker, tls: ssl.SSLContext | None) -> None:
+        self.is_closed = False
         self._socket = listening
         self._broker = broker
         self._tls = tls
@@ -67,6 +68,7 @@ class SocketListener:
 
     async def close(self) -> None:
         """Stop accepting clients, finish the requests that have arrived, and close all connections."""
+        self.is_closed = True
         self._loop.remove_reader(self._socket)
         self._socket.close()
         for stream in self._streams.values():

@@ -11,19 +11,10 @@ from functools import cache
 from typing import Any, Final, NamedTuple
 
 from kafkalite.api.store import Store
-from kafkalite.errors import ClosedError, KafkaliteError
 from kafkalite.formats.schemas.fields import Array, fields_of
-from kafkalite.storage.engine import Engine
-from kafkalite.system.locks import is_free_within
 
 BOUNDS: Final = tuple(2 ** (step / 8) for step in range(-16 * 8, 12 * 8))
 """The upper bounds of the latency buckets in seconds, 9% apart, from 15 microseconds to an hour."""
-STUCK_SECONDS: Final = 10.0
-"""An event loop that is this late fails the liveness probe."""
-STOPPING_SECONDS: Final = 120.0
-"""The same while the server stops, and waits for its threads."""
-INDEX_SECONDS: Final = 0.2
-"""How long a probe waits for the index. A backup may hold it for longer, which is no failure."""
 
 
 @dataclass(slots=True)
@@ -107,15 +98,3 @@ class BrokerState(NamedTuple):
     in_sync: int = 1
     """The number of in-sync replicas. Only the leader knows it."""
     min_in_sync: int = 1
-
-
-def store_failure(engine: Engine) -> str:
-    """Return why an open store has failed, or an empty string."""
-    try:
-        if is_free_within(engine.reading, INDEX_SECONDS) and engine.positions().flush_failed:
-            return "the store could not be flushed: check the disk and the kernel log"
-    except ClosedError:  # the process is stopping, or replacing its replica
-        pass
-    except KafkaliteError:
-        return "the store cannot be read: check the disk and the kernel log"
-    return ""

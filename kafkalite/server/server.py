@@ -28,8 +28,7 @@ from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.broker import Broker
 from kafkalite.server.brokers import ForwardedRequest, Replication
 from kafkalite.server.listener import SocketListener
-from kafkalite.server.monitoring import STOPPING_SECONDS, STUCK_SECONDS, BrokerState, store_failure
-from kafkalite.server.tls import server_context
+from kafkalite.server.tls import StrPath, server_context
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk, event_loop, lifecycle
@@ -78,9 +77,7 @@ def serve(
         KafkaliteError: The store cannot be opened; see `connect`.
     """
     found = settings_table.resolved("server", settings, config)
-    if tls_key is not None and tls_cert is None:
-        raise ConfigError(f"tls_key={os.fspath(tls_key)!r} has no certificate: also pass tls_cert=")
-    tls = None if tls_cert is None else server_context(tls_cert, tls_key)
+    tls = tls_of(tls_cert, tls_key)
     if isinstance(store, Store):
         return Server(store, host, port, found, tls, insecure=insecure)
     opened = connect(store)
@@ -89,6 +86,13 @@ def serve(
     except BaseException:
         opened.close()
         raise
+
+
+def tls_of(cert: StrPath | None, key: StrPath | None) -> ssl.SSLContext | None:
+    """Return the TLS context for `tls_cert` and `tls_key`, or None without them. Raises `ConfigError`."""
+    if key is not None and cert is None:
+        raise ConfigError(f"tls_key={os.fspath(key)!r} has no certificate: also pass tls_cert=")
+    return None if cert is None else server_context(cert, key)
 
 
 class Server:
@@ -219,19 +223,6 @@ class Server:
         if not self._is_closed:
             self._is_closed = True
             self._listener.abandon()
-
-
-def state_of(server: Server) -> BrokerState:
-    """Return a server's state, as the only broker of its store. Any thread may call this."""
-    broker, listener, is_closed = server._broker, server._listener, server._is_closed  # noqa: SLF001
-    delay, limit = listener.delay_seconds, STOPPING_SECONDS if is_closed else STUCK_SECONDS
-    failure = f"the event loop has been stuck for {delay:.0f} s" if delay > limit else ""
-    if is_closed:
-        return BrokerState(broker.counters, failure=failure, obstacle="the server is stopping")
-    return BrokerState(
-        broker.counters, broker.store, failure or store_failure(broker.engine),
-        connections=listener.connection_count, is_leader=True, has_leader=True,
-    )  # fmt: skip
 
 
 def listen(host: str, port: int, *, has_tls: bool, has_users: bool, insecure: bool) -> socket.socket:

@@ -13,7 +13,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import Any, Final, TextIO
+from typing import Any, BinaryIO, Final, TextIO
 
 FORMAT: Final = "[%(asctime)s] [PID %(process)d] [%(name)s] [%(levelname)s] %(message)s"
 MAX_PENDING: Final = 1 << 16
@@ -58,6 +58,13 @@ class _JsonFormatter(logging.Formatter):
         return json.dumps(fields)
 
 
+class _JsonHandler(logging.StreamHandler[TextIO]):
+    def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802  (the standard library's name)
+        """Report a bad logging call. A failed write is dropped: its report would come back to this handler."""
+        if not isinstance(sys.exception(), OSError) and not self.stream.closed:
+            super().handleError(record)
+
+
 class _JsonStream(io.TextIOBase):
     """Replaces `sys.stderr`, and turns the lines that are written to it into log records."""
 
@@ -65,9 +72,13 @@ class _JsonStream(io.TextIOBase):
 
     def __init__(self, stream: TextIO) -> None:
         self.stream = stream
-        self.handler = logging.StreamHandler(stream)
+        self.handler = _JsonHandler(stream)
         self.handler.setFormatter(_JsonFormatter())
         self._pending = threading.local()
+
+    @property
+    def buffer(self) -> BinaryIO:
+        return self.stream.buffer
 
     def fileno(self) -> int:
         return self.stream.fileno()

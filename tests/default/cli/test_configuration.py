@@ -1,5 +1,6 @@
 """Options from a TOML file and from the environment, and the log of the long-running commands."""
 
+import io
 import json
 import logging
 import sys
@@ -13,6 +14,7 @@ import pytest
 from kafkalite.cli import cli
 from kafkalite.cli.configuration import SECTIONS
 from kafkalite.cli.service import ServiceCommand
+from kafkalite.system import log_lines
 from tests.default.cli.conftest import Run
 
 SECRET = "hunter2"
@@ -159,3 +161,13 @@ def test_with_json_everything_on_standard_error_is_json(run: Run, file: Path, mo
     assert (done.exit_code, lines[0]["order"], "in noisy" in lines[-1]["exception"]) == (1, 7, True)
     done = run("metrics", "--prot", "1", env={"KAFKALITE_LOG_FORMAT": "json"})
     assert (done.exit_code, json.loads(done.stderr)["level"]) == (2, "error")
+
+
+def test_a_broken_standard_error_does_not_fail_the_code_that_logs(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Broken(io.StringIO):
+        def write(self, _: str) -> int:
+            raise BrokenPipeError
+
+    monkeypatch.setattr(sys, "stderr", Broken())
+    with log_lines.json_stderr():
+        assert log_lines.write_json(logging.ERROR, "lost")

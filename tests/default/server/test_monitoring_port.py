@@ -9,13 +9,14 @@ from collections.abc import Callable, Iterator
 import pytest
 
 import kafkalite
+from kafkalite.config import resolved
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.metrics import StoreCollector
 from kafkalite.server import broker_metrics
-from kafkalite.server import server as server_module
+from kafkalite.server import probe as probe_module
 from kafkalite.server.monitoring import BrokerState, Counters
 from kafkalite.server.monitoring_port import MonitoringPort
-from kafkalite.server.server import state_of
+from kafkalite.server.probe import Probe
 from kafkalite.system import clock
 from tests.default.storage.test_flush import BadDisk
 from tests.kit.manual_clock import until
@@ -31,27 +32,37 @@ def monitored(state: Callable[[], BrokerState], host: str = "127.0.0.1") -> Iter
         yield running.port
 
 
+def serve(store: kafkalite.Store, probe: Probe) -> kafkalite.Server:
+    settings = resolved("server", {"auto_create_topics_enable": False})
+    return kafkalite.Server(store, "127.0.0.1", 0, settings, None, insecure=False, on_start=probe.attach)
+
+
 @pytest.fixture
-def served(store: kafkalite.Store) -> Iterator[kafkalite.Server]:
+def probe() -> Probe:
+    return Probe()
+
+
+@pytest.fixture
+def served(store: kafkalite.Store, probe: Probe) -> Iterator[kafkalite.Server]:
     store.topic("payroll", partitions=3)
-    with kafkalite.serve(store, port=0, auto_create_topics_enable=False) as running:
+    with serve(store, probe) as running:
         yield running
 
 
 @pytest.fixture
-def port(served: kafkalite.Server) -> Iterator[int]:
-    with monitored(lambda: state_of(served)) as found:
+def port(served: kafkalite.Server, probe: Probe) -> Iterator[int]:
+    with monitored(probe.state) as found:
         yield found
 
 
-def test_probes_need_no_login_and_metrics_do(store: kafkalite.Store, served: kafkalite.Server, port: int) -> None:
+def test_probes_need_no_login_and_metrics_do(store: kafkalite.Store, probe: Probe, port: int) -> None:
     store.add_user("alice", "secret")
     assert get(port, "/healthz") == get(port, "/readyz?verbose") == OK
     assert [get(port, path)[0] for path in ("/metrics", "/healthz/../metrics", "/")] == [401, 404, 404]
     assert "payroll" in get(port, "/metrics", "alice:secret")[1]
     store.add_acls(kafkalite.Acl("User:alice", "READ", "TOPIC", "orders"))
     assert get(port, "/metrics", "alice:secret")[0] == 403
-    with monitored(lambda: state_of(served), "0.0.0.0") as exposed:
+    with monitored(probe.state, "0.0.0.0") as exposed:
         assert get(exposed, "/readyz") == OK
         status, text = get(exposed, "/metrics", "alice:secret")
         assert (status, "no TLS" in text) == (403, True)
@@ -74,7 +85,7 @@ def test_a_stuck_event_loop_fails_liveness(
     served._loop.call_soon_threadsafe(release.wait)
     try:
         with monkeypatch.context() as patch:
-            patch.setattr(server_module, "STUCK_SECONDS", 0.2)
+            patch.setattr(probe_module, "STUCK_SECONDS", 0.2)
             until(lambda: get(port, "/healthz")[0] == 503)
             assert "the event loop has been stuck" in get(port, "/readyz")[1]
             assert scrape(port)["kafkalite_live"] == 0
@@ -85,11 +96,11 @@ def test_a_stuck_event_loop_fails_liveness(
 
 
 def test_a_failed_flush_fails_liveness_until_one_succeeds(
-    open_store: Callable[..., kafkalite.Store], path: object, monkeypatch: pytest.MonkeyPatch
+    open_store: Callable[..., kafkalite.Store], path: object, probe: Probe, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(path)
     topic, disk = store.topic("t"), BadDisk(monkeypatch)
-    with kafkalite.serve(store, port=0) as server, monitored(lambda: state_of(server)) as port:
+    with serve(store, probe), monitored(probe.state) as port:
         disk.broken = True
         with pytest.raises(kafkalite.StoreFailedError):
             topic.append(b"a")

@@ -4,15 +4,19 @@ import os
 import re
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import urllib.request
 from pathlib import Path
 
 import pytest
+import trustme
 
 import kafkalite
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from tests.kit.manual_clock import until
+from tests.kit.procs import Child
 from tests.kit.wire_client import WireClient
 
 pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
@@ -73,3 +77,17 @@ def test_a_port_in_use_is_an_error_that_says_what_to_do(path: Path) -> None:
     assert done.returncode == 1
     assert port in done.stderr
     assert "choose another port" in done.stderr
+
+
+def test_the_http_port_uses_the_certificate_of_the_server(path: Path) -> None:
+    authority, pem, context = trustme.CA(), path.with_name("server.pem"), ssl.create_default_context()
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
+    authority.configure_trust(context)
+    command = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", "0", "--http-port", "0"]
+    with Child([*command, "--tls-cert", str(pem)]) as server:
+        until(lambda: any("is served at" in line for line in server.complaints))
+        url = server.complaints[0].split()[-1]
+        assert url.startswith("https://")
+        for page, text in (("readyz", b"ok"), ("metrics", b"kafkalite_ready 1.0")):
+            with urllib.request.urlopen(f"{url}/{page}", context=context) as answer:
+                assert text in answer.read()
