@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from functools import cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from kafkalite.api.store import Store
 from kafkalite.formats.schemas.fields import Array, fields_of
@@ -31,7 +31,7 @@ class ApiCounters:
         self.buckets[bisect_left(BOUNDS, seconds, 0, len(BOUNDS) - 1)] += 1
         self.seconds += seconds
         if response is not None:
-            self._count_errors((response,), _error_fields(type(response), version))
+            self._count_errors((response,), _error_fields(response.__class__, version))
 
     def _count_errors(self, items: Any, fields: "_ErrorFields") -> None:
         codes, arrays = fields
@@ -51,7 +51,7 @@ _ErrorFields = tuple[tuple[str, ...], tuple[tuple[str, "_ErrorFields"], ...]]
 def _error_fields(struct: Any, version: int) -> _ErrorFields:
     present = [one for one in fields_of(struct) if version in one.versions]
     arrays = (
-        (one.name, _error_fields(one.type.item, version))
+        (one.name, _error_fields(cast("Any", one.type.item), version))
         for one in present
         if isinstance(one.type, Array) and isinstance(one.type.item, type)
     )
