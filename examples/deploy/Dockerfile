@@ -18,7 +18,7 @@ ENV PATH=/opt/kafkalite/bin:$PATH \
 
 # Your application and its workers.
 FROM base AS app
-RUN pip --python /opt/kafkalite/bin/python install --no-cache-dir 'fastapi>=0.135,<1' 'uvicorn>=0.40,<1'
+RUN pip install --no-cache-dir 'fastapi>=0.135,<1' 'uvicorn>=0.40,<1'
 WORKDIR /app
 COPY examples/deploy/shop.py ./
 USER 10001
