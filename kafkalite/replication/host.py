@@ -48,10 +48,12 @@ from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
 from kafkalite.replication.leader import LATE
 from kafkalite.replication.member import Member, addresses, parse_peers
 from kafkalite.replication.node import MANAGE_SECONDS, POLL_SECONDS, Node
-from kafkalite.replication.record import RECORD, LeadershipRecord, host_of
+from kafkalite.replication.record import MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import ask, ask_host, peer_problems
 from kafkalite.server.brokers import Brokers, ForwardedRequest, Replication
+from kafkalite.server.monitoring import BrokerState
+from kafkalite.server.probe import Probe
 from kafkalite.server.server import Server
 from kafkalite.storage import superblock
 from kafkalite.storage.opening import new_copy
@@ -132,6 +134,25 @@ class Host:
         """The published end of the store to be replaced; None if there is none, or it cannot be opened."""
         self._got_damage = False
         """Whether the last copy from a leader failed verification."""
+        self._probe = Probe()
+        self._role = "is starting"
+        """What this host does while it has no node."""
+
+    def state(self) -> BrokerState:
+        """Return the state for probes and metrics. Any thread may call this."""
+        node = self._node
+        if node is None:
+            return BrokerState(self._probe.counters, obstacle=f"this host {self._role}")
+        state, leader = self._probe.state(), node.leader
+        is_restarting = node.changed.is_set() or bool(state.obstacle)
+        return state._replace(
+            obstacle="this host is starting or stopping its server" if is_restarting else node.obstacle(),
+            is_leader=leader is not None and node.is_leading,
+            has_leader=node.has_leader,
+            replicas=len(node.members),
+            in_sync=0 if leader is None else len(leader.in_sync_now()),
+            min_in_sync=MIN_IN_SYNC,
+        )
 
     def stop(self) -> None:
         """Stop this host."""
@@ -189,7 +210,7 @@ class Host:
     @contextlib.contextmanager
     def _answering(self, listening: socket.socket, role: str, *, is_copying: bool = False) -> Iterator[None]:
         """Respond to status requests in a thread for the duration of the block."""
-        is_over = threading.Event()
+        is_over, self._role = threading.Event(), role
 
         def answer() -> None:
             while not is_over.is_set():
@@ -364,6 +385,7 @@ class Host:
         If none connects, return: this host's own replica may be eligible to lead.
         """
         deadline, report = Deadline(COPY_SECONDS), Deadline(REPORT_SECONDS)
+        self._role = "waits for a copy"
         log().warning("%s is waiting for a copy of the leader's store", self.path)
         with self._listening() as listening:
             listening.settimeout(POLL_SECONDS)
@@ -466,8 +488,9 @@ class Host:
         with self._listening() as listening:
             own = self._own_etcd
             self._node = node = Node(
-                engine_of(store), self.name, self.members, etcd, listening, str if own is None else own.problem
-            )
+                engine_of(store), self.name, self.members, etcd, listening, str if own is None else own.problem,
+                self._probe.counters,
+            )  # fmt: skip
             try:
                 while True:
                     node.changed.clear()  # before the check, so that no signal is missed
@@ -475,7 +498,8 @@ class Host:
                         break
                     self._serve(store, node)
             finally:
-                self._node = None
+                self._node, self._role = None, "closes its store"
+                self._probe.detach()
                 node.close()
         if node.is_ahead:
             raise self._ahead()
@@ -494,7 +518,10 @@ class Host:
         cluster = Replication(is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect)
         tls = None if self._secret is None else self._secret.for_clients
         try:
-            server = Server(store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster)
+            server = Server(
+                store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster,
+                on_start=self._probe.attach,
+            )  # fmt: skip
         except OSError as error:
             raise self._misplaced(me.host, me.port, error) from None
         with server:

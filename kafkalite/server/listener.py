@@ -38,6 +38,7 @@ class SocketListener:
     """Serves the clients that connect to a socket, until it is closed."""
 
     def __init__(self, listening: socket.socket, broker: Broker, tls: ssl.SSLContext | None) -> None:
+        self.is_closed = False
         self._socket = listening
         self._broker = broker
         self._tls = tls
@@ -50,6 +51,7 @@ class SocketListener:
         self._streams: dict[asyncio.Task[None], RequestStream] = {}
         self._sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet([listening])
         self._loop = asyncio.get_running_loop()
+        self._sweep_due = self._loop.time() + SWEEP_SECONDS
         self._sweeper = self._loop.create_task(self._sweep())
         listening.setblocking(False)
         self._listen()
@@ -59,8 +61,14 @@ class SocketListener:
         """Number of connected clients."""
         return len(self._streams)
 
+    @property
+    def delay_seconds(self) -> float:
+        """How late the event loop is with its periodic task. Any thread may read this."""
+        return max(0.0, self._loop.time() - self._sweep_due)
+
     async def close(self) -> None:
         """Stop accepting clients, finish the requests that have arrived, and close all connections."""
+        self.is_closed = True
         self._loop.remove_reader(self._socket)
         self._socket.close()
         for stream in self._streams.values():
@@ -181,6 +189,8 @@ class SocketListener:
         """Drop peers that were silent for too long. Once there is a user, peers without a login are untrusted."""
         while True:
             await asyncio.sleep(SWEEP_SECONDS)
+            self._broker.counters.loop_delay_seconds += self.delay_seconds
+            self._sweep_due = self._loop.time() + SWEEP_SECONDS
             for stream in list(self._streams.values()):
                 if stream.user is None and self._broker.authorizer.had_users:
                     stream.is_trusted = False
