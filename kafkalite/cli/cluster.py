@@ -19,6 +19,7 @@ from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.host import Host
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.recovery import recover as recover_cluster
+from kafkalite.replication.replacing import replace_host
 from kafkalite.replication.secret import Secret, make_secret
 from kafkalite.replication.status import ask, summarize
 from kafkalite.system import disk
@@ -152,12 +153,17 @@ def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]
 @cluster.command(epilog=examples(f"kafkalite cluster secret cluster.pem --peers {PEERS}"))
 @click.argument("file", type=click.Path())
 @peers_option
-def secret(file: str, *, peers: str) -> None:
+@click.option(
+    "--from", "source", type=click.Path(), metavar="FILE",
+    help="An existing secret to extend to these addresses. Hosts and clients that have it accept the new one.",
+)  # fmt: skip
+def secret(file: str, *, peers: str, source: str | None) -> None:
     """Create the secret that hosts use to authenticate each other and to encrypt their traffic.
 
     Copy FILE to each host, and keep it private. Kafka clients need only its certificate, which is written next to it.
     """
-    certificate = make_secret(file, [member.host for member in parse_peers(peers).values()])
+    hosts = [member.host for member in parse_peers(peers).values()]
+    certificate = make_secret(file, hosts, None if source is None else Secret(source))
     output.note(f"{file} is for the hosts, and {certificate} for Kafka clients")
 
 
@@ -175,10 +181,30 @@ def status(address: str, *, secret: Secret | None, as_json: bool) -> None:
         for row in rows:
             output.print_json(row._asdict())
     else:
-        output.print_table(["host", "role", "in sync", "epoch", "published", "problem"], rows)
+        output.print_table(["host", "role", "in sync", "epoch", "published", "version", "problem"], rows)
     if degraded := [row.host for row in rows if row.problem]:
         output.note(f"the cluster is degraded: check {', '.join(degraded)}")
         sys.exit(FAILED)
+
+
+@cluster.command(
+    epilog=examples("kafkalite cluster replace b --peers a=10.0.0.1,b=10.0.0.9,c=10.0.0.3 --secret new.pem")
+)
+@click.argument("name")
+@peers_option
+@secret_option
+@etcd_option
+def replace(name: str, *, peers: str, secret: Secret | None, etcd: tuple[str, ...]) -> None:
+    """Replace the host NAME by an empty one at the new address that `--peers` gives it.
+
+    The old host may be running or not. Two other hosts must be in sync, and they keep serving clients. Afterward, start
+    the new host with these `--peers` and an empty directory.
+    """
+    members = parse_peers(peers, secret)
+    others = sorted(members.values(), key=lambda member: member.name == name)
+    with contextlib.closing(existing_etcd(etcd) if etcd else own_etcd(others)) as client:
+        replace_host(members, name, client, is_own_etcd=not etcd)
+    output.note(f"host {name} is now at {members[name].bootstrap}: start it there, with an empty directory")
 
 
 @cluster.command(epilog=examples(f"kafkalite cluster recover --peers {PEERS} --secret cluster.pem"))

@@ -1,9 +1,9 @@
 """Messages between the hosts of a replicated store. The leader connects to each follower and sends first.
 
-    HELLO      leader    its name, its epoch, and whether it is damaged; the reply is REFUSED with a higher epoch,
-                         BUSY, or TAIL
+    HELLO      leader    its name, epoch and versions, and whether it is damaged; the reply is REFUSED, BUSY, or TAIL
+    REFUSED    follower  its higher epoch, or its versions if they are incompatible
     BUSY       follower  it is still reading the store that it was sent
-    TAIL       follower  its replica id, the epoch of its last segment, and the boundaries at which it can be truncated
+    TAIL       follower  its replica id and versions, the epoch of its last segment, and where it can be truncated
     AHEAD      leader    "you have published commits that I lack: stop, and keep them"
     START      leader    "truncate your journal at this position"; the reply is ACK
     NEW        leader    "your disk lost what it had acknowledged: rejoin as a new replica"

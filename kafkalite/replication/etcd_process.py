@@ -21,6 +21,7 @@ from kafkalite.errors import ConfigError
 from kafkalite.log import log
 from kafkalite.replication.etcd import Etcd, Unanswered
 from kafkalite.replication.member import Member
+from kafkalite.replication.record import RECORD, LeadershipRecord
 from kafkalite.replication.secret import Secret
 from kafkalite.system import disk
 
@@ -43,7 +44,7 @@ class EtcdProcess:
         self._process: subprocess.Popen[bytes] | None = None
         self._directory = directory
         self._me = me = members[name]
-        self._others = [one for one in members.values() if one is not me]
+        self._members = members
         self._is_new = is_new
         self._thread = threading.Thread(target=self._keep, name="kafkalite-etcd", daemon=True)
         self.log_path = directory / "etcd.log"
@@ -68,8 +69,7 @@ class EtcdProcess:
             "--advertise-client-urls", me.etcd_client,
             "--listen-peer-urls", listening.etcd_peer,
             "--initial-advertise-peer-urls", me.etcd_peer,
-            "--initial-cluster", ",".join(f"{one.name}={one.etcd_peer}" for one in members.values()),
-            "--auto-compaction-retention", "1h", *tls, "--initial-cluster-state",
+            "--auto-compaction-retention", "1h", *tls,
         ]  # fmt: skip
         self._thread.start()
 
@@ -92,9 +92,11 @@ class EtcdProcess:
 
     def _run(self, state: str) -> int:
         """Run etcd until it exits, and return its exit status."""
+        peers = ",".join(f"{one.name}={one.etcd_peer}" for one in self._members.values())
+        command = [*self._command, "--initial-cluster", peers, "--initial-cluster-state", state]
         with self.log_path.open("ab") as output:
             self._process = subprocess.Popen(  # noqa: S603  (its arguments are the user's own)
-                [*self._command, state], stdout=output, stderr=output, start_new_session=True
+                command, stdout=output, stderr=output, start_new_session=True
             )
             if self._ending.is_set():  # `close` did not see it
                 self._process.kill()
@@ -137,10 +139,13 @@ class EtcdProcess:
         while not self._ending.is_set():
             if self._finds_data():
                 return "new"  # ignored when there is data
-            state = _joined(self._me, self._others)
+            others = [one for one in self._members.values() if one.name != self._me.name]
+            state = None
+            with contextlib.closing(own_etcd(others)) as etcd, contextlib.suppress(Unanswered):
+                state = self._join(etcd)
             if state is not None:
                 return state
-            if all(map(self._is_new, self._others)):
+            if all(map(self._is_new, others)):
                 return "new"
             if not is_told:
                 is_told = True
@@ -151,6 +156,28 @@ class EtcdProcess:
                 )
             self._ending.wait(PAUSE)
         return None
+
+    def _join(self, etcd: Etcd) -> str | None:
+        """Join the other hosts' etcd, and return the initial state; None if it has no place for this host.
+
+        An existing cluster readmits a member only under a new id, and only after its members have been connected for a
+        few seconds. A member that has never run has a name but no client address.
+        """
+        me, members = self._me, etcd.call("cluster/member/list", {})["members"]
+        known = next((one for one in members if me.etcd_peer in one["peerURLs"]), None)
+        if known is not None and known.get("name") and not known.get("clientURLs"):
+            return "new"
+        if value := etcd.get(RECORD)[0].value:
+            self._members = LeadershipRecord(**value).located(self._members)
+        if self._members[me.name] != me or (known is None and len(members) >= len(self._members)):
+            self._failure = f"etcd has host {me.name} at another address: run `kafkalite cluster replace`"
+            return None
+        if known is not None and known.get("clientURLs"):
+            etcd.call("cluster/member/remove", {"ID": known["ID"]})
+        if known is None or known.get("clientURLs"):
+            etcd.call("cluster/member/add", {"peerURLs": [me.etcd_peer]})
+        self._failure = ""
+        return "existing"
 
     def close(self) -> None:
         """Stop etcd."""
@@ -190,7 +217,7 @@ def _check_is_protected(listening: Member, members: Mapping[str, Member]) -> Non
     if secret and unnamed:
         raise ConfigError(
             f"{secret.path} was not created for {', '.join(unnamed)}: run `kafkalite cluster secret` with the same "
-            "--peers as the hosts, and copy the new file to all of them"
+            "--peers as the hosts, and copy the new file to all of them. With --from, they can switch one at a time"
         )
 
 
@@ -206,24 +233,6 @@ def _tls(program: str, secret: Secret, certificate: Path) -> list[str]:
     files = ("cert-file", secret.path), ("key-file", secret.path), ("trusted-ca-file", certificate)
     options = [f"--{kind}{name}={path}" for kind in ("", "peer-") for name, path in files]
     return [*options, "--client-cert-auth", "--peer-client-cert-auth", prefix + SKIP_ADDRESS_CHECK]
-
-
-def _joined(me: Member, others: Sequence[Member]) -> str | None:
-    """Return the initial state of an etcd without data, if a cluster that knows this host responds; else None.
-
-    An existing cluster readmits a member only under a new id, and only after its members have been connected for a few
-    seconds. A member that has never run has a name but no client address.
-    """
-    with contextlib.closing(own_etcd(others)) as etcd, contextlib.suppress(Unanswered):
-        members = etcd.call("cluster/member/list", {})["members"]
-        known = next((one for one in members if me.etcd_peer in one["peerURLs"]), None)
-        if known is not None and not known.get("clientURLs"):
-            return "new" if known.get("name") else "existing"
-        if known is not None:
-            etcd.call("cluster/member/remove", {"ID": known["ID"]})
-        etcd.call("cluster/member/add", {"peerURLs": [me.etcd_peer]})
-        return "existing"
-    return None
 
 
 def _answers(me: Member) -> bool:

@@ -47,10 +47,11 @@ from kafkalite.replication.etcd import Etcd, Unanswered, existing_etcd
 from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
 from kafkalite.replication.leader import LATE
 from kafkalite.replication.member import Member, addresses, parse_peers
-from kafkalite.replication.node import MANAGE_SECONDS, POLL_SECONDS, Node
+from kafkalite.replication.node import MANAGE_SECONDS, POLL_SECONDS, Node, refuse_if_incompatible
 from kafkalite.replication.record import RECORD, LeadershipRecord, host_of
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import ask, ask_host, peer_problems
+from kafkalite.replication.versions import own_versions
 from kafkalite.server.brokers import Brokers, ForwardedRequest, Replication
 from kafkalite.server.server import Server
 from kafkalite.storage import superblock
@@ -213,7 +214,10 @@ class Host:
             thread.join()
 
     def _send_status(self, connection: Connection, role: str) -> None:
-        status = facts(role=role, members=addresses(self.members), epoch=self._stored_epoch(), problem=self._problem)
+        status = facts(
+            role=role, members=addresses(self.members), epoch=self._stored_epoch(), problem=self._problem,
+            versions=own_versions(),
+        )  # fmt: skip
         connection.send(Message(STATUS, body=status))
 
     def _stored_epoch(self) -> int | None:
@@ -243,7 +247,10 @@ class Host:
         self._problem = before
 
     def _record(self, etcd: Etcd) -> LeadershipRecord | None:
-        """Return the leadership record once etcd responds; None for a new replicated store, or if this host stops."""
+        """Return the leadership record once etcd responds; None for a new replicated store, or if this host stops.
+
+        Raises `ConfigError` if this host was replaced.
+        """
         value = None
 
         def obstacle() -> str:
@@ -255,7 +262,12 @@ class Host:
             return ""
 
         self._wait(obstacle, self._etcd_problems)
-        return LeadershipRecord(**value) if value else None
+        if not value:
+            return None
+        record = LeadershipRecord(**value)
+        record.check_address(self.members[self.name])
+        self.members = record.located(self.members)
+        return record
 
     def _etcd_problems(self) -> list[str]:
         """Return the possible reasons why etcd does not respond."""
@@ -401,10 +413,17 @@ class Host:
         record = self._record(etcd)
         if record is None or (record.epoch, record.store) != (hello.epoch, hello.facts["store"]):
             return False  # etcd knows no such leader
+        if problem := refuse_if_incompatible(connection, self.name, hello):
+            if problem != self._problem:
+                log().error("%s", problem)
+            self._problem = problem
+            return False
         if hello.facts.get("is_damaged"):  # the leader cannot help, and may need this replica to commit
             return published is not None
         boundaries, era = ([], 0) if published is None else ([published.end], published.era)
-        tail = facts(copy="", boundaries=boundaries, published_era=era, got_damage=self._got_damage)
+        tail = facts(
+            copy="", boundaries=boundaries, published_era=era, got_damage=self._got_damage, versions=own_versions()
+        )
         self._got_damage = False
         connection.send(Message(TAIL, hello.epoch, body=tail))
         connection.socket.settimeout(copying.TIMEOUT)  # the leader waits for its cleaner first
@@ -477,6 +496,8 @@ class Host:
             finally:
                 self._node = None
                 node.close()
+        if node.error is not None:
+            raise node.error
         if node.is_ahead:
             raise self._ahead()
         if node.scrubber.damage:

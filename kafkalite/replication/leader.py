@@ -12,6 +12,7 @@ have an unknown outcome, which the next leader decides.
 """
 
 import contextlib
+import math
 import ssl
 import threading
 from collections.abc import Callable, Mapping
@@ -47,8 +48,9 @@ from kafkalite.replication.connection import (
 )
 from kafkalite.replication.etcd import Etcd, Found, Unanswered
 from kafkalite.replication.member import Member
-from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord
+from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.scrubber import Scrubber, verify
+from kafkalite.replication.versions import own_versions, refusal
 from kafkalite.storage import segment
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.recovery import End, whole_path
@@ -98,16 +100,25 @@ class Leader:
         self.scrubber = scrubber
         self.token = disk.random_bytes(16).hex()
         """Only followers learn it. They present it when they forward a request on behalf of a client."""
-        self.reached = clock.monotonic()
+        self._begun = self.reached = clock.monotonic()
         """When a follower last answered."""
         self._waits_for = set(self.record.in_sync)
         self._floor = (0.0, 0)
         self.poll = poll
         """Wakes the node's polling thread."""
         self.changed = threading.Condition()
-        self.peers = [_Peer(self, member) for member in others.values()]
+        self.peers: list[_Peer] = []
+        self._connect_to(others)
+
+    def _connect_to(self, others: Mapping[str, Member]) -> None:
+        """Replicate to these hosts at the record's addresses, and no longer to hosts that were replaced."""
+        before = {peer.member: peer for peer in self.peers}
+        self.peers = [before.pop(one, None) or _Peer(self, one) for one in self.record.located(others).values()]
+        for peer in before.values():
+            peer.hang_up()
         for peer in self.peers:
-            threading.Thread(target=peer.run, name=f"kafkalite-to-{peer.member.name}", daemon=True).start()
+            if peer.thread.ident is None:
+                peer.thread.start()
 
     # Appending
 
@@ -170,7 +181,7 @@ class Leader:
 
     def _is_late(self, name: str) -> bool:
         """Return whether a replica has taken too long to acknowledge the available data."""
-        seen = max((peer.seen for peer in self.peers if peer.copy == name), default=self.peers[0].begun)
+        seen = max((peer.seen for peer in self.peers if peer.copy == name), default=self._begun)
         return name != self.me and clock.monotonic() - seen > LATE
 
     def stop(self, why: str) -> None:
@@ -181,8 +192,7 @@ class Leader:
                 log().warning("%s steps down in epoch %d: %s", self.me, self.record.epoch, why)
             self.changed.notify_all()
         for peer in self.peers:
-            if peer.connection is not None:
-                peer.connection.hang_up()
+            peer.hang_up()
         self.poll()
 
     # In-sync replicas
@@ -230,16 +240,24 @@ class Leader:
             self.is_blocked = any(map(self._is_late, self.record.in_sync))
             raise
         self.is_blocked = False
+        self._adopt(found, is_written=is_written)
+
+    def _adopt(self, found: Found, *, is_written: bool) -> None:
+        """Continue with the record that etcd has. `is_written` says that it is the one that was just requested."""
         record = LeadershipRecord(**found.value) if found.value else None
         if record is None or record.term != self.record.term:
             self.stop(f"etcd names another leader: {record}")
             return
+        if self.me not in record.in_sync:
+            self.stop("its host was replaced")
+            return
         with self.changed:
             self.record, self._written = record, found
             if is_written:
-                self._waits_for = set(wanted)
-            else:  # an earlier request of ours succeeded: wait for those as well
+                self._waits_for = set(record.in_sync)
+            else:  # an earlier request of ours succeeded, or a host was replaced: wait for both sets
                 self._waits_for |= set(record.in_sync)
+            self._connect_to({peer.member.name: peer.member for peer in self.peers})
             self.changed.notify_all()
         log().info("the in-sync replicas are %s", ", ".join(record.in_sync))
 
@@ -247,7 +265,7 @@ class Leader:
         return not self._is_late(peer.copy) and peer.acknowledged + PIECE_BYTES >= self.end.position
 
     def _compare(self, etcd: Etcd) -> None:
-        """Periodically check for a newer leader, and record the published position in etcd.
+        """Periodically check for a newer leader or a replaced host, and record the published position in etcd.
 
         A replica that was rolled back to an earlier state must not become the leader.
         """
@@ -257,6 +275,8 @@ class Leader:
             (found,) = etcd.get(RECORD)
             if found.value and found.value["epoch"] > self.record.epoch:
                 self.stop(f"etcd names another leader: {found.value['leader']}")
+            elif found.value and found.value.get("moved", {}) != self.record.moved:
+                self._adopt(found, is_written=False)
             elif self.is_open and position != published.position:
                 etcd.put(FLOOR, list(published))
                 position = published.position
@@ -307,7 +327,7 @@ class _Peer:
         self.copy = ""
         """Its replica id, once known: `host:copy`."""
         self.acknowledged = 0
-        self.begun = self.seen = clock.monotonic()
+        self.seen = clock.monotonic()
         """When it was last caught up."""
         self.is_live = False
         self.is_damaged = False
@@ -315,13 +335,27 @@ class _Peer:
         self._is_copying = False
         """Whether the host was sent a copy, and has not followed since."""
         self._copy_pause = 1.0
-        self._is_stranger = False
-        """Whether it was logged that this host has another secret."""
+        self._reported = ""
+        """The last logged reason why this host cannot follow."""
         self._told = 0
+        self.thread = threading.Thread(target=self._run, name=f"kafkalite-to-{member.name}", daemon=True)
 
-    def run(self) -> None:
+    @property
+    def _is_wanted(self) -> bool:
+        return not self._leader.ended and self in self._leader.peers
+
+    def hang_up(self) -> None:
+        if self.connection is not None:
+            self.connection.hang_up()
+
+    def _report(self, problem: str) -> None:
+        if problem != self._reported:
+            self._reported = problem
+            log().error("%s", problem)
+
+    def _run(self) -> None:
         try:
-            while not self._leader.ended:
+            while self._is_wanted:
                 self._connect()
                 self._retention.update(None if self._is_copying else 0)
                 clock.sleep(PAUSE)
@@ -337,9 +371,10 @@ class _Peer:
                 self._leader.scrubber.suspect()
             if self.is_live:
                 log().info("the connection to %s ended: %s", self.member.name, str(error))
-            elif isinstance(error, ssl.SSLCertVerificationError) and not self._is_stranger:
-                self._is_stranger = True
-                log().error("%s has a different secret: copy this host's --secret to it", self.member.name)
+            elif isinstance(error, ssl.SSLCertVerificationError):
+                self._report(f"{self.member.name} has a different secret: copy this host's --secret to it")
+            elif isinstance(error, ConnectionRefusedError):  # its process has stopped: commits need not wait `LATE`
+                self.seen = -math.inf
         finally:
             self.is_live = False
             if self.connection is not None:
@@ -348,16 +383,21 @@ class _Peer:
     def _replicate(self, connection: Connection) -> None:
         leader = self._leader
         epoch, is_damaged = leader.record.epoch, bool(leader.scrubber.damage)
-        greeting = facts(leader=leader.me, store=leader.record.store, token=leader.token, is_damaged=is_damaged)
+        greeting = facts(
+            leader=leader.me, store=leader.record.store, token=leader.token, is_damaged=is_damaged,
+            versions=own_versions(),
+        )  # fmt: skip
         connection.send(Message(HELLO, epoch, body=greeting))
         answer = connection.receive()
-        if answer.kind == REFUSED:
+        if answer.body and (problem := refusal(host_of(leader.me), self.member.name, answer.facts)):
+            self._report(problem)
+        elif answer.kind == REFUSED:
             if answer.epoch > epoch:
                 leader.stop(f"{self.member.name} knows epoch {answer.epoch}")
         elif answer.kind == BUSY:
             self._retention.extend()
         elif self._start(connection, answer.facts):
-            while not leader.ended and is_damaged == bool(leader.scrubber.damage):
+            while self._is_wanted and is_damaged == bool(leader.scrubber.damage):
                 self._send_next(connection)
 
     def _start(self, connection: Connection, tail: Mapping[str, Any]) -> bool:

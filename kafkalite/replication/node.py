@@ -23,6 +23,8 @@ Time decides when something is tried, never what is allowed. The rules:
    have no epoch. A replica with published data that the leader lacks is never replaced: its host stops with an error.
 8. Step down. A leader that reaches neither etcd nor a follower ends its epoch, even when idle. An isolated host names
    no leader, and closes a connection after Metadata or FindCoordinator, so that the client tries another broker.
+9. Replace. One compare-and-set gives a host a new address and removes its replica from the in-sync replicas, and only
+   if two others remain. A leader adds no replica from an address that the record lacks, and the old host stops.
 
 Each replica has a random id in its superblock. A host that lost its disk, or reverted to an older one, joins as a
 different replica, so nothing relies on the old one's data. The leader periodically records a published position in
@@ -40,7 +42,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import CancelledError, Future
 from typing import Any, Final
 
-from kafkalite.errors import CorruptRecordError, KafkaliteError
+from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
 from kafkalite.log import log
 from kafkalite.replication.connection import (
     ACK,
@@ -68,6 +70,7 @@ from kafkalite.replication.leader import ISOLATION_SECONDS, LATE, Leader, new_te
 from kafkalite.replication.member import Member, addresses
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.scrubber import Scrubber
+from kafkalite.replication.versions import own_versions, refusal
 from kafkalite.server.brokers import ForwardedRequest
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.follower import Follower
@@ -104,7 +107,7 @@ class Node:
         self.engine = engine
         self.name = name
         self.members = members
-        self.others = {other: member for other, member in members.items() if other != name}
+        """All hosts, at their current addresses."""
         self.leader: Leader | None = None
         self.record: LeadershipRecord | None = None
         """The last record seen in etcd."""
@@ -112,6 +115,8 @@ class Node:
         """Whether it stopped because this store has to be replaced by a copy of the leader's."""
         self.is_ahead = False
         """Whether it stopped because this store has published commits that the leader lacks."""
+        self.error: ConfigError | None = None
+        """Why it stopped, if its host was replaced."""
         self.answer: Callable[[ForwardedRequest], Future[bytes]] | None = None
         """While this host leads: handles a request that a follower forwarded."""
         self.ended = threading.Event()
@@ -139,6 +144,8 @@ class Node:
         self._rests_until = 0.0
         self._is_lost = False
         """Whether it was logged that etcd does not know this store."""
+        self._refusal = ""
+        """Why the last leader was refused, if its versions were incompatible."""
         self._follower = Follower(engine)
         self.scrubber = Scrubber(engine, self._leave_session)
         self.scrubber.has_verified.wait(VERIFY_SECONDS)
@@ -148,6 +155,11 @@ class Node:
         ]
         for thread in self._threads:
             thread.start()
+
+    @property
+    def others(self) -> dict[str, Member]:
+        """The other hosts."""
+        return {name: member for name, member in self.members.items() if name != self.name}
 
     @property
     def copy(self) -> str:
@@ -243,6 +255,11 @@ class Node:
         """Reply to HELLO. From then on this replica rejects earlier epochs."""
         store = self.engine.journal.store_id.hex()
         with self._turn:
+            logged, self._refusal = self._refusal, refuse_if_incompatible(connection, self.name, hello)
+            if self._refusal:
+                if self._refusal != logged:
+                    log().error("%s", self._refusal)
+                return False
             if hello.facts["store"] != store:
                 log().error(
                     "%s is a replica of store %s, and %s leads store %s: start this host with an empty directory, or "
@@ -270,7 +287,7 @@ class Node:
             tail = facts(
                 copy=self.copy, boundaries=self._follower.boundaries(), era=self._follower.era,
                 published_era=self.engine.positions().era, is_damaged=bool(self.scrubber.damage),
-                got_damage=self._got_damage,
+                got_damage=self._got_damage, versions=own_versions(),
             )  # fmt: skip
             self._got_damage = False
             connection.send(Message(TAIL, hello.epoch, body=tail))
@@ -364,13 +381,16 @@ class Node:
                         leader.stop(f"its journal is damaged: {self.scrubber.damage}")
                         continue
                     leader.manage(self._etcd)
-                    self.record = leader.record
+                    self.record, self.members = leader.record, leader.record.located(self.members)
                     self._etcd_answered()
             except Unanswered as error:
                 log().info("%s: %s", self.copy, str(error))
                 self._etcd_error = str(error)
                 if leader is not None and self.is_isolated:
                     leader.stop(f"it has reached neither etcd nor a follower for {ISOLATION_SECONDS:g} seconds")
+            except ConfigError as error:
+                self.error = error
+                self._end("this host was replaced", needs_copy=False)
             except CorruptRecordError as error:
                 self._end(f"the journal is damaged: {error}", needs_copy=True)
             except (KafkaliteError, OSError) as error:
@@ -394,7 +414,8 @@ class Node:
             return
         record, self._is_lost = LeadershipRecord(**found.value), False
         if record != self.record:
-            self.record = record
+            record.check_address(self.members[self.name])
+            self.record, self.members = record, record.located(self.members)
             run = self.engine.run_directory
             if run is not None:
                 write_leader(run, self.members[host_of(record.leader)].bootstrap)
@@ -402,6 +423,7 @@ class Node:
             self._heard = record.epoch, clock.monotonic()
         silence = clock.monotonic() - self._heard[1]
         is_gone = silence > SILENCE or self._suspected == record.epoch or record.leader == self.copy
+        is_gone = is_gone or record.leader not in record.in_sync  # its host was replaced
         if self.scrubber.damage:  # it leads only if no intact replica does: most of its records are still readable
             is_gone = silence > REST
         is_able = clock.monotonic() >= self._rests_until
@@ -555,6 +577,7 @@ class Node:
         lost = "etcd has no record of this store: run `kafkalite cluster recover`" if self._is_lost else ""
         return {
             "members": addresses(self.members),
+            "versions": own_versions(),
             "copy": self.copy,
             "store": self.engine.journal.store_id.hex(),
             "role": "leader" if self.is_leading else "follower" if leader is None else "taking over",
@@ -567,3 +590,11 @@ class Node:
             "is_damaged": bool(damage),
             "problem": damage or lost or self._etcd_problem() or self._etcd_error,
         }
+
+
+def refuse_if_incompatible(connection: Connection, me: str, hello: Message) -> str:
+    """Refuse a leader whose versions are incompatible, and return why; empty if they are compatible."""
+    problem = refusal(me, host_of(hello.facts["leader"]), hello.facts)
+    if problem:
+        connection.send(Message(REFUSED, body=facts(versions=own_versions())))
+    return problem

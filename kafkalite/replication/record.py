@@ -1,8 +1,11 @@
 """The leadership record in etcd: the leader and the in-sync replicas. It changes only by compare-and-set."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
+from kafkalite.errors import ConfigError
+from kafkalite.replication.member import Member
 from kafkalite.system import disk
 
 RECORD: Final = "record"
@@ -23,10 +26,32 @@ class LeadershipRecord(NamedTuple):
     store: str
     nonce: str = ""
     """Makes each record unique."""
+    moved: Mapping[str, Sequence[Any]] = MappingProxyType({})
+    """The host and port of each host that was replaced, by name. They take precedence over `--peers`."""
 
     def to_write(self) -> dict[str, Any]:
-        """Return the value to write to etcd, with a new nonce."""
-        return self._replace(nonce=disk.random_bytes(8).hex())._asdict()
+        """Return the value to write to etcd, with a new nonce. An empty `moved` is omitted: protocol 1 rejects it."""
+        value = self._replace(nonce=disk.random_bytes(8).hex())._asdict()
+        if not self.moved:
+            del value["moved"]
+        return value
+
+    def located(self, members: Mapping[str, Member]) -> dict[str, Member]:
+        """Return the members at their current addresses."""
+        moved = {
+            name: Member(name, *self.moved[name], one.secret) for name, one in members.items() if name in self.moved
+        }
+        return {**members, **moved}
+
+    def check_address(self, me: Member) -> None:
+        """Raise `ConfigError` if another machine has this host's name."""
+        now = self.located({me.name: me})[me.name]
+        if now != me:
+            raise ConfigError(
+                f"host {me.name} was replaced: its address is {now.bootstrap}, so this one at {me.bootstrap} stops. "
+                "Its store is unchanged, and no longer needed. To use this machine instead, run `kafkalite cluster "
+                "replace` and start it with an empty directory"
+            )
 
 
 def host_of(copy: str) -> str:

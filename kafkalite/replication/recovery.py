@@ -22,6 +22,7 @@ from kafkalite.replication.member import Member
 from kafkalite.replication.node import POLL_SECONDS
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord
 from kafkalite.replication.status import ask_host
+from kafkalite.replication.versions import own_versions
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
@@ -50,9 +51,12 @@ def recover(members: Mapping[str, Member], etcd: Etcd, *, force: bool) -> str:
     """
     try:
         (found,) = etcd.get(RECORD)
+        if found.value:
+            members = LeadershipRecord(**found.value).located(members)
         answers = {name: answer for name, member in members.items() if "copy" in (answer := ask_host(member))}
         _check_present(members, answers, force=force)
         wanted = _frozen(found, answers, force=force)
+        _check_addresses(members, answers)
         frozen = _write(etcd, found, wanted)
         tails = [tail for name in answers if (tail := _tail(members[name], wanted)) is not None]
         _check_present(members, [tail.name for tail in tails], force=force)
@@ -73,6 +77,15 @@ def _check_present(members: Mapping[str, Member], present: Collection[str], *, f
         )
 
 
+def _check_addresses(members: Mapping[str, Member], answers: Mapping[str, Mapping[str, Any]]) -> None:
+    """Raise `ConfigError` if the hosts disagree on the addresses: a replaced host must not count as present."""
+    expected = {name: [one.host, one.port] for name, one in members.items()}
+    if different := [name for name, answer in answers.items() if answer["members"] != expected]:
+        raise ConfigError(
+            f"{', '.join(different)} run with different --peers: use the current addresses here and on all hosts"
+        )
+
+
 def _frozen(found: Found, answers: Mapping[str, Mapping[str, Any]], *, force: bool) -> LeadershipRecord:
     """Return a record of a new epoch, in which nobody leads."""
     stores = {name: answer["store"] for name, answer in answers.items()}
@@ -82,6 +95,7 @@ def _frozen(found: Found, answers: Mapping[str, Mapping[str, Any]], *, force: bo
             "stop those with the wrong one, move their directories away, and start them again"
         )
     store, epoch = next(iter(stores.values())), max(answer["epoch"] for answer in answers.values())
+    moved: Mapping[str, Any] = {}
     if found.value:
         record = LeadershipRecord(**found.value)
         if record.store == store and record.epoch >= epoch and record.in_sync and not force:
@@ -89,8 +103,9 @@ def _frozen(found: Found, answers: Mapping[str, Mapping[str, Any]], *, force: bo
                 f"there is nothing to recover: etcd knows this store, and {' or '.join(record.in_sync)} may lead. If "
                 "their disks are lost, --force lets another host lead; records that only they had are lost as well"
             )
-        epoch = max(epoch, record.epoch)
-    return LeadershipRecord(epoch + EPOCHS_AHEAD, next(iter(answers.values()))["copy"], [], new_term(), store)
+        epoch, moved = max(epoch, record.epoch), record.moved
+    leader = next(iter(answers.values()))["copy"]
+    return LeadershipRecord(epoch + EPOCHS_AHEAD, leader, [], new_term(), store, moved=moved)
 
 
 def _write(etcd: Etcd, found: Found, record: LeadershipRecord) -> Found:
@@ -105,7 +120,7 @@ def _write(etcd: Etcd, found: Found, record: LeadershipRecord) -> Found:
 def _tail(member: Member, record: LeadershipRecord) -> _Tail | None:
     """Send HELLO to a host as the leader of this epoch; None if it does not answer."""
     deadline = Deadline(GREETING_TIMEOUT)
-    greeting = Message(HELLO, record.epoch, body=facts(leader="recovery", store=record.store))
+    greeting = Message(HELLO, record.epoch, body=facts(leader="recovery", store=record.store, versions=own_versions()))
     while not deadline.passed():
         with (
             contextlib.suppress(OSError, ValueError),

@@ -1,7 +1,11 @@
-"""The shared secret: one PEM file, the same on all hosts, with a private key and its certificate.
+"""The shared secret: one PEM file, the same on all hosts, with a private key and two certificates for it.
 
-With TLS, both sides of a connection between hosts prove that they have the key, and accept only this certificate. The
-hosts' etcd does the same with the same file. Kafka clients verify the hosts with the certificate alone.
+The first certificate names the hosts' addresses. The second is the authority that signed it, so a certificate for other
+addresses can be added later, and running hosts and clients accept it. Earlier releases wrote one self-signed
+certificate instead.
+
+With TLS, both sides of a connection between hosts prove that they have the key. The hosts' etcd does the same with the
+same file. Kafka clients verify the hosts with the certificates alone.
 """
 
 import contextlib
@@ -9,6 +13,7 @@ import os
 import shutil
 import ssl
 import subprocess
+import tempfile
 from collections.abc import Iterable
 from ipaddress import ip_address
 from pathlib import Path
@@ -21,6 +26,16 @@ from kafkalite.system import disk
 DAYS: Final = 36_500
 """How long a certificate is valid: replication must not stop one day because nobody renewed it."""
 BEGIN: Final = "-----BEGIN CERTIFICATE-----"
+MIN_CERTIFICATES: Final = 2
+"""In a secret that has an authority."""
+_NEW_AUTHORITY: Final = (
+    "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", str(DAYS),
+    "-subj", "/CN=kafkalite authority", "-addext", "keyUsage=critical,keyCertSign",
+    "-addext", "basicConstraints=critical,CA:TRUE,pathlen:0", "-addext", "subjectKeyIdentifier=hash",
+)  # fmt: skip
+_EXTENSIONS: Final = (
+    "keyUsage=critical,digitalSignature\nbasicConstraints=critical,CA:FALSE\nauthorityKeyIdentifier=keyid:always\n"
+)
 
 
 class Secret:
@@ -59,30 +74,53 @@ class Secret:
         return True
 
 
-def make_secret(name: str, hosts: Iterable[str]) -> Path:
+def make_secret(name: str, hosts: Iterable[str], source: Secret | None = None) -> Path:
     """Create a secret for hosts with these addresses, and a certificate file next to it; return the latter's path.
 
-    openssl creates the secret so that only this user can read it.
+    With a `source`, the new secret has the same key and authority, so each of the two accepts the other. Only this user
+    can read the secret.
     """
     path = Path(name)
     if path.exists():
         raise ConfigError(f"{path} exists: copy it to the other hosts, or choose another name for the new secret")
-    program = shutil.which("openssl")
-    if program is None:
-        raise ConfigError("`openssl`, which creates the secret, is not installed: install it, or use another machine")
+    if source is not None and source.certificate.count(BEGIN) < MIN_CERTIFICATES:
+        raise ConfigError(
+            f"{source.path} was created by an earlier release, and cannot be extended to other addresses: give the new "
+            "machine an address or DNS name that it has, or stop all hosts and restart them with a new secret"
+        )
     names = ",".join(sorted({f"{_kind(host)}:{host}" for host in hosts}))
-    command = [
-        program, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", str(DAYS),
-        "-subj", "/CN=kafkalite", "-addext", f"subjectAltName={names}", "-addext", "keyUsage=critical,digitalSignature",
-        "-addext", "basicConstraints=critical,CA:FALSE", "-keyout", str(path), "-out", str(path),
-    ]  # fmt: skip
-    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603  (the user's own hosts)
-    if done.returncode:
-        disk.unlink(path)
-        raise ConfigError(f"openssl could not create {path}: {' '.join(done.stderr.split())}")
+    with tempfile.TemporaryDirectory(dir=path.parent) as directory:
+        key, authority, extensions = (Path(directory, one) for one in ("key", "authority", "extensions"))
+        if source is None:
+            _openssl(path, *_NEW_AUTHORITY, "-keyout", str(key), "-out", str(authority))
+        else:
+            key.write_text(source.path.read_text(encoding="ascii").partition(BEGIN)[0], encoding="ascii")
+            authority.write_text(BEGIN + source.certificate.rpartition(BEGIN)[2], encoding="ascii")
+        extensions.write_text(f"subjectAltName={names}\n{_EXTENSIONS}", encoding="utf-8")
+        request = _openssl(path, "req", "-new", "-key", str(key), "-subj", "/CN=kafkalite")
+        signed = _openssl(
+            path, "x509", "-req", "-sha256", "-CA", str(authority), "-CAkey", str(key), "-days", str(DAYS),
+            "-set_serial", f"0x01{disk.random_bytes(8).hex()}", "-extfile", str(extensions), given=request,
+        )  # fmt: skip
+        key.chmod(0o600)
+        with key.open("a", encoding="ascii") as file:
+            file.write(signed + authority.read_text(encoding="ascii"))
+        key.rename(path)
     certificate = path.with_name(f"{path.stem}-certificate.pem")
     certificate.write_text(Secret(path).certificate, encoding="ascii")
     return certificate
+
+
+def _openssl(path: Path, *arguments: str, given: str = "") -> str:
+    """Run one step of the creation of `path`, and return its output."""
+    program = shutil.which("openssl")
+    if program is None:
+        raise ConfigError("`openssl`, which creates the secret, is not installed: install it, or use another machine")
+    command = [program, *arguments]
+    done = subprocess.run(command, input=given, capture_output=True, text=True, check=False)  # noqa: S603  (no shell)
+    if done.returncode:
+        raise ConfigError(f"openssl could not create {path}: {' '.join(done.stderr.split())}")
+    return done.stdout
 
 
 def _kind(host: str) -> str:

@@ -10,6 +10,7 @@ from kafkalite.replication.connection import STATUS, Message, connect
 from kafkalite.replication.leader import LATE
 from kafkalite.replication.member import Member, parse_peers
 from kafkalite.replication.secret import Secret
+from kafkalite.replication.versions import incompatibility, versions_in
 
 
 class HostStatus(NamedTuple):
@@ -20,6 +21,8 @@ class HostStatus(NamedTuple):
     in_sync: bool
     epoch: int | None
     published: int | None
+    version: str | None
+    """The release, with its replication protocol and store format."""
     problem: str
 
 
@@ -54,6 +57,8 @@ def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
     epoch = max((answer.get("epoch") or 0 for answer in answers.values()), default=0)
     leader = next((one for one in answers.values() if one.get("role") == "leader" and one["epoch"] == epoch), None)
     copies = () if leader is None else leader["copies_in_sync"]
+    leading = next((name for name, answer in answers.items() if answer is leader), "")
+    versions = {name: versions_in(answer) for name, answer in answers.items() if answer}
     rows = []
     for name, answer in answers.items():
         role = answer.get("role", "does not answer")
@@ -61,8 +66,10 @@ def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
             role = "former leader"
         in_sync = answer.get("copy") in copies and not answer["is_damaged"]
         lag = "" if in_sync else "no host leads" if leader is None else "not in sync"
-        problem = answer.get("problem") or lag if answer else "unreachable"
-        rows.append(HostStatus(name, role, in_sync, answer.get("epoch"), answer.get("published"), problem))
+        mismatch = incompatibility({host: versions[host] for host in (name, leading) if host in versions})
+        problem = mismatch or answer.get("problem") or lag if answer else "unreachable"
+        version = str(versions[name]) if answer else None
+        rows.append(HostStatus(name, role, in_sync, answer.get("epoch"), answer.get("published"), version, problem))
     return rows
 
 

@@ -37,6 +37,7 @@ from kafkalite.errors import (
     StoreLocationError,
     StoreNotFoundError,
     StorePermissionError,
+    StoreVersionError,
 )
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
@@ -211,6 +212,11 @@ def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Open
         if found.pid_namespace != disk.pid_namespace():
             raise StoreLocationError(
                 f"{place.path} is open in another PID namespace (a container?): open it from one namespace at a time"
+            )
+        if found.index_schema != index.SCHEMA:
+            raise StoreVersionError(
+                f"{place.path} is open in a process whose release of kafkalite has index schema {found.index_schema}, "
+                f"but this one has {index.SCHEMA}: close it in all processes, and use one release for all of them"
             )
         identity = disk.path_identity(place.index)
         if identity is None or identity[1] != found.index_inode:

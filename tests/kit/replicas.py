@@ -11,7 +11,8 @@ from pathlib import Path
 
 import kafkalite
 from kafkalite.replication.member import parse_peers
-from kafkalite.replication.status import ask_host, summarize
+from kafkalite.replication.secret import Secret
+from kafkalite.replication.status import HostStatus, ask_host, summarize
 from kafkalite.system import disk
 from tests.kit.cluster import free_ports
 
@@ -20,26 +21,39 @@ MAX_OUTAGE_S = 120
 
 
 class Replicas:
-    """The hosts, by name. `options` are passed to `kafkalite cluster run`."""
+    """The hosts, by name. `options` are passed to `kafkalite cluster run`.
+
+    A host starts with the `peers` and the `secret` that are set then, and from the package in `source`.
+    """
 
     def __init__(self, directory: Path, *options: str) -> None:
         self.directory = directory
         self._options = options
-        self._peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in NAMES)
-        self._members = parse_peers(self._peers)
-        self.url = "kafka://" + ",".join(one.bootstrap for one in self._members.values())
+        self.peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in NAMES)
+        self.secret: Path | None = None
+        self.source = Path(kafkalite.__file__).parent.parent
+        self.url = "kafka://" + ",".join(one.bootstrap for one in parse_peers(self.peers).values())
         self._running: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self) -> None:
         """Start the hosts that are not running."""
-        environment = os.environ | {"PYTHONPATH": str(Path(kafkalite.__file__).parent.parent)}
         for name in sorted(set(NAMES) - self._running.keys()):
-            command = [sys.executable, "-m", "kafkalite", "cluster", "run", f"{self.directory / name}/"]
-            with (self.directory / f"{name}.log").open("ab") as log:
-                self._running[name] = subprocess.Popen(
-                    [*command, "--name", name, "--peers", self._peers, *self._options],
-                    stdout=log, stderr=log, env=environment, start_new_session=True,
-                )  # fmt: skip
+            self._running[name] = self.spawn(name, name, self.peers)
+
+    def spawn(self, name: str, directory: str, peers: str) -> "subprocess.Popen[bytes]":
+        """Start a host that the caller looks after."""
+        secret = [] if self.secret is None else ["--secret", str(self.secret)]
+        command = [sys.executable, "-P", "-m", "kafkalite", "cluster", "run", f"{self.directory / directory}/"]
+        with (self.directory / f"{directory}.log").open("ab") as log:
+            return subprocess.Popen(
+                [*command, "--name", name, "--peers", peers, *secret, *self._options],
+                stdout=log, stderr=log, env=os.environ | {"PYTHONPATH": str(self.source)}, start_new_session=True,
+            )  # fmt: skip
+
+    def status(self) -> list[HostStatus]:
+        """The rows of `kafkalite cluster status`."""
+        members = parse_peers(self.peers, None if self.secret is None else Secret(self.secret))
+        return summarize({name: ask_host(member) for name, member in members.items()})
 
     def leader(self) -> str:
         """Wait until all hosts are in sync, and return the leader."""
@@ -47,7 +61,7 @@ class Replicas:
         while True:
             for name, process in self._running.items():
                 assert process.poll() is None, (self.directory / f"{name}.log").read_text()[-1000:]
-            rows = summarize({name: ask_host(member) for name, member in self._members.items()})
+            rows = self.status()
             if not any(row.problem for row in rows):
                 return next(row.host for row in rows if row.role == "leader")
             assert time.monotonic() < end, f"the store stays degraded: {rows}"
@@ -58,6 +72,14 @@ class Replicas:
         process = self._running.pop(name)
         process.kill()
         process.wait()
+
+    def wait(self, name: str, *, terminate: bool = False) -> int:
+        """Return the exit status of a host that stops by itself, or after SIGTERM."""
+        if terminate:
+            self._running[name].terminate()
+        status = self._running[name].wait(MAX_OUTAGE_S)
+        del self._running[name]
+        return status
 
     def restart(self) -> None:
         """Kill and start all hosts, once they are in sync."""

@@ -7,6 +7,9 @@ every copy that etcd names as in sync has all that was published, and what was p
 An operator can break both with `recover --force`. Even then, no host loses what it has published (rule 7). And once an
 isolated leader's timeout has passed, it no longer answers as leader (rule 8).
 
+An operator replaces hosts by empty ones at new addresses, while the old ones keep running. After that, too, what is
+published is on two of the current hosts, unless they lost their disks: the old machines may be erased (rule 9).
+
 `broken` names a rule that the world breaks: then it must come to harm, or the model would prove nothing.
 """
 
@@ -15,7 +18,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 MIN_IN_SYNC = 2
-SCENARIOS = ("", "founding", "", "force", "", "isolation")
+MAX_MACHINES = 5
+SCENARIOS = ("", "founding", "", "force", "", "isolation", "replacement")
 """What may happen in a world besides the usual failures. Together, these would leave too few commits."""
 Copy = tuple[int, float]
 """A host's number, and a random name of its copy."""
@@ -30,6 +34,8 @@ class Record:
     term: float
     in_sync: frozenset[Copy]
     nonce: float = 0
+    machines: tuple[int, ...] = (0, 1, 2)
+    """The numbers of the current hosts: their addresses."""
 
 
 @dataclass
@@ -90,6 +96,9 @@ class World:
         """How often etcd loses its data."""
         self.is_forced = False
         """Whether an operator has let a copy lead that may lack records."""
+        self.has_lost_disks = False
+        if scenario == "replacement":
+            self.etcd_losses = 0
         if scenario == "founding":
             self.record, self.etcd_losses = Record(0, None, 0, frozenset()), 1
 
@@ -102,7 +111,7 @@ class World:
             (2, self.fail), (1, self.lose_disk), (self.etcd_losses, self.etcd_loses_its_data),
             (3 * self.etcd_losses, self.recover), (8 * (self.scenario == "founding"), self.found),
             (0.5 * (self.scenario == "force"), self.force), (2 * (self.scenario == "isolation"), self.isolate),
-            (8 * (self.scenario == "isolation"), self.time_out),
+            (8 * (self.scenario == "isolation"), self.time_out), (2 * (self.scenario == "replacement"), self.replace),
         )  # fmt: skip
         (event,) = self.draw.choices([event for _, event in events], [weight for weight, _ in events])
         event(host, other)
@@ -110,6 +119,9 @@ class World:
             assert len(one.log) >= one.published, "a copy lost what it had published"
             if one.copy in self.record.in_sync and not self.is_forced:
                 assert one.log[: len(self.published)] == self.published, "in sync, and lacks what was published"
+        if self.scenario == "replacement" and not self.has_lost_disks:
+            logs = [self.hosts[number].log[: len(self.published)] for number in self.record.machines]
+            assert logs.count(self.published) >= MIN_IN_SYNC, "what was published depends on a replaced host"
 
     # etcd
 
@@ -151,6 +163,8 @@ class World:
             host.restart(self.draw)
         if host.role == "leader":
             host.record, host.revision = record, revision
+            if self.broken != "adds a replaced host":
+                host.peers = {number: peer for number, peer in host.peers.items() if number in record.machines}
             host.waits_for = set(record.in_sync) | (set() if is_written else host.waits_for)
 
     def etcd_loses_its_data(self, *_: Host) -> None:
@@ -187,6 +201,19 @@ class World:
         self.record, self.revision = Record(epoch, None, 0, frozenset([host.copy])), self.revision + 1
         self.is_forced = True
 
+    def replace(self, old: Host, _: Host) -> None:
+        """`kafkalite cluster replace`. The old host knows nothing of it."""
+        record, new = self.record, len(self.hosts)
+        rest = frozenset(copy for copy in record.in_sync if copy[0] != old.number)
+        is_needed = len(rest) < MIN_IN_SYNC and self.broken != "replaces a host that is needed"
+        if old.number not in record.machines or is_needed or new > MAX_MACHINES - 1:
+            return
+        self.hosts.append(Host(new, (new, 0.0), term=self.draw.random()))
+        machines = tuple(new if number == old.number else number for number in record.machines)
+        in_sync = record.in_sync if self.broken == "a replaced host stays in sync" else rest
+        self.record = replace(record, in_sync=in_sync, machines=machines, nonce=self.draw.random())
+        self.revision += 1
+
     # Leading
 
     def found(self, *_: Host) -> None:
@@ -218,13 +245,13 @@ class World:
             rest = record.in_sync - {record.leader} | {host.copy}
             in_sync = rest if len(rest) >= MIN_IN_SYNC and self.draw.random() < 0.8 else record.in_sync
             host.session, host.role, host.revision = None, "candidate", self.revision
-            self.ask(host, Record(record.epoch + 1, host.copy, host.term, frozenset(in_sync)))
+            self.ask(host, replace(record, epoch=record.epoch + 1, leader=host.copy, term=host.term, in_sync=in_sync))
 
     def meet(self, host: Host, other: Host) -> None:
         """A leader connects to another host, which cuts its journal where they differ."""
         if host.role != "leader" or host is other or other.role == "candidate" or host.record is None:
             return
-        if host.is_isolated or other.is_isolated:
+        if host.is_isolated or other.is_isolated or other.number not in host.record.machines:
             return
         if host.record.epoch < other.epoch:
             host.role = "follower" if self.draw.random() < 0.5 else host.role
@@ -320,7 +347,7 @@ class World:
 
     def set_back(self, host: Host) -> None:
         host.restart(self.draw)
-        host.has_lost_disk = True
+        host.has_lost_disk = self.has_lost_disks = True
         self.tails.pop(host.number, None)
         del host.log[self.draw.randrange(1, len(host.log) + 1) :]
         host.epoch, host.published = self.draw.choice((0, host.epoch)), 1

@@ -29,6 +29,9 @@ def test_a_broken_rule_does_harm(rule: str) -> None:
         ("founds a cluster without asking its peers", "founding", "lacks what was published"),
         ("replaces a copy that is ahead", "force", "a copy lost what it had published"),
         ("an idle leader stays", "isolation", "a deposed leader keeps its clients"),
+        ("replaces a host that is needed", "replacement", "depends on a replaced host"),
+        ("a replaced host stays in sync", "replacement", "depends on a replaced host"),
+        ("adds a replaced host", "replacement", "depends on a replaced host"),
     ],
 )
 def test_a_broken_rule_does_harm_in_its_scenario(rule: str, scenario: str, how: str) -> None:

@@ -1,0 +1,63 @@
+"""The versions that hosts exchange in HELLO, TAIL and STATUS, and which of them may replicate together.
+
+| protocol | change |
+|---:|---|
+| 1 | sends no versions |
+| 2 | sends versions, and knows `moved` in the leadership record |
+
+Raise `PROTOCOL` when a message or the record in etcd changes, and use the change only once all hosts have it.
+`MIN_PROTOCOL` must still include the previous release: docs/how-to/upgrades.md promises that.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+import kafkalite
+from kafkalite.storage.superblock import FORMAT_VERSION
+
+PROTOCOL: Final = 2
+MIN_PROTOCOL: Final = 1
+REPLACE_PROTOCOL: Final = 2
+"""The protocol that all hosts need before one can be replaced."""
+
+
+class Versions(NamedTuple):
+    """A host's versions. The defaults describe a host that sends none."""
+
+    software: str = "unknown"
+    protocol: int = 1
+    min_protocol: int = 1
+    """The oldest protocol that it still speaks."""
+    format: int = 1
+    """The store format that it writes. Replicas are byte-identical, so all hosts must write the same one."""
+
+    def __str__(self) -> str:
+        return f"{self.software} (protocol {self.protocol}, format {self.format})"
+
+
+def own_versions() -> dict[str, Any]:
+    """Return this host's versions, for the field `versions` of a message."""
+    return Versions(kafkalite.__version__, PROTOCOL, MIN_PROTOCOL, FORMAT_VERSION)._asdict()
+
+
+def versions_in(facts: Mapping[str, Any]) -> Versions:
+    """Return the versions in a message's body. Fields that a later release added are ignored."""
+    sent = dict(facts.get("versions", {}))
+    return Versions(**{name: sent[name] for name in Versions._fields if name in sent})
+
+
+def incompatibility(hosts: Mapping[str, Versions]) -> str:
+    """Return why two of these hosts cannot replicate together, and which one to upgrade; empty if all can."""
+    for older, old in hosts.items():
+        for newer, new in hosts.items():
+            if old.protocol < new.min_protocol or old.format < new.format:
+                return (
+                    f"{older} runs kafkalite {old}, but {newer} runs {new} and needs protocol {new.min_protocol} or "
+                    f"later and format {new.format}: upgrade {older}, or return {newer} to its previous release"
+                )
+    return ""
+
+
+def refusal(me: str, peer: str, facts: Mapping[str, Any]) -> str:
+    """Return why this host cannot replicate with the peer that sent a message; empty if it can."""
+    return incompatibility({f"host {me}": Versions(**own_versions()), f"host {peer}": versions_in(facts)})
