@@ -75,7 +75,7 @@ class StoreGoneError(KafkaliteError):
 
 
 class StoreVersionError(KafkaliteError):
-    """The store was written by a newer kafkalite, in a format that this version does not support."""
+    """The store has a newer format than this version supports, or is open in a process with another index schema."""
 
     fix = "Upgrade kafkalite; nothing was changed."
 

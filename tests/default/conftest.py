@@ -25,7 +25,7 @@ SLOW = {
     "local/groups/test_state_machine_simulation.py", "registry/test_remote.py", "replication/test_node.py",
     "server/test_differential.py", "server/test_hostile.py", "server/test_rights.py", "sql/test_changes.py",
     "sql/test_columns.py", "sql/test_insertion.py", "sql/test_persistent.py", "storage/maintenance/test_repair.py",
-    "storage/test_encoder.py", "test_lost_outcomes.py",
+    "storage/test_encoder.py", "storage/test_golden_stores.py", "test_lost_outcomes.py",
 }  # fmt: skip
 """Modules with many cases of one feature. Their tests all count as marked `slow`."""
 

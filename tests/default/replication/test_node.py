@@ -23,6 +23,7 @@ from kafkalite.replication.connection import (
     HELLO,
     MAGIC,
     MAX_BYTES,
+    REFUSED,
     STATUS,
     TAIL,
     Connection,
@@ -32,9 +33,10 @@ from kafkalite.replication.connection import (
 )
 from kafkalite.replication.etcd import Found, Unanswered
 from kafkalite.replication.host import _brokers
-from kafkalite.replication.member import parse_peers
+from kafkalite.replication.member import Member, parse_peers
 from kafkalite.replication.node import Node
 from kafkalite.replication.record import LeadershipRecord
+from kafkalite.replication.versions import own_versions
 from kafkalite.storage import segment
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.recovery import End
@@ -314,3 +316,26 @@ def test_a_leader_tells_an_old_copy_from_one_that_is_ahead(
         (End(ends[3].position + 64, 1), era, True),
     ]
     assert [peer._lacks(end, of_era, leader.end) for end, of_era, _ in cases] == [lacks for *_, lacks in cases]
+
+
+def test_an_incompatible_leader_is_refused_before_its_epoch_is_promised(
+    node: Node, peer: Connection, caplog: pytest.LogCaptureFixture
+) -> None:
+    store, versions = node.engine.journal.store_id.hex(), own_versions() | {"format": 2}
+    peer.send(Message(HELLO, 1, body=facts(leader="b:1", store=store, versions=versions)))
+    answer = peer.receive()
+    assert (answer.kind, answer.epoch, answer.facts, node.epoch) == (REFUSED, 0, {"versions": own_versions()}, 0)
+    until(lambda: "upgrade host a" in caplog.text)
+
+
+def test_a_leader_sends_nothing_to_an_incompatible_follower(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as port:
+        node.members = {**node.members, "b": Member("b", "127.0.0.1", port.getsockname()[1] - 1)}
+        take_over(node)
+        with contextlib.closing(Connection(port.accept()[0], 60)) as follower:
+            assert follower.receive().facts["versions"] == own_versions()
+            versions = own_versions() | {"protocol": 0}
+            follower.send(Message(TAIL, 2, body=facts(copy="", boundaries=[], published_era=0, versions=versions)))
+            with pytest.raises(ConnectionError, match="closed"):
+                follower.receive()
+    assert "upgrade host b" in caplog.text

@@ -225,3 +225,16 @@ def test_a_host_that_waits_says_for_whom(
         finally:
             for host in hosts:
                 host.stop()
+
+
+@needs_etcd
+@pytest.mark.full
+def test_a_host_at_an_unknown_address_does_not_become_a_fourth_member(
+    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess]
+) -> None:
+    until(lambda: all(map(is_member, members.values())))
+    moved = members | {"c": members["c"]._replace(port=free_ports())}
+    running["new"] = EtcdProcess(tmp_path / "new", "c", moved, lambda _: False)
+    until(lambda: "kafkalite cluster replace" in running["new"].problem())
+    with contextlib.closing(own_etcd([members["a"]])) as etcd:
+        assert len(etcd.call("cluster/member/list", {})["members"]) == 3
