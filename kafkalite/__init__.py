@@ -89,6 +89,7 @@ from kafkalite.model import (
     ShareRecord,
     TopicPartition,
 )
+from kafkalite.version import __version__
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
@@ -106,7 +107,6 @@ if TYPE_CHECKING:
     from kafkalite.storage.maintenance.stats import PartitionStats, Stats
     from kafkalite.storage.maintenance.vacuum import VacuumReport, vacuum
 
-__version__ = "0.1.0"
 
 __all__ = [
     "Acl",

@@ -58,6 +58,8 @@ RECEIVE_BYTES: Final = 1 << 20
 SESSION_SHARE: Final = 0.75
 """A link is replaced after this share of its login's lifetime (KIP-368)."""
 METADATA_VERSION: Final = 4
+METADATA_MAX_AGE: Final = 5.0
+"""Seconds after which a client of several brokers asks for their addresses again: a host may have been replaced."""
 _SIZE: Final = Layout(">i")
 
 
@@ -146,6 +148,7 @@ class Connection:
         hosts = [one.rpartition(":") for one in bootstrap.split(",")]
         self._seeds: list[Address] = [(host.strip("[]"), int(port)) for host, _, port in hosts]
         self._brokers = self._seeds
+        self._metadata_expiry = Deadline(None)
         self._turns = count()
         self._tls = _tls_context(settings) if "SSL" in settings["security_protocol"] else None
         self._is_closed = False
@@ -213,6 +216,8 @@ class Connection:
         try:
             self._busy[link] = pid
             self.check_open()
+            if self._metadata_expiry.passed():
+                self._find_leader(link, deadline)
             yield link
         except BaseException:
             link.close()
@@ -292,15 +297,9 @@ class Connection:
         """Open a link to the leader, which the caller closes. Raises `OSError`, `NotLeaderError`."""
         link = self._open(self._next_broker(), deadline)
         try:
-            request = MetadataRequest(topics=(), allow_auto_topic_creation=False)
-            metadata = link.call(METADATA, request, deadline, METADATA_VERSION, SETUP_TIMEOUT)
-            addresses = {one.node_id: (one.host, one.port) for one in metadata.brokers}
-            self._brokers = list(dict.fromkeys([*self._seeds, *addresses.values()]))
-            if metadata.controller_id not in addresses:
-                raise NotLeaderError("the cluster has no leader")
-            if addresses[metadata.controller_id] != link.address:
+            if (leader := self._find_leader(link, deadline)) != link.address:
                 link.close()
-                link = self._open(addresses[metadata.controller_id], deadline)
+                link = self._open(leader, deadline)
             versions = link.call(API_VERSIONS, ApiVersionsRequest(), deadline, silence=SETUP_TIMEOUT)
             if not any(one.api_key == COMMIT.key for one in versions.api_keys):
                 raise UnsupportedError(f"{self.bootstrap} is not a kafkalite server, which this operation requires")
@@ -312,6 +311,17 @@ class Connection:
             raise
         self.leader = link.leader = LeaderInfo(found.leader_epoch, found.max_commit_bytes, found.max_request_bytes)
         return link
+
+    def _find_leader(self, link: Link, deadline: Deadline) -> Address:
+        """Ask a broker for the leader's address, and remember those of all brokers."""
+        request = MetadataRequest(topics=(), allow_auto_topic_creation=False)
+        metadata = link.call(METADATA, request, deadline, METADATA_VERSION, SETUP_TIMEOUT)
+        addresses = {one.node_id: (one.host, one.port) for one in metadata.brokers}
+        self._brokers = list(dict.fromkeys([*self._seeds, *addresses.values()]))
+        self._metadata_expiry = Deadline(METADATA_MAX_AGE if len(addresses) > 1 else None)
+        if metadata.controller_id not in addresses:
+            raise NotLeaderError("the cluster has no leader")
+        return addresses[metadata.controller_id]
 
     def _open(self, address: Address, deadline: Deadline) -> Link:
         """Connect to a broker and authenticate."""

@@ -113,8 +113,8 @@ class Leader:
     def _connect_to(self, others: Mapping[str, Member]) -> None:
         """Replicate to these hosts at the record's addresses, and no longer to hosts that were replaced."""
         before = {peer.member: peer for peer in self.peers}
-        self.peers = [before.pop(one, None) or _Peer(self, one) for one in self.record.located(others).values()]
-        for peer in before.values():
+        self.peers = [before.get(one) or _Peer(self, one) for one in self.record.located(others).values()]
+        for peer in set(before.values()) - set(self.peers):
             peer.hang_up()
         for peer in self.peers:
             if peer.thread.ident is None:

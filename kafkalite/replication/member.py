@@ -1,8 +1,8 @@
 """Members: the hosts of a replicated store, as listed in `--peers`, and their ports."""
 
 import socket
-from collections.abc import Mapping
-from typing import Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from kafkalite.errors import ConfigError
@@ -37,6 +37,10 @@ class Member(NamedTuple):
         """Return the same host with an IP address, on which it listens. Raises `OSError` for an unknown name."""
         family = socket.AF_INET6 if ":" in self.host else socket.AF_INET
         return self._replace(host=str(socket.getaddrinfo(self.host, None, family)[0][4][0]))
+
+    def at(self, address: Sequence[Any]) -> "Member":
+        """Return the same host at another address: a host and a port."""
+        return self._replace(host=address[0], port=address[1])
 
     @property
     def etcd_client(self) -> str:

@@ -38,10 +38,7 @@ class LeadershipRecord(NamedTuple):
 
     def located(self, members: Mapping[str, Member]) -> dict[str, Member]:
         """Return the members at their current addresses."""
-        moved = {
-            name: Member(name, *self.moved[name], one.secret) for name, one in members.items() if name in self.moved
-        }
-        return {**members, **moved}
+        return {name: one.at(self.moved[name]) if name in self.moved else one for name, one in members.items()}
 
     def check_address(self, me: Member) -> None:
         """Raise `ConfigError` if another machine has this host's name."""

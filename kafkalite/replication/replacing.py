@@ -75,7 +75,7 @@ def _move(members: Mapping[str, Member], new: Member, etcd: Etcd) -> bool:
         )
     running = answers[host_of(live[0])]["members"]
     _check_addresses(members, new, running)
-    answers[new.name] = ask_host(Member(new.name, *running[new.name], new.secret))
+    answers[new.name] = ask_host(new.at(running[new.name]))
     if old := sorted(name for name, one in answers.items() if one and versions_in(one).protocol < REPLACE_PROTOCOL):
         raise ConfigError(f"the release of {', '.join(old)} cannot replace a host: upgrade them first")
     wanted = record._replace(in_sync=rest, moved={**record.moved, new.name: [new.host, new.port]})

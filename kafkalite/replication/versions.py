@@ -12,8 +12,8 @@ Raise `PROTOCOL` when a message or the record in etcd changes, and use the chang
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-import kafkalite
 from kafkalite.storage.superblock import FORMAT_VERSION
+from kafkalite.version import __version__
 
 PROTOCOL: Final = 2
 MIN_PROTOCOL: Final = 1
@@ -37,7 +37,7 @@ class Versions(NamedTuple):
 
 def own_versions() -> dict[str, Any]:
     """Return this host's versions, for the field `versions` of a message."""
-    return Versions(kafkalite.__version__, PROTOCOL, MIN_PROTOCOL, FORMAT_VERSION)._asdict()
+    return Versions(__version__, PROTOCOL, MIN_PROTOCOL, FORMAT_VERSION)._asdict()
 
 
 def versions_in(facts: Mapping[str, Any]) -> Versions:

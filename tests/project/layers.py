@@ -24,7 +24,7 @@ from typing import Final
 PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
-    "errors",
+    "errors version",
     "model log",
     "config",
     "formats",
@@ -155,6 +155,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "tempfile": {
         "formats.protobuf.compiler": "protoc sees only a directory with the schema",
+        "replication.secret": "openssl needs the parts of a secret as files",
         "local.backend": "makes the temporary directory of a `:memory:` store",
         "cli.bench": "makes the store that it measures",
         "storage.maintenance.check": "makes the index that it compares with the store's",

@@ -23,6 +23,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
 import kafkalite
+from kafkalite.remote.connection import METADATA_MAX_AGE
 from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.secret import Secret
@@ -211,6 +212,7 @@ def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
 def replace(hosts: Replicas, name: str, address: str, *, is_dead: bool) -> None:
     """Follow the documented procedure. Then the old host comes back, and must stop."""
     directory, old_peers, old_secret = hosts.directory, hosts.peers, hosts.secret
+    time.sleep(METADATA_MAX_AGE)  # until the clients know the host that came before
     if is_dead:
         hosts.kill(name)
         for pid, _ in disk.processes_with(directory / f"{name}-etcd" / "etcd.log"):

@@ -62,6 +62,23 @@ except kafkalite.StoreLocationError as error:
         assert store.check().ok
 
 
+def test_a_store_open_with_another_index_schema_is_refused(path: Path) -> None:
+    """Each process would misread the rows that the other writes."""
+    code = """
+import sys, kafkalite
+from kafkalite.storage import index
+index.SCHEMA += 1
+try:
+    kafkalite.connect(sys.argv[1])
+except kafkalite.StoreVersionError as error:
+    print("refused", error)
+"""
+    with kafkalite.connect(path) as store:
+        with python(code, path) as child:
+            assert "use one release" in child.wait_for("refused")
+        assert store.check().ok
+
+
 def as_nobody(action: Callable[[], object]) -> str:
     """What `action` gives or raises, as text, in a forked child of the user nobody."""
     read, write = os.pipe()
