@@ -78,7 +78,7 @@ def test_an_etcd_that_a_killed_process_left_behind_ends_with_the_next_one(
 
 def has_written(etcd: Etcd, value: str) -> bool:
     with contextlib.suppress(Unanswered):
-        etcd.put("record", value)
+        etcd.put("key", value)
         return True
     return False
 
@@ -121,7 +121,7 @@ def test_an_etcd_that_lost_its_data_makes_no_majority_with_one_that_missed_a_cha
         running[name] = EtcdProcess(tmp_path / name, name, members, lambda _: False)
     until(lambda: is_member(members["a"]))
     with contextlib.closing(own_etcd([members["a"]])) as etcd:
-        (found,) = etcd.get("record")
+        (found,) = etcd.get("key")
         assert found.value == "last"
 
 
