@@ -35,6 +35,15 @@ ROOT = Path(__file__).parents[3]
 PREVIOUS = os.environ.get("KAFKALITE_PREVIOUS", "3784a81c")
 """By default, the last commit with replication protocol 1."""
 WRITES_PER_STEP = 100
+PREVIOUS_CLIENT = """
+import sys, kafkalite
+with kafkalite.connect(sys.argv[1], config={"security.protocol": "SSL", "ssl.ca.location": sys.argv[2]}) as store:
+    table = store.topic("table", key_index=True)
+    table.append(b"value", key=b"key", expected_key_offset=-1)
+    assert table.get(b"key").value == b"value"
+    assert store.stats()
+"""
+"""Uses each extension API."""
 
 pytestmark = [pytest.mark.needs("etcd", "openssl"), pytest.mark.timeout(600)]
 
@@ -173,7 +182,10 @@ def test_a_rolling_upgrade_and_downgrade(tmp_path: Path, previous: Path) -> None
                     assert hosts.leader() != name, "an upgraded host leads the downgraded one"
             (version,) = {row.version for row in hosts.status()}
             print(f"all hosts run {version}")
-            assert source == previous or str(version).startswith(kafkalite.__version__)
+            if source == ROOT:
+                assert str(version).startswith(kafkalite.__version__)
+                command = [sys.executable, "-P", "-c", PREVIOUS_CLIENT, hosts.url, load.tls["ssl.ca.location"]]
+                subprocess.run(command, env=os.environ | {"PYTHONPATH": str(previous)}, check=True)
 
 
 def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
