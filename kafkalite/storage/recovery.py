@@ -531,9 +531,10 @@ def rebuild_copy(journal: Journal, target: Path, *, era_segment: int, sealed_at:
             scan = Scan(journal, path, None, derivation.start)
             for _ in scan.frames():
                 pass
-            chain = journal.chain_at(scan.durable, *scan.end)
+            durable = scan.durable or path.headers[0].start  # a store that was never written to has no frames
+            chain = journal.chain_at(durable, *scan.end)
             assert chain is not None, "every witnessed position is the end of a commit"
-            end = End(scan.durable, chain)
+            end = End(durable, chain)
         headers = [header for header in path.headers if header.number <= segment.number_of(end.position)]
         scan = Scan(journal, SegmentPath(headers, ()), end, derivation.start)
         for found in scan.frames():

@@ -24,6 +24,7 @@ from kafkalite.storage.opening import new_copy
 from kafkalite.storage.recovery import End
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import disk
+from tests.default.storage.kit import abandon
 
 PIECE = 10_000
 
@@ -310,3 +311,15 @@ def test_append_on_a_copy_names_the_leader(copies: list[Store]) -> None:
     write_leader(run, "host-a:9092")
     with pytest.raises(NotLeaderError, match="host-a:9092"):
         second.topic("t").append(b"x")
+
+
+def test_the_index_of_a_killed_replica_without_commits_is_rebuilt(tmp_path: Path) -> None:
+    store = kafkalite.connect(f"{tmp_path}/empty/")
+    engine_of(store).set_replica(new_copy(), 0)
+    Leader(engine_of(store), 1)
+    abandon(store)
+    (tmp_path / "empty" / "index").unlink()
+    with kafkalite.connect(tmp_path / "empty") as store:
+        Leader(engine_of(store), 2)
+        assert store.topic("t").append(b"first").offset == 0
+        assert store.check().ok
