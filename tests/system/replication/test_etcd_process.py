@@ -78,7 +78,7 @@ def test_an_etcd_that_a_killed_process_left_behind_ends_with_the_next_one(
 
 def has_written(etcd: Etcd, value: str) -> bool:
     with contextlib.suppress(Unanswered):
-        etcd.put("record", value)
+        etcd.put("key", value)
         return True
     return False
 
@@ -121,7 +121,7 @@ def test_an_etcd_that_lost_its_data_makes_no_majority_with_one_that_missed_a_cha
         running[name] = EtcdProcess(tmp_path / name, name, members, lambda _: False)
     until(lambda: is_member(members["a"]))
     with contextlib.closing(own_etcd([members["a"]])) as etcd:
-        (found,) = etcd.get("record")
+        (found,) = etcd.get("key")
         assert found.value == "last"
 
 
@@ -225,3 +225,16 @@ def test_a_host_that_waits_says_for_whom(
         finally:
             for host in hosts:
                 host.stop()
+
+
+@needs_etcd
+@pytest.mark.full
+def test_a_host_at_an_unknown_address_does_not_become_a_fourth_member(
+    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess]
+) -> None:
+    until(lambda: all(map(is_member, members.values())))
+    moved = members | {"c": members["c"]._replace(port=free_ports())}
+    running["new"] = EtcdProcess(tmp_path / "new", "c", moved, lambda _: False)
+    until(lambda: "kafkalite cluster replace" in running["new"].problem())
+    with contextlib.closing(own_etcd([members["a"]])) as etcd:
+        assert len(etcd.call("cluster/member/list", {})["members"]) == 3
