@@ -24,6 +24,8 @@ from kafkalite.api.store import Store
 from kafkalite.api.topic import Topic
 from kafkalite.errors import (
     AuthenticationError,
+    BackupConflictError,
+    BackupError,
     ClosedError,
     ConcurrentUseError,
     ConfigError,
@@ -112,6 +114,8 @@ __all__ = [
     "Acl",
     "AuthenticationError",
     "Backoff",
+    "BackupConflictError",
+    "BackupError",
     "BackupReport",
     "CompactReport",
     "ClosedError",

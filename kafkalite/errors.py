@@ -122,6 +122,19 @@ class StoreFullError(KafkaliteError, OSError):
     fix = "Free up space, then retry; no acknowledged record is lost."
 
 
+class BackupError(KafkaliteError, OSError):
+    """The object storage of a continuous backup failed, or did not answer."""
+
+    retriable = True
+    fix = "Check the URL, the network, and that the bucket exists; the store itself is not affected."
+
+
+class BackupConflictError(KafkaliteError):
+    """Another uploader writes to the same URL."""
+
+    fix = "Run one uploader for a URL, and give a restored copy that runs next to the original a URL of its own."
+
+
 class NotLeaderError(KafkaliteError):
     """The store is replicated, and only the leader can append to it."""
 

@@ -70,6 +70,8 @@ FAMILIES: Final = {
     ),
     "kafkalite_era": _Family(GaugeMetricFamily, "Number of index rebuilds after a power cut or damage."),
     "kafkalite_cleaning": _Family(GaugeMetricFamily, "1 while a process cleans, checks or backs up the store."),
+    "kafkalite_backup_lag_seconds": _Family(GaugeMetricFamily, "Age of the oldest commit that the backup lacks."),
+    "kafkalite_backup_lag_bytes": _Family(GaugeMetricFamily, "Bytes of the journal that the backup lacks."),
 }
 """The type, help text and labels of each metric."""
 
@@ -162,3 +164,5 @@ def _store_samples(stats: Stats) -> Iterator[_Sample]:
     yield "kafkalite_unpublished_bytes", [], stats.unpublished_bytes
     yield "kafkalite_era", [], stats.era
     yield "kafkalite_cleaning", [], stats.is_cleaning
+    yield "kafkalite_backup_lag_seconds", [], stats.backup_lag_seconds
+    yield "kafkalite_backup_lag_bytes", [], stats.backup_lag_bytes

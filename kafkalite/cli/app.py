@@ -152,6 +152,7 @@ COMMANDS = {
         "produce",
         "repair",
         "resend",
+        "restore",
         "serve",
         "sql",
         "top",

@@ -14,6 +14,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import FAILED, LazyGroup, examples
 from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
 from kafkalite.cli.serve import Access, start_registry
+from kafkalite.cli.uploading import MakeUploader, backup_options
 from kafkalite.replication.etcd import existing_etcd
 from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.host import Host
@@ -73,6 +74,7 @@ def cluster() -> None:
     help="Also serve a schema registry on this port. It is a client of the hosts: --command-config has its login.",
 )  # fmt: skip
 @command_config_option
+@backup_options
 @settings_option
 def run(
     store: str,
@@ -82,6 +84,7 @@ def run(
     secret: Secret | None,
     etcd: tuple[str, ...],
     insecure: bool,
+    backup: MakeUploader | None,
     registry_port: int | None,
     settings: dict[str, str],
 ) -> None:
@@ -98,7 +101,7 @@ def run(
     """
     logging.basicConfig(format="%(asctime)s %(message)s")
     disk.raise_open_file_limit()
-    host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings)
+    host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings, alongside=backup)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: host.stop())
     output.note(f"host {name} replicates {store}, and serves Kafka clients at {host.members[name].bootstrap}")

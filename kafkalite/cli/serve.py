@@ -16,6 +16,7 @@ from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import connect, is_url, settings_option, store_or_url_argument
 from kafkalite.cli.service import query_runner_class, showing_log
+from kafkalite.cli.uploading import MakeUploader, backup_options
 from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
 from kafkalite.system import disk, signals
 
@@ -68,6 +69,7 @@ PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compile
     help="Also serve a schema registry on this port; Confluent's is 8081.",
 )  # fmt: skip
 @click.option("--sql", "runs_sql", is_flag=True, help="Also run the persistent SQL queries of the store.")
+@backup_options
 @settings_option
 def serve(
     store: str,
@@ -79,6 +81,7 @@ def serve(
     insecure: bool,
     registry_port: int | None,
     runs_sql: bool,
+    backup: MakeUploader | None,
     settings: dict[str, str],
 ) -> None:
     """Serve a store to Kafka clients, as a single-broker cluster.
@@ -102,6 +105,10 @@ def serve(
         server = None if is_url(store) else kafkalite.serve(store, host, port, config=settings, **access)
         if server is not None:
             stack.enter_context(server)
+        if backup is not None:
+            stack.enter_context(backup(stack.enter_context(connect(store))))
+            if server is not None:
+                stack.callback(server.close)  # first, so that the last upload has all acknowledged records
         if registry_port is not None:
             opened = stack.enter_context(connect(store))
             registry = stack.enter_context(start_registry(opened, host, registry_port, access, settings))

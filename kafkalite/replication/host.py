@@ -92,6 +92,7 @@ class Host:
         *,
         insecure: bool = False,
         config: ConfigMapping | None = None,
+        alongside: Callable[[Store], contextlib.AbstractContextManager[object]] | None = None,
     ) -> None:
         if not disk.CAN_REPLICATE:
             raise UnsupportedError(
@@ -117,6 +118,8 @@ class Host:
         self.name = name
         self._secret = secret
         self._is_insecure = insecure
+        self._alongside = alongside or contextlib.nullcontext
+        """Entered for as long as the store is open: the uploader of a continuous backup."""
         self._is_reached = False
         """Whether other machines can reach this host's address."""
         self.path: Path = place.path
@@ -174,7 +177,7 @@ class Host:
                 store = self._open(record)
         if store is None:
             return True
-        with store:
+        with store, self._alongside(store):
             try:
                 return self._participate(store, etcd)
             except CorruptRecordError as error:

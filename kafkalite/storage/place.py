@@ -4,9 +4,11 @@ data/superblock                    shop.klite              superblock, then segm
 data/000…01.segment …
 data/index, data/index-lock        shop.klite-index, shop.klite-index-lock
 data/index-checkpoint              shop.klite-index-checkpoint
+data/index-upload-ID               shop.klite-index-upload-ID
 data/run/                          shop.klite-run/
 """
 
+import glob
 import os.path
 import re
 from pathlib import Path
@@ -51,6 +53,14 @@ class Place(NamedTuple):
     def checkpoint(self) -> Path:
         return self.index.with_name(self.index.name + "-checkpoint")
 
+    def upload_state(self, destination: str) -> Path:
+        """Return the file of one continuous backup: see `storage.upload_state`."""
+        return self.index.with_name(f"{self.index.name}-upload-{destination}")
+
+    def upload_states(self) -> list[Path]:
+        """Return the files of all continuous backups."""
+        return sorted(self.directory.glob(glob.escape(self.upload_state("").name) + "[0-9a-f]" * 16))
+
     @property
     def replacement(self) -> Path:
         """The path of a store while a vacuum or a repair builds it: see `storage.replacement`."""
@@ -78,7 +88,7 @@ class Place(NamedTuple):
 
     def correct_access(self, access: Access) -> None:
         """Apply these permissions to the store's existing files, as far as this user is allowed to."""
-        files = [self.index, self.index_lock, self.checkpoint, self.run]
+        files = [self.index, self.index_lock, self.checkpoint, self.run, *self.upload_states()]
         if self.is_directory:
             files += self.path.glob("*.segment")
             own = Access.of(self.file)

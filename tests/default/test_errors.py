@@ -42,6 +42,7 @@ KAFKA_CODES = {
 
 PYTHONS_BASES = {
     "AuthenticationError": PermissionError,
+    "BackupError": OSError,
     "ConfigError": ValueError,
     "InvalidPartitionsError": ValueError,
     "InvalidTimestampError": ValueError,

@@ -23,6 +23,7 @@ PUBLIC_CLASSES = ("Store", "Topic", "Producer", "Transaction", "ConsumerGroup", 
 OPTIONAL = (
     "remote",
     "server",
+    "backup",
     "replication",
     "sql",
     "registry",

@@ -11,7 +11,15 @@ import pytest
 
 from tests.project.docstrings import docstring_of, entries, sections
 
-MODULES = ("kafkalite", "kafkalite.aio", "kafkalite.registry", "kafkalite.mirror", "kafkalite.metrics", "kafkalite.sql")
+MODULES = (
+    "kafkalite",
+    "kafkalite.aio",
+    "kafkalite.backup",
+    "kafkalite.registry",
+    "kafkalite.mirror",
+    "kafkalite.metrics",
+    "kafkalite.sql",
+)
 DURATION = re.compile(r"(^|_)(timeout|interval|delay|duration|seconds|ms)$")
 PREFIXES = {inspect.Parameter.VAR_POSITIONAL: "*", inspect.Parameter.VAR_KEYWORD: "**"}
 

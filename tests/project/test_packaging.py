@@ -160,6 +160,7 @@ def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -
             "wire",
         ),
         ("kafkalite.connect('kafka://localhost:9092')", "kafka"),
+        ("import kafkalite.backup", "backup"),
         ("import kafkalite.metrics", "metrics"),
         ("import kafkalite.registry", "registry"),
         ("import kafkalite.sql", "sql"),

@@ -24,7 +24,9 @@ async def stats(request: StatsRequest, call: Call) -> StatsResponse:
 
 def _of_store(call: Call) -> StatsResponse:
     call.check("CLUSTER")  # they cover all topics
-    return StatsResponse(stats=StoreStats(**gather(call.broker.engine).as_dict()))
+    found = gather(call.broker.engine).as_dict()
+    del found["backup_lag_seconds"], found["backup_lag_bytes"]  # version 0 has no such fields
+    return StatsResponse(stats=StoreStats(**found))
 
 
 def _of_partitions(topics: Sequence[str], call: Call) -> StatsResponse:

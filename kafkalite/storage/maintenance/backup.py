@@ -100,14 +100,14 @@ def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | 
         disk.make_directory(place.path.parent)
         engine.use()
         access = engine.here().access()
-        with _staging(place, access) as staging:
+        with staging_for(place, access) as staging:
             with CleanerLock(engine.here().file, shared=True, timeout=DEFAULT_TIMEOUT):
                 positions = _copy_index(engine, staging)
                 now = superblock_of(engine)
                 report = _copy_journal(engine, staging, now.store_id, positions, progress or _ignore_progress)
             _seal(staging, now, positions)
             permissions.correct(staging.directory, access)
-            _rename_into_place(staging, place)
+            rename_into_place(staging, place)
     return report._replace(path=place.path)
 
 
@@ -147,14 +147,15 @@ def _refuse_existing(place: Place) -> None:
 
 
 @contextlib.contextmanager
-def _staging(place: Place, access: disk.Access) -> Iterator[Place]:
+def staging_for(place: Place, access: disk.Access | None) -> Iterator[Place]:
     """Provide an empty place for this backup alone, next to the target and in its layout. It is removed at the end."""
     directory = place.path.with_name(place.path.name + UNFINISHED)
     fd = _claim(directory, place)
     unlock = disk.unlock_call(fd, 0)
     try:
         _clear(directory)
-        permissions.correct(directory, access)
+        if access is not None:
+            permissions.correct(directory, access)
         staging = resolve(directory / (STORE_NAME if place.is_directory else f"{STORE_NAME}.klite"))
         disk.make_directory(staging.directory)
         yield staging
@@ -217,13 +218,18 @@ def _clear(directory: Path) -> None:
             disk.unlink(entry)
 
 
-def _rename_into_place(staging: Place, place: Place) -> None:
+def rename_into_place(staging: Place, place: Place) -> None:
     """Rename the backup to its final name, which makes it a store."""
     disk.flush_directory(staging.directory)
     _refuse_existing(place)
     try:
         if not place.is_directory:
-            for left_over in (place.index, place.index_lock, place.checkpoint):  # of a deleted store
+            for left_over in (
+                place.index,
+                place.index_lock,
+                place.checkpoint,
+                *place.upload_states(),
+            ):  # of a deleted store
                 disk.unlink(left_over)
             disk.rename_new(staging.index, place.index)
         disk.rename_new(staging.path, place.path)

@@ -4,7 +4,7 @@
     2  relocate    while less of the store is live than `cleaner_min_live_ratio`, copies the live batches of the
                    segments with the least live data to the journal's end (`storage.commit.Relocation`)
     3  internal    rewrites the last records of an internal log, if only they keep segments in use
-    4  free        frees the segments without a live batch
+    4  free        frees the segments without a live batch, unless a continuous backup needs them (`upload_state`)
 
 Step 4 first flushes, so that the copies are on disk. It frees only segments that lie wholly before `durable` and
 `published`. First it writes a mark durably into the segment's header: the frames no longer count, but they ended here.
@@ -31,7 +31,7 @@ import lmdb
 
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import envelope
-from kafkalite.storage import catalog, index, internal, recovery, segment
+from kafkalite.storage import catalog, index, internal, recovery, segment, upload_state
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import Append, Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -168,6 +168,7 @@ def free_segments(engine: Engine) -> Freed:
         delete_rows(engine)
     occupied = [segments for log_id, segments in usage.internal.items() if log_id not in rewritten]
     dead = usage.sizes.keys() - live.keys() - set[int]().union(*occupied)
+    dead -= upload_state.retained(engine.here(), engine.journal.store_id, {one: usage.sizes[one] for one in dead})
     if not dead:
         return Freed()
     engine.flush()  # makes the copies durable

@@ -24,7 +24,7 @@ import msgpack
 from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedError
 from kafkalite.formats.records import batch, control
 from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, parse
-from kafkalite.storage import frame, index
+from kafkalite.storage import frame, index, upload_state
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow, Positions
@@ -63,6 +63,9 @@ class Stats:
         flushes: The number of successful flushes.
         flush_seconds: The total time spent flushing, in seconds.
         is_cleaning: Whether a process is cleaning the store, or reading its whole journal for a check or a backup.
+        backup_lag_seconds: Upper bound of the age of the oldest commit that a continuous backup lacks; 0 if it lacks
+            none. None without a continuous backup, and over `kafka://`.
+        backup_lag_bytes: Upper bound of the journal bytes that it lacks.
     """
 
     topics: int
@@ -79,6 +82,8 @@ class Stats:
     flushes: int | MaybeNone = None
     flush_seconds: float | MaybeNone = None
     is_cleaning: bool | MaybeNone = None
+    backup_lag_seconds: float | None = None
+    backup_lag_bytes: int | None = None
 
     @property
     def mean_flush_ms(self) -> float | MaybeNone:
@@ -107,13 +112,15 @@ def gather(engine: Engine) -> Stats:
     """Return the current statistics."""
     with engine.reading, engine.snapshot() as transaction:
         positions = engine.index.seen(transaction)
-        sizes = [index.SEGMENT_ROW.unpack(value)[0] for _, value in index.rows(transaction, index.SEGMENTS)]
+        rows = index.rows(transaction, index.SEGMENTS)
+        sizes = {index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0] for key, value in rows}
         topics = [msgpack.unpackb(value) for _, value in index.rows(transaction, index.TOPICS)]
+    lag_seconds, lag_bytes = upload_state.lag(engine.here(), engine.journal.store_id, positions.tail, sizes)
     return Stats(
         topics=len(topics),
         partitions=sum(count for topic in topics for _, count in topic["logs"]),
         segments=len(sizes),
-        journal_bytes=sum(sizes) + positions.spare_size,
+        journal_bytes=sum(sizes.values()) + positions.spare_size,
         index_bytes=disk.used_bytes(engine.here().index),
         era=positions.era,
         unpublished_bytes=_between(positions),
@@ -124,6 +131,8 @@ def gather(engine: Engine) -> Stats:
         flushes=positions.flushes,
         flush_seconds=positions.flush_us / 1e6,
         is_cleaning=engine.locks.is_cleaning(),
+        backup_lag_seconds=lag_seconds,
+        backup_lag_bytes=lag_bytes,
     )
 
 

@@ -1,0 +1,16 @@
+"""Continuous backup to object storage, and restore to a point in time. This package needs the extra `backup`.
+
+    from kafkalite.backup import Uploader, restore
+
+    with Uploader(store, "s3://bucket/shop"):
+        ...  # commits are uploaded every second
+
+    restore("s3://bucket/shop", "shop.klite")
+
+Credentials come from the provider's usual environment variables, such as `AWS_ACCESS_KEY_ID`.
+"""
+
+from kafkalite.backup.restoring import RestoreReport, restore
+from kafkalite.backup.uploader import Uploader
+
+__all__ = ["RestoreReport", "Uploader", "restore"]

@@ -1,0 +1,179 @@
+"""Bucket: numbered objects under a URL. The only module that uses obstore, and the only one that sees credentials.
+
+obstore's errors quote requests and responses, which can contain a signature or a token. So they are never chained, and
+only a sanitized summary is passed on.
+"""
+
+import contextlib
+import os
+import re
+from collections.abc import Callable, Iterator, Sequence
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
+
+from kafkalite.errors import AuthenticationError, BackupError, ConfigError, missing_extra
+from kafkalite.system import disk
+
+try:
+    import obstore
+    from obstore import exceptions
+    from obstore.store import LocalStore, from_url
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(missing_extra("Continuous backup", "backup", error), name=error.name) from error
+
+T = TypeVar("T")
+
+SCHEMES: Final = ("s3", "gs", "az", "abfs", "abfss", "file")
+RETRIES: Final = 2
+"""Retries of one request. The uploader retries for as long as it runs."""
+REQUEST_TIMEOUT: Final = timedelta(seconds=120)
+BATCH: Final = 1000
+"""Objects that one request lists or deletes."""
+_SECRET_VARIABLE: Final = re.compile(
+    r"(AWS|AZURE|GOOGLE|IDENTITY)_.*(KEY|SECRET|TOKEN|PASSWORD|HEADER).*", re.IGNORECASE
+)
+_DENIED: Final = re.compile(r"status code: 40[13]\b")
+
+
+def name_of(directory: str, number: int) -> str:
+    """Return an object's name. Names sort like their numbers."""
+    return f"{directory}/{number:016d}"
+
+
+class Bucket:
+    """The objects under one URL. Requests raise `BackupError` or `AuthenticationError`."""
+
+    def __init__(self, url: str) -> None:
+        _check_url(url)
+        self.url = url.rstrip("/")
+        self._is_local = url.startswith("file:")
+        self._opened: Any = None
+        if not self._is_local:
+            try:
+                retry: Any = {"max_retries": RETRIES, "retry_timeout": REQUEST_TIMEOUT}
+                self._opened = from_url(self.url, client_options={"timeout": REQUEST_TIMEOUT}, retry_config=retry)
+            except (exceptions.BaseError, ValueError) as error:
+                problem = sanitized(str(error))
+            else:
+                return
+            raise ConfigError(f"cannot use {self.url}: {problem}: check the URL and the provider's variables")
+
+    def _store(self, *, create: bool = False) -> Any:
+        if self._opened is None:
+            self._opened = LocalStore.from_url(self.url, mkdir=create)
+        return self._opened
+
+    def _request(self, what: str, call: Callable[[], T]) -> T:
+        disk.step(f"bucket {what}")
+        try:
+            result = call()
+        except (exceptions.BaseError, OSError, ValueError) as error:
+            is_denied = isinstance(error, exceptions.PermissionDeniedError | exceptions.UnauthenticatedError)
+            is_denied, problem = is_denied or bool(_DENIED.search(str(error))), sanitized(str(error))
+        else:
+            disk.step(f"bucket answered {what}")
+            return result
+        if is_denied:
+            raise AuthenticationError(
+                f"{self.url} refused to {what}: {problem}: check the credentials in the environment, and that they may "
+                "list, read, write and delete objects"
+            )
+        raise BackupError(f"{self.url} failed to {what}: {problem}: check that the bucket exists and is reachable")
+
+    def create(self, name: str, data: bytes) -> bool:
+        """Store an object durably, unless its name is taken; return whether it was stored."""
+
+        def put() -> bool:
+            try:
+                obstore.put(self._store(create=True), name, data, mode="create", use_multipart=False)
+                return True  # noqa: TRY300  (the outcome of the call)
+            except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
+                return False
+
+        is_stored = self._request(f"put {name}", put)
+        if self._is_local:
+            _flush(Path(self._store().prefix), name)
+        return is_stored
+
+    def get(self, name: str) -> bytes | None:
+        """Return an object's bytes; None if there is no such object."""
+
+        def get() -> bytes | None:
+            with contextlib.suppress(FileNotFoundError, exceptions.NotFoundError):
+                return obstore.get(self._store(), name).bytes().to_bytes()
+            return None
+
+        return self._request(f"get {name}", get)
+
+    def sizes(self, directory: str, first: int = 0) -> dict[int, int]:
+        """Return the size of each object in a directory by its number, in order, from number `first` on."""
+        after = name_of(directory, first - 1) if first else None
+        found = (
+            (name.removeprefix(f"{directory}/"), size) for page in self.pages(directory, after) for name, size in page
+        )
+        return dict(sorted((int(number), size) for number, size in found if number.isdecimal()))
+
+    def pages(self, directory: str, after: str | None = None) -> Iterator[list[tuple[str, int]]]:
+        """Yield the names and sizes of the objects under a directory, in order, one request at a time."""
+        if self._is_local and not self._exists():
+            return
+        size = 2**31 if self._is_local else BATCH  # a file system lists in any order
+        stream = obstore.list(self._store(), directory, offset=after, chunk_size=size)
+        while page := self._request(f"list {directory}", lambda: next(stream, None)):
+            yield sorted((one["path"], one["size"]) for one in page)
+            if len(page) < size:
+                return
+
+    def _exists(self) -> bool:
+        with contextlib.suppress(exceptions.BaseError, OSError):
+            self._store()
+        return self._opened is not None
+
+    def delete(self, names: Sequence[str]) -> None:
+        """Delete objects, if they exist."""
+
+        def delete() -> None:
+            with contextlib.suppress(FileNotFoundError, exceptions.NotFoundError):
+                obstore.delete(self._store(), names)
+
+        self._request(f"delete {names[0]}", delete)
+
+
+def _flush(root: Path, name: str) -> None:
+    """Flush a local object and its directories, which obstore does not do."""
+    file = disk.OpenFile(disk.open_file(root / name, write=True))
+    with disk.translated(f"cannot flush {root / name}"):
+        disk.flush(file.fd)
+        for directory in Path(name).parents:
+            disk.flush_directory(root / directory)
+
+
+def _check_url(url: str) -> None:
+    """Refuse a URL that is not supported. It is not quoted, because it may contain a secret."""
+    scheme, separator, rest = url.partition("://") if isinstance(url, str) else ("", "", "")
+    if not separator or scheme not in SCHEMES:
+        raise ConfigError(
+            "a backup URL must begin with s3://, gs://, az://, abfs:// or file://, as in 's3://bucket/shop'. Set the "
+            "address of an S3-compatible server in AWS_ENDPOINT_URL"
+        )
+    is_container = scheme.startswith("abfs") and ":" not in rest
+    if "?" in rest or "#" in rest or ("@" in rest and scheme != "file" and not is_container):
+        raise ConfigError(
+            "a backup URL cannot have credentials or parameters: set them in the environment, such as in "
+            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+        )
+    if scheme == "file" and (urlsplit(url).netloc or not rest.strip("/")):
+        raise ConfigError("a file:// URL needs the absolute path of a directory, as in 'file:///mnt/backups/shop'")
+
+
+def sanitized(text: str) -> str:
+    """Return the summary of an obstore error, without the response's body, parameters of URLs, and known secrets."""
+    for name, value in os.environ.items():
+        if len(value) > 3 and _SECRET_VARIABLE.fullmatch(name):
+            text = text.replace(value, "***")
+    code = re.search(r"<Code>(\w+)</Code>", text)
+    summary = re.split(r"\n|<|\{", text, maxsplit=1)[0]
+    summary = re.sub(r"\?\S*|(?<=://)[^/\s]*@", "", summary).strip(" :\ufeff")
+    return f"{summary} ({code[1]})" if code else summary

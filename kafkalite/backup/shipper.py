@@ -1,0 +1,328 @@
+"""The steps of an uploader: what to upload next, and what the store must keep for it. `archive` has the layout.
+
+`Shipper.step` can fail, or the process can be killed, at any request. The next step continues from what is known to
+be stored. The next process reads that from the bucket.
+"""
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from kafkalite.backup import archive
+from kafkalite.backup.archive import GENERATIONS, LOG, NOWHERE, Entry
+from kafkalite.backup.bucket import Bucket, name_of
+from kafkalite.config import MIB
+from kafkalite.errors import (
+    AuthenticationError,
+    BackupConflictError,
+    BackupError,
+    ConfigError,
+    CorruptRecordError,
+    StoreBusyError,
+)
+from kafkalite.formats.records.checksum import hash64
+from kafkalite.log import log
+from kafkalite.storage import upload_state
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.maintenance import shipping
+from kafkalite.storage.maintenance.shipping import Span
+from kafkalite.storage.recovery import End
+from kafkalite.storage.upload_state import UploadState
+from kafkalite.system import clock, disk
+from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import CleanerLock
+
+OBJECT_BYTES: Final = 16 * MIB
+"""Journal bytes in one object, unless a single commit is larger."""
+RENEWAL_BYTES: Final = 64 * MIB
+"""A generation is renewed early when it is this much larger than twice the store."""
+REVIEW_MS: Final = 3_600_000
+"""How often generations are listed and expired, and a failed periodic snapshot is retried."""
+MIN_RETENTION: Final = 60.0
+QUIET_MS: Final = 30_000
+"""After so long without a put, another uploader may have used the next number and expired it. Below `MIN_RETENTION`."""
+
+
+class Policy(NamedTuple):
+    """The settings of an `Uploader`."""
+
+    interval: float
+    retention: float
+    snapshot_interval: float
+    max_retained_bytes: int
+
+
+@dataclass
+class _Snapshot:
+    """A snapshot that is being uploaded."""
+
+    spans: list[Span]
+    """What is left to upload."""
+    end: End
+    size: int
+    time_ms: int
+    beginning: Entry | None = None
+    parts: int = 0
+
+
+class Shipper:
+    """Uploads one store to one bucket. One thread at a time calls it."""
+
+    def __init__(self, engine: Engine, bucket: Bucket, policy: Policy) -> None:
+        self._engine = engine
+        self._bucket = bucket
+        self._policy = policy
+        self._id = disk.random_bytes(8)
+        self._destination = f"{hash64(bucket.url.encode()):016x}"
+        self._head = self._entry(name_of(LOG, 0))._replace(time_ms=0)
+        """The last object of the log."""
+        self._generation: Entry | None = None
+        """The newest complete generation, if the store continues it."""
+        self._snapshot: _Snapshot | None = None
+        self._is_resumed = False
+        self._complete_ms = clock.now_ms()
+        """The backup has all commits before this time."""
+        self._put_at = self._review_at = self._renew_at = self._expired = 0
+        self._expiry: Iterator[bool] | None = None
+        self._generations: dict[int, Entry | None] = {}
+
+    def step(self) -> bool:
+        """Upload all commits so far, then work on a snapshot for an interval; return whether nothing is left to do."""
+        self.resume()
+        if self._generation is not None and not (self._snapshot and self._snapshot.beginning is None):
+            now_ms = clock.now_ms()
+            self._upload_log(shipping.durable_end(self._engine), now_ms)
+        if self._snapshot is None:
+            self._take_snapshot()
+        if self._snapshot is not None:
+            self._upload_snapshot(self._snapshot)
+        if self._generation is not None:
+            self._expire()
+        return self._generation is not None and self._snapshot is None and self._expiry is None
+
+    def forget_bucket(self) -> None:
+        """Read the bucket again before the next upload."""
+        self._is_resumed, self._snapshot = False, None
+
+    def release(self) -> None:
+        """Tell the store that this backup needs nothing."""
+        self.forget_bucket()
+        path = self._engine.here().upload_state(self._destination)
+        if disk.exists(path):
+            disk.unlink(path)
+
+    def resume(self) -> None:
+        """Find the end of the log in the bucket, unless it is known."""
+        if self._is_resumed:
+            return
+        bucket, engine = self._bucket, self._engine
+        known = upload_state.read(engine.here().upload_state(self._destination), engine.journal.store_id)
+        self._complete_ms = known.time_ms if known else clock.now_ms()
+        if known is None:
+            self._generation = None
+            self._record()  # the lag is visible even if the bucket never answers
+        self._put_at = clock.boot_ms()
+        newest = max(bucket.sizes(GENERATIONS), default=0)
+        numbers = list(bucket.sizes(LOG, newest))
+        last = max([newest, *numbers])
+        generation = archive.read_intact(bucket, GENERATIONS, newest) if newest else None
+        head = archive.read_intact(bucket, LOG, last) if last else None
+        self._refuse_foreign(head or generation)
+        self._head = head or self._entry(name_of(LOG, last))
+        self._generation = None
+        if (
+            head
+            and generation
+            and numbers == list(range(newest, last + 1))
+            and archive.has_snapshot(bucket, generation)
+        ):
+            self._generation = generation if last == newest or head.start != NOWHERE else None
+        if last and self._generation is None:
+            self._restart("its last generation is unfinished, or has a missing or damaged object")
+        self._is_resumed = True
+
+    def _refuse_foreign(self, found: Entry | None) -> None:
+        engine, url = self._engine, self._bucket.url
+        if found is not None and found.store_id != engine.journal.store_id:
+            if not engine.replica[0]:  # a replica keeps running, and its lag must show the problem
+                self.release()
+            raise ConfigError(
+                f"{url} is the backup of another store (id {found.store_id.hex()}, and {engine.place.path} has "
+                f"{engine.journal.store_id.hex()}): restore that store, or choose another URL"
+            )
+        now = engine.positions()
+        if found is not None and engine.replica[0] and (now.era, now.tail) < (found.era, found.end.position):
+            raise BackupConflictError(
+                f"{url} has later commits than {engine.place.path}, from leader epoch {found.era}: this host no longer "
+                "leads. If the replicated store was recreated from an older copy, choose another URL"
+            )
+
+    def _restart(self, reason: str) -> None:
+        log().warning("the backup %s begins a new generation, because %s", self._bucket.url, reason)
+        self._generation = self._snapshot = None
+
+    def _record(self) -> None:
+        """Tell other processes what is uploaded, and what is still needed."""
+        uploaded = self._head.end.position if self._generation else 0
+        snapshot = self._snapshot
+        pending = (snapshot.spans[0].start if snapshot.spans else snapshot.end).position if snapshot else 0
+        needed = min(filter(None, (uploaded, pending)), default=0)
+        place, store_id = self._engine.here(), self._engine.journal.store_id
+        state = UploadState(store_id, needed, self._policy.max_retained_bytes, uploaded, self._complete_ms)
+        upload_state.write(place.upload_state(self._destination), state, place.access())
+
+    # Objects
+
+    def _entry(self, name: str) -> Entry:
+        return Entry(name, self._engine.journal.store_id, self._id, clock.now_ms(), self._engine.positions().era)
+
+    def _put(self, entry: Entry) -> Entry:
+        """Store an object. Return it, or the one that an earlier attempt has stored under its name."""
+        stored = archive.write(self._bucket, entry)
+        if stored.uploader != self._id:
+            raise self._conflict(entry.name)
+        return stored
+
+    def _conflict(self, name: str) -> BackupConflictError:
+        return BackupConflictError(
+            f"another uploader has written {self._bucket.url}/{name}, so this one no longer uploads "
+            f"{self._engine.place.path}: run only one uploader for a URL"
+        )
+
+    def _append(self, start: End, end: End, pieces: list[shipping.Piece]) -> None:
+        """Add an object to the log. The new head may instead be an earlier attempt."""
+        head, began_at = self._head, clock.boot_ms()
+        entry = self._entry(name_of(LOG, head.number + 1))
+        total = head.total_bytes + sum(len(data) for _, data in pieces)
+        time_ms = max(entry.time_ms, head.time_ms + 1)
+        stored = self._put(entry._replace(time_ms=time_ms, start=start, end=end, total_bytes=total, pieces=pieces))
+        if clock.boot_ms() - self._put_at > QUIET_MS:
+            self._list_generations()
+        self._head, self._put_at = stored, began_at
+
+    def _list_generations(self) -> list[int]:
+        numbers = list(self._bucket.sizes(GENERATIONS))
+        if numbers and numbers[-1] > self._head.number:
+            raise self._conflict(name_of(GENERATIONS, numbers[-1]))
+        return numbers
+
+    def _upload_log(self, end: End, time_ms: int) -> None:
+        """Upload the journal up to `end`, which was its end at that time, if it continues the log."""
+        journal = self._engine.journal
+        while self._head.end != end:
+            try:
+                spans = shipping.spans_between(journal, self._head.end, end)
+                pieces, reached, _ = shipping.take(journal, spans, OBJECT_BYTES, verify=False)
+            except CorruptRecordError as error:
+                self._restart(
+                    f"{self._engine.place.path} does not continue it ({error}): the store was restored, repaired or "
+                    "vacuumed, or the cleaner has freed segments that were not uploaded"
+                )
+                break
+            self._append(self._head.end, reached, pieces)
+            if self._head.end != end:
+                self._record()
+        else:
+            self._complete_ms = time_ms
+        self._record()
+
+    # Snapshots
+
+    def _is_renewal_due(self, generation: Entry) -> bool:
+        if self._head.end == generation.end or clock.boot_ms() < self._renew_at:
+            return False
+        size = self._head.total_bytes - generation.total_bytes
+        is_old = clock.now_ms() - generation.began_ms >= self._policy.snapshot_interval * 1000
+        return is_old or (size > RENEWAL_BYTES and size > 2 * shipping.used_bytes(self._engine) + RENEWAL_BYTES)
+
+    def _take_snapshot(self) -> None:
+        """Choose the contents of a snapshot, if one is needed. A periodic one does not wait for the cleaner."""
+        engine, generation = self._engine, self._generation
+        if generation is not None and not self._is_renewal_due(generation):
+            return
+        with (
+            contextlib.suppress(*([StoreBusyError] if generation else [])),
+            CleanerLock(engine.here().file, shared=True, timeout=0 if generation else DEFAULT_TIMEOUT),
+        ):
+            now_ms, end = clock.now_ms(), shipping.durable_end(engine)
+            spans = shipping.all_spans(engine.journal, end)
+            self._snapshot = _Snapshot(spans, end, sum(span.size for span in spans), now_ms)
+            self._record()
+
+    def _begin(self, snapshot: _Snapshot) -> Entry | None:
+        """Write the beginning of a generation into the log; None if the snapshot was discarded."""
+        if self._generation is not None:
+            self._upload_log(snapshot.end, snapshot.time_ms)
+            if self._snapshot is None:
+                return None
+        start, number = snapshot.end if self._generation else NOWHERE, self._head.number
+        while self._head.number == number or (self._head.start, self._head.end) != (start, snapshot.end):
+            self._append(start, snapshot.end, [])
+        snapshot.beginning = self._head
+        with self._optional("delete unfinished snapshots"):
+            archive.delete_unfinished(
+                self._bucket, self._generation.number if self._generation else 0, self._head.number
+            )
+        return self._head
+
+    def _upload_snapshot(self, snapshot: _Snapshot) -> None:
+        beginning = snapshot.beginning or self._begin(snapshot)
+        if beginning is None:
+            return
+        deadline = Deadline(self._policy.interval)
+        while snapshot.spans:
+            try:
+                pieces, _, rest = shipping.take(self._engine.journal, snapshot.spans, OBJECT_BYTES, verify=True)
+            except CorruptRecordError as error:
+                self._snapshot, self._renew_at = None, clock.boot_ms() + REVIEW_MS
+                raise CorruptRecordError(
+                    f"the snapshot of {self._engine.place.path} was abandoned: {error}. Either the upload is slower "
+                    "than the cleaner (increase max_retained_bytes), or the store is damaged (run `kafkalite check`)"
+                ) from error
+            name = name_of(archive.snapshot_of(beginning.number), snapshot.parts)
+            self._put(self._entry(name)._replace(pieces=pieces))
+            snapshot.spans, snapshot.parts = rest, snapshot.parts + 1
+            self._record()
+            if rest and deadline.passed():
+                return
+        complete = self._entry(name_of(GENERATIONS, beginning.number))._replace(
+            end=snapshot.end, total_bytes=beginning.total_bytes - snapshot.size, parts=snapshot.parts,
+            began_ms=beginning.time_ms,
+        )  # fmt: skip
+        self._generation, self._snapshot = self._put(complete), None
+        self._complete_ms, self._review_at = max(self._complete_ms, snapshot.time_ms), 0
+        self._record()
+        log().info("generation %d of %s is complete: %d bytes", beginning.number, self._bucket.url, snapshot.size)
+
+    # Retention
+
+    @contextlib.contextmanager
+    def _optional(self, what: str) -> Iterator[None]:
+        """Log a failure that must not delay uploads: the credentials may not allow deletions."""
+        try:
+            yield
+        except (BackupError, AuthenticationError) as error:
+            log().warning("the backup could not %s, and will try again later: %s", what, str(error))
+
+    def _expire(self) -> None:
+        """Delete some objects that no point in time within the retention needs."""
+        with self._optional("delete expired generations"):
+            expiry, self._expiry = self._expiry, None
+            if expiry is None and clock.boot_ms() >= self._review_at:
+                self._review_at = clock.boot_ms() + REVIEW_MS
+                expiry = self._review()
+            if expiry is not None and next(expiry, False):
+                self._expiry = expiry
+
+    def _review(self) -> Iterator[bool]:
+        numbers, known = self._list_generations(), self._generations
+        if self._generation is not None and self._generation.number not in numbers:
+            self._restart(f"generation {self._generation.number} was deleted from the bucket")
+            return
+        self._generations = {n: known.get(n) or archive.read_intact(self._bucket, GENERATIONS, n) for n in numbers}
+        oldest_ms = clock.now_ms() - self._policy.retention * 1000
+        old = [one for one in self._generations.values() if one and one.time_ms <= oldest_ms]
+        if old and old[-1].number > self._expired and archive.has_snapshot(self._bucket, old[-1]):
+            yield from archive.delete_before(self._bucket, old[-1].number)
+            self._expired = old[-1].number

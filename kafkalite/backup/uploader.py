@@ -1,0 +1,211 @@
+"""The uploader: runs the steps of `shipper` on a schedule, and decides which errors end it."""
+
+import threading
+from math import inf
+from typing import Final, Self
+
+from kafkalite.api.store import Store, check_writable, engine_of
+from kafkalite.backup.bucket import Bucket
+from kafkalite.backup.shipper import MIN_RETENTION, Policy, Shipper
+from kafkalite.errors import (
+    BackupConflictError,
+    BackupError,
+    ClosedError,
+    ConcurrentUseError,
+    ConfigError,
+    KafkaliteError,
+    NotLeaderError,
+    StoreGoneError,
+    StoreVersionError,
+)
+from kafkalite.log import log
+from kafkalite.system import clock, disk
+from kafkalite.system.clock import Deadline
+
+MAX_BACKOFF: Final = 30.0
+"""Seconds between two attempts after repeated failures."""
+FATAL: Final = (BackupConflictError, ClosedError, ConfigError, StoreGoneError, StoreVersionError)
+
+
+class Uploader:
+    """Backs up a store continuously to S3, Google Cloud Storage, Azure Blob Storage or a directory.
+
+    It uploads a snapshot, and then the commits of all processes. Appends never wait for it. A new uploader continues
+    where the last one stopped. As a context manager, it calls `start` and `close`.
+
+    Args:
+        store: A local store. Close the uploader before the store.
+        url: `s3://BUCKET/PATH`, `gs://BUCKET/PATH`, `az://CONTAINER/PATH` or `file:///PATH`, for this store alone.
+        interval: Seconds between uploads. Each upload flushes the store, whatever its `durability`.
+        retention: Seconds into the past to which the store can be restored; at least 60. The default is 7 days.
+        snapshot_interval: Seconds after which a store that has changed gets a new snapshot. The default is a day.
+        max_retained_bytes: Bytes of deleted records that the cleaner keeps on disk until they are uploaded, also while
+            no uploader runs. Beyond that it frees them, and the backup needs a new snapshot. The default is 1 GiB.
+
+    Raises:
+        ConfigError: The URL or a setting is not valid.
+        UnsupportedError: The store is not local.
+        StorePermissionError: The store is read-only.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        url: str,
+        *,
+        interval: float = 1.0,
+        retention: float = 604_800.0,
+        snapshot_interval: float = 86_400.0,
+        max_retained_bytes: int = 1 << 30,
+    ) -> None:
+        _check("interval", interval, 0.001, 86_400)
+        _check("retention", retention, MIN_RETENTION, inf)
+        _check("snapshot_interval", snapshot_interval, 0.001, inf)
+        _check("max_retained_bytes", max_retained_bytes, 0, 2**63)
+        self._engine = engine_of(store, "A continuous backup")
+        check_writable(store)
+        self._bucket = Bucket(url)
+        self._interval = interval
+        policy = Policy(interval, retention, snapshot_interval, int(max_retained_bytes))
+        self._shipper = Shipper(self._engine, self._bucket, policy)
+        self._stepping = threading.Lock()
+        self._stopping = threading.Event()
+        self._thread: threading.Thread | None = None
+        self._closing = Deadline(None)
+        self._process = disk.process_id()
+        self._error: Exception | None = None
+        self._failures = 0
+
+    def sync(self) -> None:
+        """Upload everything that was committed before this call, and return when it can be restored.
+
+        Raises:
+            BackupError: The object storage failed or did not answer. Calling again continues the upload.
+            AuthenticationError: The object storage refused the credentials.
+            BackupConflictError: Another uploader writes to the URL.
+            ConfigError: The URL has the backup of another store.
+            CorruptRecordError: The store is damaged, or the cleaner freed segments before they were uploaded.
+            NotLeaderError: The store is a replica, and this process is not its leader.
+        """
+        if self._engine.is_following:
+            raise NotLeaderError(
+                f"{self._engine.place.path} is a replica, and only the leader uploads: pass --backup to "
+                "`kafkalite cluster run` on all hosts"
+            )
+        for _ in range(2):  # the first round may only finish a snapshot from before the call
+            while not self._step():
+                pass
+
+    def start(self) -> None:
+        """Upload in a background thread until `close`. Failures are logged and retried, also if the bucket is down now.
+
+        Raises:
+            AuthenticationError: The object storage refused the credentials.
+            ConfigError: The URL has the backup of another store.
+            ConcurrentUseError: The uploader was already started.
+        """
+        if self._thread is not None:
+            raise ConcurrentUseError(f"the uploader to {self._bucket.url} was already started: create another one")
+        if not self._engine.replica[0]:
+            try:
+                with self._stepping:
+                    self._shipper.resume()
+            except BackupError as error:
+                self._report(error)
+        self._thread = threading.Thread(target=self._run, name="kafkalite-backup", daemon=True)
+        self._thread.start()
+
+    @property
+    def error(self) -> Exception | None:
+        """The error that has stopped the uploader for good, such as a `BackupConflictError`; otherwise None."""
+        return self._error
+
+    def close(self, timeout: float | None = 10.0) -> None:
+        """Upload the last commits, and stop the background thread. If that fails, it is logged.
+
+        Args:
+            timeout: Seconds to wait for the upload. `None` waits forever.
+
+        Raises:
+            BackupConflictError: The uploader had stopped, because another one writes to the URL.
+            ConfigError: The uploader had stopped, because the URL has the backup of another store.
+        """
+        clock.check_timeout(timeout)
+        if self._thread is None or self._stopping.is_set() or self._process != disk.process_id():
+            return
+        self._closing = Deadline(timeout)
+        self._stopping.set()
+        self._thread.join(timeout)
+        if self._thread.is_alive():
+            log().warning("the backup %s lacks the last commits: the next uploader continues it", self._bucket.url)
+        if self._error is not None:
+            raise self._error
+
+    def release(self) -> None:
+        """End this backup: the store no longer keeps segments for it, or reports its lag. The bucket is unchanged.
+
+        Call it after `close`.
+        """
+        with self._stepping:
+            self._shipper.release()
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<Uploader of {self._engine.place.path} to {self._bucket.url}>"
+
+    def _step(self) -> bool:
+        """Return whether nothing is left to do. A replica keeps trying: a conflict may mean a change of leader."""
+        with self._stepping:
+            if self._error is not None:
+                raise self._error
+            if self._engine.is_following:
+                self._shipper.release()
+                return True
+            try:
+                return self._shipper.step()
+            except FATAL as error:
+                if self._engine.replica[0] and not isinstance(error, ClosedError):
+                    self._shipper.forget_bucket()
+                else:
+                    disk.release_files(error)
+                    self._error = error
+                raise
+
+    def _run(self) -> None:
+        last_rounds = 2  # as in `sync`
+        while last_rounds and not self._closing.passed():
+            is_last, pause = self._stopping.is_set(), Deadline(self._interval)
+            try:
+                is_done = self._step()
+            except Exception as error:  # noqa: BLE001  (no caller waits for it)
+                self._report(error)
+                if is_last or self._error is not None:
+                    return
+                self._stopping.wait(min(self._interval * 2 ** min(self._failures - 1, 20), MAX_BACKOFF))
+                continue
+            if self._failures:
+                log().info("the backup %s works again", self._bucket.url)
+                self._failures = 0
+            if is_done:
+                last_rounds -= is_last
+                self._stopping.wait(pause.left())
+
+    def _report(self, error: Exception) -> None:
+        """Log the 1st, 2nd, 4th … failure in a row, and the last one."""
+        self._failures += 1
+        if self._error is not None:
+            log().error("the backup has stopped: %s", str(error))
+        elif self._failures.bit_count() == 1 or self._stopping.is_set():
+            is_bug = not isinstance(error, KafkaliteError | OSError)
+            log().warning("the backup is behind (failure %d): %s", self._failures, str(error), exc_info=is_bug)
+
+
+def _check(name: str, value: object, low: float, high: float) -> None:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not low <= value <= high:
+        raise ConfigError(f"{name}={value!r} is not valid: pass a number from {low:g} to {high:g}")

@@ -1,0 +1,82 @@
+"""The options of a continuous backup, for `kafkalite backup`, `serve` and `cluster run`."""
+
+import functools
+import importlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+import rich_click as click
+
+import kafkalite
+from kafkalite.cli.app import CommandFailedError
+from kafkalite.cli.position import span_ms
+
+if TYPE_CHECKING:
+    from kafkalite.backup import Uploader
+
+MakeUploader = Callable[[kafkalite.Store], "Uploader"]
+Command = Callable[..., None]
+
+SETTINGS: Final = {
+    "interval": "The time between uploads; by default 1s.",
+    "retention": "How far into the past the store can be restored; by default 7d.",
+    "snapshot_interval": "The time between snapshots; by default 1d.",
+    "max_retained_bytes": "Bytes of deleted records that stay on disk until they are uploaded; by default 1 GiB.",
+}
+
+
+def require_extra() -> None:
+    """Raise `CommandFailedError` unless `kafkalite.backup` can be imported."""
+    try:
+        importlib.import_module("kafkalite.backup")
+    except ModuleNotFoundError as error:
+        raise CommandFailedError(str(error)) from error  # the message names the extra
+
+
+def _seconds(_context: click.Context, _option: click.Parameter, text: str | None) -> float | None:
+    try:
+        return None if text is None else span_ms(text) / 1000
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+def uploader_options(prefix: str = "") -> Callable[[Command], Command]:
+    """Add an option for each setting. The command receives those that were given as `upload_settings`."""
+
+    def decorate(command: Command) -> Command:
+        @functools.wraps(command)
+        def run(**options: Any) -> None:
+            given = {name: options.pop(prefix + name) for name in SETTINGS}
+            command(**options, upload_settings={name: value for name, value in given.items() if value is not None})
+
+        for name, text in reversed(SETTINGS.items()):
+            kind: dict[str, Any] = {"metavar": "DURATION", "callback": _seconds}
+            if name.endswith("bytes"):
+                kind = {"metavar": "BYTES", "type": click.IntRange(0)}
+            click.option(f"--{prefix}{name}".replace("_", "-"), help=text, **kind)(run)
+        return run
+
+    return decorate
+
+
+def uploader_for(url: str, settings: dict[str, Any]) -> MakeUploader:
+    """Return a function that creates the uploader of a store. Raises `ConfigError` for a bad URL."""
+    require_extra()
+    from kafkalite.backup import Uploader  # noqa: PLC0415  (it needs the extra)
+    from kafkalite.backup.bucket import Bucket  # noqa: PLC0415  (as above)
+
+    Bucket(url)
+    return functools.partial(Uploader, url=url, **settings)
+
+
+def backup_options(command: Command) -> Command:
+    """Add `--backup URL` and its settings. The command receives `backup`: a `MakeUploader`, or None."""
+
+    @functools.wraps(command)
+    def run(*, backup: str | None, upload_settings: dict[str, Any], **options: Any) -> None:
+        if backup is None and upload_settings:
+            raise click.UsageError(f"--backup-{next(iter(upload_settings)).replace('_', '-')} needs --backup URL")
+        command(**options, backup=None if backup is None else uploader_for(backup, upload_settings))
+
+    text = "Back up the store continuously to this s3://, gs://, az:// or file:// URL; see `kafkalite backup`."
+    return click.option("--backup", metavar="URL", help=text)(uploader_options("backup_")(run))

@@ -1,0 +1,618 @@
+"""A continuous backup to a directory, under faults. The reference is what the store had when it was uploaded."""
+
+import contextlib
+import errno
+import os
+import random
+import shutil
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite import TopicPartition
+from kafkalite.api.store import engine_of
+from kafkalite.backup import Uploader, restore, shipper
+from kafkalite.backup.bucket import sanitized
+from kafkalite.metrics import StoreCollector
+from kafkalite.system import clock, disk
+from tests.conftest import OpenStore
+from tests.kit.manual_clock import ManualClock
+
+SEGMENT = 512 << 10
+HOUR, DAY = 3600, 86_400
+
+
+class Site:
+    """A store with the topic `orders`, and its bucket."""
+
+    def __init__(self, store: kafkalite.Store, directory: Path) -> None:
+        self.store = store
+        self.directory = directory
+        self.bucket = directory / "bucket"
+        self.url = self.bucket.as_uri()
+        self.random = random.Random(1)
+        self._restores = 0
+
+    def append(self, count: int = 1, size: int = 20) -> None:
+        for _ in range(count):
+            self.store.topic("orders").append(self.random.randbytes(size))
+
+    def delete_all(self) -> None:
+        orders = self.store.topic("orders")
+        orders.delete_records(orders.end_offsets())
+        self.store.compact()
+
+    def uploader(self, **settings: Any) -> Uploader:
+        return Uploader(self.store, self.url, **settings)
+
+    def restored(self, until: datetime | None = None) -> dict[str, Any]:
+        self._restores += 1
+        target = self.directory / f"restored-{self._restores}{'.klite' * (self._restores % 2)}"
+        with kafkalite.connect(restore(self.url, target, until=until).path, create=False) as store:
+            return contents(store)
+
+    def names(self, directory: str) -> list[Path]:
+        return sorted(one for one in (self.bucket / directory).rglob("*") if one.is_file())
+
+    def assert_restores(self) -> None:
+        assert self.restored() == contents(self.store)
+
+
+def contents(store: kafkalite.Store) -> dict[str, Any]:
+    return {
+        name: [(one.partition, one.offset, one.key, one.value) for one in store.topic(name).read()]
+        for name in store.topics()
+    }
+
+
+def now() -> datetime:
+    return datetime.fromtimestamp(clock.now_ms() / 1000, UTC)
+
+
+@contextlib.contextmanager
+def hooked(hook: Callable[[str], object]) -> Iterator[None]:
+    """Call a function before each request to the bucket, and after its answer."""
+
+    def on_step(name: str) -> None:
+        if name.startswith("bucket "):
+            hook(name.removeprefix("bucket "))
+
+    disk.on_step = on_step
+    try:
+        yield
+    finally:
+        disk.on_step = None
+
+
+def unreachable(_: str) -> None:
+    raise kafkalite.BackupError("unreachable")
+
+
+@pytest.fixture
+def site(path: Path, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> Site:
+    monkeypatch.setattr(shipper, "OBJECT_BYTES", 300_000)
+    made = Site(open_store(path, segment_bytes=SEGMENT), path.parent)
+    made.append(3)
+    return made
+
+
+# What is restored
+
+
+def test_a_restored_store_has_records_offsets_and_scheduled_records(site: Site, manual_clock: ManualClock) -> None:
+    uploader = site.uploader()
+    uploader.sync()
+    site.append(12, 100_000)
+    site.store.alter_offsets("billing", {TopicPartition("orders", 0): 2})
+    site.store.topic("later").append(b"reminder", delay=60)
+    uploader.sync()
+    seen: list[tuple[int, int]] = []
+    report = restore(site.url, site.directory / "new.klite", progress=lambda *both: seen.append(both))
+    assert seen == sorted(seen)
+    assert seen[-1][0] == seen[-1][1] > 1_200_000
+    with kafkalite.connect(report.path, create=False) as new:
+        assert contents(new) == contents(site.store)
+        assert [one.committed for one in new.groups("billing")[0].partitions] == [2]
+        manual_clock.advance(61)
+        assert [one.value for one in new.topic("later").read()] == [b"reminder"]
+        assert new.topic("orders").append(b"more").offset == 15
+    assert not list(site.directory.glob("*unfinished"))
+
+
+def test_until_restores_each_upload(site: Site, manual_clock: ManualClock) -> None:
+    uploader, start, history = site.uploader(snapshot_interval=25), now(), []
+    for _ in range(5):
+        manual_clock.advance(9)
+        site.append(2)
+        uploader.sync()
+        manual_clock.advance(1)
+        history.append((now(), contents(site.store)))
+    assert len(site.names("generations")) == 2
+    assert [site.restored(time) for time, _ in history] == [expected for _, expected in history]
+    with pytest.raises(kafkalite.StoreNotFoundError, match="begins at"):
+        site.restored(start)
+
+
+def test_objects_end_at_commit_boundaries(site: Site) -> None:
+    uploader = site.uploader()
+    uploader.sync()
+    for _ in range(3):
+        with site.store.transaction() as transaction:
+            for name in ("a", "b", "c"):
+                transaction.append(site.store.topic(name), site.random.randbytes(160_000))
+    uploader.sync()
+    assert len(site.names("log")) > 3
+    for last in reversed(site.names("log")[1:]):
+        found = site.restored()
+        assert len({len(found.get(name, ())) for name in "abc"}) == 1
+        last.unlink()
+
+
+@pytest.mark.parametrize("durability", ["none", "interval"])
+def test_only_flushed_bytes_are_uploaded(site: Site, durability: str) -> None:
+    site.store.alter(durability=durability)
+    uploader, engine, unflushed = site.uploader(), engine_of(site.store), []
+    for _ in range(2):
+        site.append(2)
+        assert engine.positions().durable < engine.positions().tail
+        with hooked(lambda step: step.startswith("put") and unflushed.append(engine.positions().durable < tail)):
+            tail = engine.positions().tail
+            uploader.sync()
+    assert set(unflushed) == {False}
+    site.assert_restores()
+
+
+def test_restore_overwrites_nothing_and_leaves_nothing(site: Site) -> None:
+    with pytest.raises(kafkalite.StoreNotFoundError, match="no complete snapshot"):
+        site.restored()
+    assert not site.bucket.exists()
+    site.uploader().sync()
+    with pytest.raises(kafkalite.StoreExistsError, match="never overwrites"):
+        restore(site.url, site.store.path)
+    with pytest.raises(kafkalite.ConfigError, match="time zone"):
+        site.restored(datetime(2030, 1, 1))  # noqa: DTZ001  (the error)
+    with pytest.raises(ZeroDivisionError):
+        restore(site.url, site.directory / "new" / "x.klite", check_progress=lambda *_: 1 / 0)
+    assert not list((site.directory / "new").iterdir())
+
+
+def test_a_full_disk_during_a_restore_leaves_nothing(site: Site) -> None:
+    def fail(step: str) -> None:
+        if step == "write":
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    site.uploader().sync()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(disk, "on_step", fail)
+        with pytest.raises(kafkalite.StoreFullError):
+            restore(site.url, site.directory / "new" / "x.klite")
+    assert not list((site.directory / "new").iterdir())
+
+
+# Damage
+
+
+def flip(path: Path) -> None:
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
+DAMAGES: dict[str, Callable[[Path], object]] = {
+    "missing": Path.unlink,
+    "flipped": flip,
+    "empty": lambda path: path.write_bytes(b""),
+    "misplaced": lambda path: shutil.copy(min(path.parent.iterdir()), path),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_damage_in_the_log_is_refused_with_the_time_before_it(site: Site, damage: str) -> None:
+    uploader, history = site.uploader(), []
+    for _ in range(4):
+        site.append()
+        uploader.sync()
+        history.append(contents(site.store))
+    DAMAGES[damage](site.names("log")[2])
+    with pytest.raises(kafkalite.CorruptRecordError, match=r"log/0+3 .* --until") as caught:
+        site.restored()
+    assert not list(site.directory.glob("restored*"))
+    assert site.restored(datetime.fromisoformat(str(caught.value).split()[-1])) == history[1]
+
+
+@pytest.mark.parametrize("directory", ["snapshots", "generations"])
+@pytest.mark.parametrize("damage", ["missing", "flipped"])
+def test_an_older_snapshot_replaces_a_damaged_one(
+    site: Site, manual_clock: ManualClock, directory: str, damage: str
+) -> None:
+    uploader = site.uploader(snapshot_interval=10)
+    for seconds in (0, 11, 1):
+        manual_clock.advance(seconds)
+        site.append()
+        uploader.sync()
+    DAMAGES[damage](site.names(directory)[1])
+    site.assert_restores()
+    flip(site.names(directory)[0])
+    with pytest.raises(kafkalite.CorruptRecordError, match="no older snapshot"):
+        site.restored()
+
+
+@pytest.mark.parametrize("directory", ["snapshots", "generations"])
+def test_an_older_history_never_replaces_a_damaged_snapshot(site: Site, directory: str) -> None:
+    for _ in range(2):
+        site.append()
+        site.uploader().sync()
+    flip(site.names("log")[-1])
+    site.uploader().sync()
+    site.append()
+    site.uploader().sync()
+    site.assert_restores()
+    site.names(directory)[-1].unlink()
+    with pytest.raises(kafkalite.CorruptRecordError):
+        site.restored()
+
+
+def test_a_new_uploader_replaces_a_generation_with_a_gap(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    for _ in range(3):
+        site.append()
+        site.uploader().sync()
+    site.names("log")[1].unlink()
+    site.uploader().sync()
+    assert "begins a new generation" in caplog.text
+    site.assert_restores()
+
+
+def test_a_running_uploader_notices_an_emptied_bucket(site: Site, manual_clock: ManualClock) -> None:
+    uploader = site.uploader()
+    uploader.sync()
+    shutil.rmtree(site.bucket)
+    site.bucket.mkdir()
+    manual_clock.advance(HOUR)
+    uploader.sync()
+    site.assert_restores()
+
+
+def test_a_damaged_store_gets_no_new_snapshot(tmp_path: Path, manual_clock: ManualClock) -> None:
+    with kafkalite.connect(tmp_path / "shop.klite") as store:
+        site = Site(store, tmp_path)
+        store.topic("orders").append(b"precious")
+        uploader = site.uploader()
+        uploader.sync()
+        site.append()
+        expected = contents(store)
+        with store.path.open("r+b") as file:
+            file.seek(file.read().index(b"precious"))
+            file.write(b"P")
+        manual_clock.jump(DAY)
+        with pytest.raises(kafkalite.CorruptRecordError, match="kafkalite check"):
+            uploader.sync()
+        uploader.sync()
+        assert site.restored() == expected
+
+
+# Failed requests
+
+
+class Killed(BaseException):
+    pass
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_failure_at_each_request(tmp_path: Path, manual_clock: ManualClock, is_killed: bool) -> None:
+    """A failure after the answer is a put that timed out, but was stored."""
+    for failing in range(1000):
+        with kafkalite.connect(tmp_path / str(failing) / "shop.klite") as store:
+            steps = _upload_with_failure(Site(store, store.path.parent), manual_clock, failing, is_killed=is_killed)
+        shutil.rmtree(tmp_path / str(failing))
+        if steps <= failing:
+            break
+    assert 50 < failing < 999
+
+
+def _upload_with_failure(site: Site, manual_clock: ManualClock, failing: int, *, is_killed: bool) -> int:
+    steps, uploaded = 0, None
+
+    def fail(_: str) -> None:
+        nonlocal steps
+        steps += 1
+        if steps == failing + 1:
+            raise Killed if is_killed else kafkalite.BackupError("timed out")
+
+    uploader = site.uploader(snapshot_interval=100, retention=60)
+    for seconds in (0, 1, 100, HOUR):
+        manual_clock.jump(seconds)
+        site.append()
+        try:
+            with hooked(fail):
+                uploader.sync()
+        except (Killed, kafkalite.BackupError):
+            if uploaded is not None:
+                assert site.restored() in (uploaded, contents(site.store))
+            site.append()
+            uploader = site.uploader(snapshot_interval=100, retention=60) if is_killed else uploader
+            uploader.sync()
+        uploaded = contents(site.store)
+    site.assert_restores()
+    return steps
+
+
+def test_lag_is_visible_without_an_uploader(site: Site, manual_clock: ManualClock) -> None:
+    def lag() -> list[float]:
+        families = StoreCollector(site.store).collect()
+        return [one.value for family in families for one in family.samples if "backup_lag" in one.name]
+
+    assert lag() == []
+    with hooked(unreachable), pytest.raises(kafkalite.BackupError):
+        site.uploader().sync()
+    manual_clock.advance(5)
+    assert lag()[0] == 5
+    uploader = site.uploader()
+    uploader.sync()
+    manual_clock.advance(100)
+    assert lag() == [0, 0]
+    uploader.sync()
+    site.append(1, 10_000)
+    manual_clock.advance(7)
+    assert lag() == [7, pytest.approx(10_100, abs=100)]
+    uploader.release()
+    assert lag() == []
+
+
+def test_an_idle_store_makes_one_request_per_hour(site: Site, manual_clock: ManualClock) -> None:
+    uploader, requests = site.uploader(), []
+    uploader.sync()
+    with hooked(requests.append):
+        for _ in range(2 * 48):
+            manual_clock.advance(HOUR / 2)
+            uploader.sync()
+    assert requests == ["list generations", "answered list generations"] * 48
+
+
+# The cleaner
+
+
+def test_the_cleaner_keeps_segments_for_a_dead_uploader(site: Site, open_store: OpenStore) -> None:
+    site.uploader().sync()
+    site.append(20, 100_000)
+    path = site.store.path
+    site.store.close()
+    site.store = open_store(path)
+    site.delete_all()
+    kept = site.store.stats().segments
+    site.uploader().sync()
+    assert len(site.names("generations")) == 1
+    site.assert_restores()
+    site.store.compact()
+    assert site.store.stats().segments <= kept - 3
+
+
+def test_disk_use_is_bounded_and_a_new_generation_follows(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    uploader = site.uploader(max_retained_bytes=2 * SEGMENT)
+    uploader.sync()
+    for _ in range(8):
+        site.append(5, 100_000)
+        site.delete_all()
+        assert site.store.stats().segments <= 4
+    site.append(2)
+    uploader.sync()
+    assert "will need a new snapshot" in caplog.text
+    assert "begins a new generation" in caplog.text
+    site.assert_restores()
+
+
+@pytest.mark.parametrize("max_retained_bytes", [0, 1 << 30])
+def test_the_cleaner_runs_during_a_snapshot(site: Site, max_retained_bytes: int) -> None:
+    site.append(20, 100_000)
+    uploader, cleanings = site.uploader(max_retained_bytes=max_retained_bytes), [site.delete_all]
+    with (
+        hooked(lambda step: step.startswith("put snapshots") and cleanings and cleanings.pop()()),
+        contextlib.nullcontext() if max_retained_bytes else pytest.raises(kafkalite.CorruptRecordError, match="slower"),
+    ):
+        uploader.sync()
+    site.append()
+    uploader.sync()
+    assert {one.parent.name for one in site.names("snapshots")} == {site.names("generations")[0].name}
+    site.assert_restores()
+
+
+def test_a_snapshot_with_freed_segments_between_live_ones(site: Site) -> None:
+    site.store.topic("kept").append_many([site.random.randbytes(100_000) for _ in range(4)])
+    site.append(20, 100_000)
+    site.delete_all()
+    site.uploader().sync()
+    assert sum(one.stat().st_size for one in site.names("snapshots")) < 1_500_000
+    site.assert_restores()
+
+
+def test_the_log_continues_during_a_periodic_snapshot(site: Site, manual_clock: ManualClock) -> None:
+    uploader, puts = site.uploader(), []
+    site.append(10, 100_000)
+    uploader.sync()
+    site.append()
+    manual_clock.jump(DAY)
+
+    def slowly(step: str) -> None:
+        if step.startswith("put"):
+            puts.append(step[4])
+        if step.startswith("put snapshots"):
+            manual_clock.jump(2)
+            site.append()
+
+    with hooked(slowly):
+        uploader.sync()
+    assert "slsls" in "".join(puts)
+    site.assert_restores()
+
+
+# Generations
+
+
+def test_retention_keeps_every_time_within_it(site: Site, manual_clock: ManualClock) -> None:
+    uploader, history = site.uploader(retention=2.5 * DAY), []
+    for _ in range(7):
+        site.append()
+        uploader.sync()
+        manual_clock.jump(1)
+        history.append((now(), contents(site.store)))
+        manual_clock.jump(DAY)
+    generations = [one.name for one in site.names("generations")]
+    assert len(generations) == 4
+    assert [one.parent.name for one in site.names("snapshots")] == generations
+    assert site.names("log")[0].name == generations[0]
+    assert [site.restored(time) for time, _ in history[3:]] == [expected for _, expected in history[3:]]
+    for _ in range(2):
+        manual_clock.jump(100 * DAY)
+        uploader.sync()
+    assert len(site.names("generations")) == 1
+    site.assert_restores()
+
+
+def test_a_generation_that_outgrows_its_store_is_renewed(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shipper, "RENEWAL_BYTES", SEGMENT)
+    uploader = site.uploader()
+    for deletes in (False, True):
+        for _ in range(4):
+            site.append(10, 100_000)
+            uploader.sync()
+            if deletes:
+                site.delete_all()
+        assert (len(site.names("generations")) > 1) == deletes
+    uploader.sync()
+    site.assert_restores()
+
+
+def rebuild(path: Path) -> None:
+    (path / "index" if path.is_dir() else Path(f"{path}-index")).unlink()
+
+
+def test_the_chain_survives_a_rebuild_and_a_repartition(site: Site, open_store: OpenStore) -> None:
+    site.uploader().sync()
+    site.append(2)
+    path = site.store.path
+    site.store.close()
+    rebuild(path)
+    site.store = open_store(path)
+    assert site.store.stats().era == 1
+    site.store.topic("orders").repartition(3)
+    site.uploader().sync()
+    assert len(site.names("generations")) == 1
+    site.assert_restores()
+
+
+def test_a_vacuum_begins_a_generation(tmp_path: Path, open_store: OpenStore) -> None:
+    site = Site(open_store(tmp_path / "shop.klite", segment_bytes=SEGMENT), tmp_path)
+    site.append(30, 100_000)
+    site.delete_all()
+    site.append(2)
+    site.uploader().sync()
+    site.store.close()
+    report = kafkalite.vacuum(tmp_path / "shop.klite")
+    assert report.bytes_after < report.bytes_before
+    site.store = open_store(tmp_path / "shop.klite")
+    site.append()
+    site.uploader().sync()
+    assert len(site.names("generations")) == 2
+    site.assert_restores()
+
+
+@pytest.mark.parametrize("goes_back", [False, True])
+def test_a_restored_store_takes_over_the_url(
+    site: Site, open_store: OpenStore, manual_clock: ManualClock, goes_back: bool
+) -> None:
+    old = site.uploader()
+    old.sync()
+    manual_clock.advance(10)
+    site.append(2)
+    old.sync()
+    before, expected = now() + timedelta(seconds=1), contents(site.store)
+    manual_clock.advance(2)
+    until = now() - timedelta(seconds=5) if goes_back else None
+    new = Site(open_store(restore(site.url, site.directory / "new.klite", until=until).path), site.directory)
+    new.append(5, 30)
+    new.uploader().sync()
+    assert len(site.names("generations")) == 1 + goes_back
+    site.append()
+    for _ in range(2):
+        with pytest.raises(kafkalite.BackupConflictError, match="another uploader"):
+            old.sync()
+    new.assert_restores()
+    assert new.restored(before) == expected
+
+
+def test_an_uploader_whose_next_number_has_expired_stops(site: Site, manual_clock: ManualClock) -> None:
+    old, new = site.uploader(), site.uploader(retention=60, snapshot_interval=60)
+    old.sync()
+    for _ in range(3):
+        manual_clock.jump(HOUR)
+        site.append()
+        new.sync()
+    assert int(site.names("log")[0].name) > 2
+    with hooked(lambda step: step.startswith("delete") and pytest.fail(step)):
+        with pytest.raises(kafkalite.BackupConflictError):
+            old.sync()
+    site.assert_restores()
+
+
+def test_another_store_is_refused(site: Site, open_store: OpenStore) -> None:
+    site.uploader().sync()
+    other, before = open_store(site.directory / "other.klite"), site.names("")
+    for call in (Uploader.sync, Uploader.start):
+        with pytest.raises(kafkalite.ConfigError, match="another store"):
+            call(Uploader(other, site.url))
+    assert site.names("") == before
+    assert other.stats().backup_lag_bytes is None
+
+
+def test_a_deposed_leader_never_replaces_the_backup(site: Site, open_store: OpenStore) -> None:
+    deposed = open_store(site.store.backup(site.directory / "deposed").path)
+    site.append(2)
+    site.uploader().sync()
+    engine, before = engine_of(deposed), site.names("")
+    engine.set_replica(1, 0)
+    uploader = Uploader(deposed, site.url)
+    with pytest.raises(kafkalite.NotLeaderError, match="cluster run"):
+        uploader.sync()
+    engine.committer.leadership = None  # it believes that it leads
+    with pytest.raises(kafkalite.BackupConflictError, match="no longer leads"):
+        uploader.sync()
+    engine.follow()
+    assert site.names("") == before
+    assert uploader.error is None
+
+
+@pytest.mark.real_time
+def test_closing_uploads_the_last_commits(site: Site) -> None:
+    uploader = site.uploader(interval=HOUR)
+    uploader.start()
+    site.append(2)
+    uploader.close(None)
+    site.assert_restores()
+
+
+# Bad input
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["s3://id:hunter2@bucket/x", "az://c/x?sig=hunter2", "https://id:hunter2@host/x", "file://hunter2/x", "hunter2"],
+)
+def test_a_bad_url_is_not_quoted(url: str, tmp_path: Path) -> None:
+    with pytest.raises(kafkalite.ConfigError) as caught:
+        restore(url, tmp_path / "x.klite")
+    assert "hunter2" not in str(caught.value)
+
+
+def test_bad_settings_are_refused(site: Site) -> None:
+    for name, value in [("interval", 0), ("retention", 59), ("max_retained_bytes", -1), ("snapshot_interval", "1d")]:
+        with pytest.raises(kafkalite.ConfigError, match=name):
+            site.uploader(**{name: value})
+
+
+def test_errors_lose_their_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_KEY", "hunter2")
+    text = "key hunter2: GET https://me:pw@host/a?sig=abc failed: <Error><Code>Denied</Code><Token>xyz</Token>\nDebug"
+    assert sanitized(text) == "key ***: GET https://host/a failed (Denied)"
