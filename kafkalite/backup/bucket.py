@@ -12,6 +12,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
+from urllib.request import url2pathname
 
 from kafkalite.errors import AuthenticationError, BackupError, ConfigError, missing_extra
 from kafkalite.system import disk
@@ -62,7 +63,11 @@ class Bucket:
 
     def _store(self, *, create: bool = False) -> Any:
         if self._opened is None:
-            self._opened = LocalStore.from_url(self.url, mkdir=create)
+            root = Path(url2pathname(urlsplit(self.url).path))
+            if create:
+                disk.make_directory(root, 0o700)  # obstore's files do not have the store's permissions
+                disk.flush_directory(root.parent)
+            self._opened = LocalStore(root, automatic_cleanup=True)
         return self._opened
 
     def _request(self, what: str, call: Callable[[], T]) -> T:

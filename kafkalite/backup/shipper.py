@@ -129,7 +129,7 @@ class Shipper:
         generation = archive.read_intact(bucket, GENERATIONS, newest) if newest else None
         head = archive.read_intact(bucket, LOG, last) if last else None
         self._refuse_foreign(head or generation)
-        self._head = head or self._entry(name_of(LOG, last))
+        self._head = head or self._entry(name_of(LOG, last))._replace(time_ms=clock.now_ms() if last else 0)
         self._generation = None
         if (
             head

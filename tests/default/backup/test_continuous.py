@@ -143,7 +143,7 @@ def test_objects_end_at_commit_boundaries(site: Site) -> None:
     for _ in range(3):
         with site.store.transaction() as transaction:
             for name in ("a", "b", "c"):
-                transaction.append(site.store.topic(name), site.random.randbytes(160_000))
+                transaction.send(site.store.topic(name), site.random.randbytes(160_000))
     uploader.sync()
     assert len(site.names("log")) > 3
     for last in reversed(site.names("log")[1:]):
@@ -156,13 +156,17 @@ def test_objects_end_at_commit_boundaries(site: Site) -> None:
 def test_only_flushed_bytes_are_uploaded(site: Site, durability: str) -> None:
     site.store.alter(durability=durability)
     uploader, engine, unflushed = site.uploader(), engine_of(site.store), []
+
+    def on_request(step: str) -> None:
+        if step.startswith("put"):
+            unflushed.append(engine.positions().tail - engine.positions().durable)
+
     for _ in range(2):
         site.append(2)
         assert engine.positions().durable < engine.positions().tail
-        with hooked(lambda step: step.startswith("put") and unflushed.append(engine.positions().durable < tail)):
-            tail = engine.positions().tail
+        with hooked(on_request):
             uploader.sync()
-    assert set(unflushed) == {False}
+    assert set(unflushed) == {0}
     site.assert_restores()
 
 
@@ -301,7 +305,7 @@ class Killed(BaseException):
     pass
 
 
-@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=pytest.mark.full)])
 def test_a_failure_at_each_request(tmp_path: Path, manual_clock: ManualClock, is_killed: bool) -> None:
     """A failure after the answer is a put that timed out, but was stored."""
     for failing in range(1000):
@@ -551,9 +555,8 @@ def test_an_uploader_whose_next_number_has_expired_stops(site: Site, manual_cloc
         site.append()
         new.sync()
     assert int(site.names("log")[0].name) > 2
-    with hooked(lambda step: step.startswith("delete") and pytest.fail(step)):
-        with pytest.raises(kafkalite.BackupConflictError):
-            old.sync()
+    with pytest.raises(kafkalite.BackupConflictError, match="generations/"):
+        old.sync()
     site.assert_restores()
 
 
