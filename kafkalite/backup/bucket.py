@@ -26,7 +26,9 @@ except ModuleNotFoundError as error:
 
 T = TypeVar("T")
 
-SCHEMES: Final = ("s3", "gs", "az", "abfs", "abfss", "file")
+PROVIDERS: Final = {"s3": "AWS", "gs": "GOOGLE", "az": "AZURE", "abfs": "AZURE", "abfss": "AZURE"}
+"""For each scheme, the prefix of its environment variables."""
+CLIENT_OPTIONS: Final = ("allow_http", "timeout", "connect_timeout", "proxy_url", "proxy_excludes")
 RETRIES: Final = 2
 """Retries of one request. The uploader retries for as long as it runs."""
 REQUEST_TIMEOUT: Final = timedelta(seconds=120)
@@ -35,6 +37,7 @@ BATCH: Final = 1000
 _SECRET_VARIABLE: Final = re.compile(
     r"(AWS|AZURE|GOOGLE|IDENTITY)_.*(KEY|SECRET|TOKEN|PASSWORD|HEADER).*", re.IGNORECASE
 )
+_CAUSE: Final = re.compile(r"(ConnectionRefused|ConnectionReset|TimedOut|InvalidCertificate|dns error)")
 _DENIED: Final = re.compile(r"status code: 40[13]\b")
 
 
@@ -54,7 +57,7 @@ class Bucket:
         if not self._is_local:
             try:
                 retry: Any = {"max_retries": RETRIES, "retry_timeout": REQUEST_TIMEOUT}
-                self._opened = from_url(self.url, client_options={"timeout": REQUEST_TIMEOUT}, retry_config=retry)
+                self._opened = from_url(self.url, client_options=_client_options(url), retry_config=retry)
             except (exceptions.BaseError, ValueError) as error:
                 problem = sanitized(str(error))
             else:
@@ -146,6 +149,13 @@ class Bucket:
         self._request(f"delete {names[0]}", delete)
 
 
+def _client_options(url: str) -> Any:
+    """Return the HTTP options: once it is given any, obstore ignores variables such as AWS_ALLOW_HTTP."""
+    prefix = PROVIDERS[url.partition(":")[0]]
+    found = {name: value for name in CLIENT_OPTIONS if (value := os.environ.get(f"{prefix}_{name.upper()}"))}
+    return {"timeout": REQUEST_TIMEOUT, **found}
+
+
 def _flush(root: Path, name: str) -> None:
     """Flush a local object and its directories, which obstore does not do."""
     file = disk.OpenFile(disk.open_file(root / name, write=True))
@@ -158,7 +168,7 @@ def _flush(root: Path, name: str) -> None:
 def _check_url(url: str) -> None:
     """Refuse a URL that is not supported. It is not quoted, because it may contain a secret."""
     scheme, separator, rest = url.partition("://") if isinstance(url, str) else ("", "", "")
-    if not separator or scheme not in SCHEMES:
+    if not separator or scheme not in (*PROVIDERS, "file"):
         raise ConfigError(
             "a backup URL must begin with s3://, gs://, az://, abfs:// or file://, as in 's3://bucket/shop'. Set the "
             "address of an S3-compatible server in AWS_ENDPOINT_URL"
@@ -178,7 +188,9 @@ def sanitized(text: str) -> str:
     for name, value in os.environ.items():
         if len(value) > 3 and _SECRET_VARIABLE.fullmatch(name):
             text = text.replace(value, "***")
-    code = re.search(r"<Code>(\w+)</Code>", text)
+    code = re.search(r"<Code>(\w+)</Code>", text) or _CAUSE.search(text)
     summary = re.split(r"\n|<|\{", text, maxsplit=1)[0]
     summary = re.sub(r"\?\S*|(?<=://)[^/\s]*@", "", summary).strip(" :\ufeff")
+    if summary.endswith("builder error"):
+        summary += " (an http:// endpoint needs AWS_ALLOW_HTTP=true)"
     return f"{summary} ({code[1]})" if code else summary

@@ -57,15 +57,17 @@ def run_and_kill(path: Path, url: str, number: int, draw: random.Random) -> tupl
     acks = procs.AckFile(path.parent / "acks")
     upload = [sys.executable, "-m", "kafkalite", "backup", str(path), url, "--follow", "--snapshot-interval", "5s"]
     durability = draw.choice(["commit", "interval", "none"])
-    with procs.function("tests.soak.backup.test_kills:write", path, acks.path, number, durability) as writer:
-        with procs.Child([*upload, "--retention", "1m"]) as uploader:
-            writer.wait_for("writing")
-            until(lambda: "Ctrl-C" in "".join(uploader.complaints) or not uploader.is_running())
-            time.sleep(draw.uniform(0, 0.1) if draw.random() < 0.25 else draw.uniform(0.5, 2.5))
-            assert uploader.is_running(), uploader.complaints
-            assert writer.is_running(), writer.complaints
-            for child in draw.sample([writer, uploader], 2):
-                child.kill()
+    with (
+        procs.function("tests.soak.backup.test_kills:write", path, acks.path, number, durability) as writer,
+        procs.Child([*upload, "--retention", "1m"]) as uploader,
+    ):
+        writer.wait_for("writing")
+        until(lambda: "Ctrl-C" in "".join(uploader.complaints) or not uploader.is_running())
+        time.sleep(draw.uniform(0, 0.1) if draw.random() < 0.25 else draw.uniform(0.5, 2.5))
+        assert uploader.is_running(), uploader.complaints
+        assert writer.is_running(), writer.complaints
+        for child in draw.sample([writer, uploader], 2):
+            child.kill()
     with kafkalite.connect(path, create=False) as store:
         reported_ms = clock.now_ms() - 1000 * store.stats().backup_lag_seconds
     return dict(acks.read()), reported_ms

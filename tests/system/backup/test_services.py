@@ -118,6 +118,7 @@ def test_a_silent_bucket_delays_no_append_and_fills_no_disk(tmp_path: Path, monk
 
         thread = threading.Thread(target=upload)
         thread.start()
+        silent.settimeout(procs.PATIENCE_S)
         with silent.accept()[0]:
             for _ in range(30):
                 orders.append(bytes(100_000))
