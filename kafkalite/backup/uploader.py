@@ -1,6 +1,7 @@
 """The uploader: runs the steps of `shipper` on a schedule, and decides which errors end it."""
 
 import threading
+from concurrent.futures import Future, wait
 from math import inf
 from typing import Final, Self
 
@@ -8,8 +9,8 @@ from kafkalite.api.store import Store, check_writable, engine_of
 from kafkalite.backup.bucket import Bucket
 from kafkalite.backup.shipper import MIN_RETENTION, Policy, Shipper
 from kafkalite.errors import (
+    AuthenticationError,
     BackupConflictError,
-    BackupError,
     ClosedError,
     ConcurrentUseError,
     ConfigError,
@@ -22,6 +23,7 @@ from kafkalite.log import log
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 
+START_SECONDS: Final = 5.0
 MAX_BACKOFF: Final = 30.0
 """Seconds between two attempts after repeated failures."""
 FATAL: Final = (BackupConflictError, ClosedError, ConfigError, StoreGoneError, StoreVersionError)
@@ -99,6 +101,8 @@ class Uploader:
     def start(self) -> None:
         """Upload in a background thread until `close`. Failures are logged and retried, also if the bucket is down now.
 
+        Waits up to five seconds for the bucket's first answer, to report a wrong configuration.
+
         Raises:
             AuthenticationError: The object storage refused the credentials.
             ConfigError: The URL has the backup of another store.
@@ -106,14 +110,13 @@ class Uploader:
         """
         if self._thread is not None:
             raise ConcurrentUseError(f"the uploader to {self._bucket.url} was already started: create another one")
-        if not self._engine.replica[0]:
-            try:
-                with self._stepping:
-                    self._shipper.resume()
-            except BackupError as error:
-                self._report(error)
-        self._thread = threading.Thread(target=self._run, name="kafkalite-backup", daemon=True)
+        first = Future[Exception | None]()
+        self._thread = threading.Thread(target=self._run, args=(first,), name="kafkalite-backup", daemon=True)
         self._thread.start()
+        if wait([first], START_SECONDS).done and isinstance(error := first.result(), AuthenticationError | ConfigError):
+            self._stopping.set()
+            self._thread.join()
+            raise error
 
     @property
     def error(self) -> Exception | None:
@@ -177,7 +180,18 @@ class Uploader:
                     self._error = error
                 raise
 
-    def _run(self) -> None:
+    def _resume(self) -> Exception | None:
+        """Read the bucket, and return the error. The next step would meet it again."""
+        try:
+            with self._stepping:
+                if not self._engine.replica[0]:
+                    self._shipper.resume()
+        except Exception as error:  # noqa: BLE001  (`start` decides)
+            return error
+        return None
+
+    def _run(self, first: Future[Exception | None]) -> None:
+        first.set_result(self._resume())
         last_rounds = 2  # as in `sync`
         while last_rounds and not self._closing.passed():
             is_last, pause = self._stopping.is_set(), Deadline(self._interval)

@@ -70,7 +70,7 @@ def contents(store: kafkalite.Store) -> dict[str, Any]:
 
 
 def now() -> datetime:
-    return datetime.fromtimestamp(clock.now_ms() / 1000, UTC)
+    return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=clock.now_ms())
 
 
 @contextlib.contextmanager
@@ -495,6 +495,7 @@ def rebuild(path: Path) -> None:
 
 def test_the_chain_survives_a_rebuild_and_a_repartition(site: Site, open_store: OpenStore) -> None:
     site.uploader().sync()
+    before = now()
     site.append(2)
     path = site.store.path
     site.store.close()
@@ -505,6 +506,8 @@ def test_the_chain_survives_a_rebuild_and_a_repartition(site: Site, open_store: 
     site.uploader().sync()
     assert len(site.names("generations")) == 1
     site.assert_restores()
+    with kafkalite.connect(restore(site.url, site.directory / "earlier", until=before).path) as earlier:
+        assert earlier.stats().era == 2  # clients must not mistake it for the abandoned history
 
 
 def test_a_vacuum_begins_a_generation(tmp_path: Path, open_store: OpenStore) -> None:
@@ -560,12 +563,14 @@ def test_an_uploader_whose_next_number_has_expired_stops(site: Site, manual_cloc
     site.assert_restores()
 
 
+@pytest.mark.real_time
 def test_another_store_is_refused(site: Site, open_store: OpenStore) -> None:
     site.uploader().sync()
     other, before = open_store(site.directory / "other.klite"), site.names("")
-    for call in (Uploader.sync, Uploader.start):
-        with pytest.raises(kafkalite.ConfigError, match="another store"):
-            call(Uploader(other, site.url))
+    with pytest.raises(kafkalite.ConfigError, match="another store"):
+        Uploader(other, site.url).sync()
+    with pytest.raises(kafkalite.ConfigError, match="another store"), Uploader(other, site.url):
+        pass
     assert site.names("") == before
     assert other.stats().backup_lag_bytes is None
 

@@ -137,7 +137,7 @@ def test_an_uploader_starts_while_the_bucket_is_down(
 ) -> None:
     use_endpoint(monkeypatch, free_ports())
     with kafkalite.connect(tmp_path / "shop.klite") as store, Uploader(store, "s3://b/shop") as uploader:
-        assert "the backup is behind" in caplog.text
+        until(lambda: "the backup is behind" in caplog.text)
         assert uploader.error is None
     assert "hunter" not in caplog.text.lower()
 
