@@ -81,6 +81,8 @@ class Shipper:
         """The newest complete generation, if the store continues it."""
         self._snapshot: _Snapshot | None = None
         self._is_resumed = False
+        self.is_untried = False
+        """Whether this is a new destination that has never answered. Its URL may be a mistake."""
         self._complete_ms = clock.now_ms()
         """The backup has all commits before this time."""
         self._put_at = self._review_at = self._renew_at = self._expired = 0
@@ -120,7 +122,7 @@ class Shipper:
         known = upload_state.read(engine.here().upload_state(self._destination), engine.journal.store_id)
         self._complete_ms = known.time_ms if known else clock.now_ms()
         if known is None:
-            self._generation = None
+            self._generation, self.is_untried = None, True
             self._record()  # the lag is visible even if the bucket never answers
         self._put_at = clock.boot_ms()
         newest = max(bucket.sizes(GENERATIONS), default=0)
@@ -140,7 +142,7 @@ class Shipper:
             self._generation = generation if last == newest or head.start != NOWHERE else None
         if last and self._generation is None:
             self._restart("its last generation is unfinished, or has a missing or damaged object")
-        self._is_resumed = True
+        self._is_resumed, self.is_untried = True, False
 
     def _refuse_foreign(self, found: Entry | None) -> None:
         engine, url = self._engine, self._bucket.url

@@ -1,5 +1,6 @@
 """The uploader: runs the steps of `shipper` on a schedule, and decides which errors end it."""
 
+import contextlib
 import threading
 from concurrent.futures import Future, wait
 from math import inf
@@ -192,6 +193,12 @@ class Uploader:
 
     def _run(self, first: Future[Exception | None]) -> None:
         first.set_result(self._resume())
+        self._follow()
+        if self._shipper.is_untried:  # otherwise the store would report the lag of a mistyped URL forever
+            with contextlib.suppress(KafkaliteError, OSError):
+                self.release()
+
+    def _follow(self) -> None:
         last_rounds = 2  # as in `sync`
         while last_rounds and not self._closing.passed():
             is_last, pause = self._stopping.is_set(), Deadline(self._interval)

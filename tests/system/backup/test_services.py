@@ -136,9 +136,13 @@ def test_an_uploader_starts_while_the_bucket_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     use_endpoint(monkeypatch, free_ports())
-    with kafkalite.connect(tmp_path / "shop.klite") as store, Uploader(store, "s3://b/shop") as uploader:
-        until(lambda: "the backup is behind" in caplog.text)
-        assert uploader.error is None
+    with kafkalite.connect(tmp_path / "shop.klite") as store:
+        with Uploader(store, "s3://b/shop") as uploader:
+            until(lambda: "the backup is behind" in caplog.text)
+            assert uploader.error is None
+            assert store.stats().backup_lag_bytes
+            uploader.close(None)
+        assert store.stats().backup_lag_bytes is None  # the URL has never worked
     assert "hunter" not in caplog.text.lower()
 
 
