@@ -41,10 +41,11 @@ def _time(_context: click.Context, _option: click.Parameter, text: str | None) -
 )  # fmt: skip
 @json_option
 def restore(url: str, target: str, *, until: datetime | None, as_json: bool) -> None:
-    """Create the store TARGET from the continuous backup at URL, and check it. TARGET must not exist.
+    """Create a store from a continuous backup, and check it.
 
-    The store ends at a commit boundary, and has the group offsets of that moment. A TARGET without a suffix, or with a
-    trailing separator, is a directory. An interrupted restore leaves TARGET-unfinished, never a partial TARGET.
+    URL is that of `kafkalite backup`, and TARGET must not exist. The store ends at a commit boundary, and has the group
+    offsets of that moment. A TARGET without a suffix, or with a trailing separator, is a directory. An interrupted
+    restore leaves TARGET-unfinished, never a partial TARGET.
     """
     require_extra()
     from kafkalite import backup  # noqa: PLC0415  (it needs the extra)

@@ -78,6 +78,7 @@ PYTHONS_BASES = {
 }
 
 RETRIABLE = {
+    "BackupError",
     "StoreFailedError",
     "StoreBusyError",
     "StoreFullError",

@@ -9,6 +9,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import kafkalite
+from kafkalite.backup import Uploader
 from kafkalite.metrics import FAMILIES, StoreCollector
 
 ROOT = Path(__file__).parents[2]
@@ -24,6 +25,7 @@ def registry(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> Coll
     orders.append_many([b"a", b"b"], partition=0)
     orders.append(b"c", partition=1)
     store.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 2})
+    Uploader(store, (tmp_path / "bucket").as_uri()).sync()
     found = CollectorRegistry()
     found.register(StoreCollector(store))
     return found

@@ -49,6 +49,7 @@ def test_the_commands_refuse_urls(run: Run) -> None:
         assert result.exit_code != 0
         assert "unsupported scheme" in " ".join(result.output.split())
 
-    targets = [f"{name} ../s.klite URL" for name in ("backup", "copy", "mirror --once")]
+    targets = [f"{name} ../s.klite URL" for name in ("copy", "mirror --once")]
+    targets += ["backup URL copy.klite"]  # its target may be a URL
     stores = ["topic create URL t", "produce URL t", "info URL", "check URL", "repair URL", "vacuum URL", "serve URL"]
     check_each([*targets, *stores], check)
