@@ -32,8 +32,9 @@ def seaweedfs(directory: Path) -> Iterator[None]:
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{ports['s3.port']}", "AWS_ALLOW_HTTP": "true",
     }  # fmt: skip
     command = [
-        "weed", "server", f"-dir={directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-volume.max=200",
-        "-master.volumeSizeLimitMB=1024", "-master.telemetry=false", *(f"-{one}={ports[one]}" for one in names),
+        "weed", "server", f"-dir={directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.port.iceberg=0",
+        "-volume.max=200", "-master.volumeSizeLimitMB=1024", "-master.telemetry=false",
+        *(f"-{one}={ports[one]}" for one in names),
     ]  # fmt: skip
     directory.mkdir(parents=True, exist_ok=True)
     with (
