@@ -154,6 +154,7 @@ COMMANDS = {
         "produce",
         "repair",
         "resend",
+        "restore",
         "serve",
         "sql",
         "top",

@@ -15,6 +15,7 @@ from kafkalite.cli.app import FAILED, LazyGroup, examples
 from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
 from kafkalite.cli.serve import Access, start_registry
 from kafkalite.cli.service import ServiceCommand, http_port_option, monitoring
+from kafkalite.cli.uploading import MakeUploader, backup_options
 from kafkalite.replication.etcd import existing_etcd
 from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.host import Host
@@ -78,6 +79,7 @@ def cluster() -> None:
 )  # fmt: skip
 @http_port_option
 @command_config_option
+@backup_options
 @settings_option
 def run(
     store: str,
@@ -87,6 +89,7 @@ def run(
     secret: Secret | None,
     etcd: tuple[str, ...],
     insecure: bool,
+    backup: MakeUploader | None,
     registry_port: int | None,
     http_port: int | None,
     settings: dict[str, str],
@@ -103,7 +106,7 @@ def run(
     store needs a user before the first start (`kafkalite user add`).
     """
     disk.raise_open_file_limit()
-    host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings)
+    host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings, alongside=backup)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: host.stop())
     tls = None if secret is None else secret.for_clients

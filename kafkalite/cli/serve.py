@@ -22,6 +22,7 @@ from kafkalite.cli.service import (
     query_runner_class,
     super_users_of,
 )
+from kafkalite.cli.uploading import MakeUploader, backup_options
 from kafkalite.config import resolved
 from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
 from kafkalite.server.probe import Probe
@@ -78,6 +79,7 @@ PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compile
 )  # fmt: skip
 @http_port_option
 @click.option("--sql", "runs_sql", is_flag=True, help="Also run the persistent SQL queries of the store.")
+@backup_options
 @settings_option
 def serve(
     store: str,
@@ -90,6 +92,7 @@ def serve(
     registry_port: int | None,
     http_port: int | None,
     runs_sql: bool,
+    backup: MakeUploader | None,
     settings: dict[str, str],
 ) -> None:
     """Serve a store to Kafka clients, as a single-broker cluster.
@@ -116,6 +119,10 @@ def serve(
             found, served = resolved("server", {}, settings), stack.enter_context(connect(store))
             server = kafkalite.Server(served, host, port, found, tls, insecure=insecure, on_start=probe.attach)
             stack.enter_context(server)
+        if backup is not None:
+            stack.enter_context(backup(stack.enter_context(connect(store))))
+            if server is not None:
+                stack.callback(server.close)  # first, so that the last upload has all acknowledged records
         if registry_port is not None:
             opened = stack.enter_context(connect(store))
             registry = stack.enter_context(start_registry(opened, host, registry_port, access, settings))

@@ -95,6 +95,7 @@ class Host:
         *,
         insecure: bool = False,
         config: ConfigMapping | None = None,
+        alongside: Callable[[Store], contextlib.AbstractContextManager[object]] | None = None,
     ) -> None:
         if not disk.CAN_REPLICATE:
             raise UnsupportedError(
@@ -120,6 +121,8 @@ class Host:
         self.name = name
         self._secret = secret
         self._is_insecure = insecure
+        self._alongside = alongside or contextlib.nullcontext
+        """Entered for as long as the store is open: the uploader of a continuous backup."""
         self._is_reached = False
         """Whether other machines can reach this host's address."""
         self.path: Path = place.path
@@ -196,7 +199,7 @@ class Host:
                 store = self._open(record)
         if store is None:
             return True
-        with store:
+        with store, self._alongside(store):
             try:
                 return self._participate(store, etcd)
             except CorruptRecordError as error:
