@@ -6,7 +6,7 @@ WORKDIR /src
 COPY pyproject.toml README.md LICENSE ./
 COPY kafkalite kafkalite
 RUN python -m venv /opt/kafkalite \
-    && /opt/kafkalite/bin/pip install --no-cache-dir '.[cli,wire,kafka,metrics]'
+    && /opt/kafkalite/bin/pip install --no-cache-dir '.[cli,wire,kafka,metrics,backup]'
 
 FROM python:3.13-slim AS base
 COPY --from=build /opt/kafkalite /opt/kafkalite

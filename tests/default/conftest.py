@@ -28,6 +28,7 @@ SLOW = {
     "sql/test_columns.py", "sql/test_insertion.py", "sql/test_persistent.py", "storage/maintenance/test_repair.py",
     "storage/test_encoder.py", "test_lost_outcomes.py",
     "cli/test_configuration.py", "server/test_monitoring_port.py", "storage/test_golden_stores.py",
+    "storage/test_index_map.py", "storage/test_replacement.py", "storage/maintenance/test_holes.py",
 }  # fmt: skip
 """Modules with many cases of one feature. Their tests all count as marked `slow`."""
 
