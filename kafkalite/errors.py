@@ -125,6 +125,7 @@ class StoreFullError(KafkaliteError, OSError):
 class BackupError(KafkaliteError, OSError):
     """The object storage of a continuous backup failed, or did not answer."""
 
+    code = 56
     retriable = True
     fix = "Check the URL, the network, and that the bucket exists; the store itself is not affected."
 
