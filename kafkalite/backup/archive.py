@@ -30,6 +30,8 @@ MAGIC: Final = b"klbackup"
 FORMAT_VERSION: Final = 1
 _HEAD: Final = Struct(">8sHQ")
 LOG, SNAPSHOTS, GENERATIONS = "log", "snapshots", "generations"
+RESTORE_ERAS: Final = 1000
+"""A restored store begins at the next multiple of this. So the original stays behind it, even after power failures."""
 NOWHERE: Final = End(0, 0)
 
 

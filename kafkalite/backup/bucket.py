@@ -55,6 +55,7 @@ class Bucket:
         self._is_local = url.startswith("file:")
         self._opened: Any = None
         if not self._is_local:
+            _check_environment(PROVIDERS[url.partition(":")[0]])
             try:
                 retry: Any = {"max_retries": RETRIES, "retry_timeout": REQUEST_TIMEOUT}
                 self._opened = from_url(self.url, client_options=_client_options(url), retry_config=retry)
@@ -80,6 +81,10 @@ class Bucket:
         except (exceptions.BaseError, OSError, ValueError) as error:
             is_denied = isinstance(error, exceptions.PermissionDeniedError | exceptions.UnauthenticatedError)
             is_denied, problem = is_denied or bool(_DENIED.search(str(error))), sanitized(str(error))
+        except BaseException as error:
+            if type(error).__name__ != "PanicException":  # of Rust code; it cannot be imported
+                raise
+            raise ConfigError(f"{self.url} cannot be used to {what}: check the provider's variables") from None
         else:
             disk.step(f"bucket answered {what}")
             return result
@@ -147,6 +152,17 @@ class Bucket:
                 obstore.delete(self._store(), names)
 
         self._request(f"delete {names[0]}", delete)
+
+
+def _check_environment(provider: str) -> None:
+    """Refuse the values at which obstore panics. They are not quoted, because they may be secrets."""
+    for name, value in os.environ.items():
+        if not name.startswith(f"{provider}_") or not value:
+            continue
+        if re.search(r"_ENDPOINT(_URL(_S3)?)?$", name) and not re.fullmatch(r"https?://\S+", value):
+            raise ConfigError(f"{name} is not a URL: it must begin with https:// or http://, and have no spaces")
+        if re.search(r"_(KEY_ID|ACCESS_KEY|TOKEN|REGION|ACCOUNT_NAME)$", name) and not value.isprintable():
+            raise ConfigError(f"{name} contains a line break or another control character: remove it")
 
 
 def _client_options(url: str) -> Any:

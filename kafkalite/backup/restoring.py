@@ -5,22 +5,22 @@ import os
 from collections import deque
 from collections.abc import Generator, Iterable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from kafkalite.backup import archive
-from kafkalite.backup.archive import GENERATIONS, LOG, Entry
+from kafkalite.backup.archive import GENERATIONS, LOG, RESTORE_ERAS, Entry
 from kafkalite.backup.bucket import Bucket, name_of
 from kafkalite.errors import ConfigError, CorruptRecordError, StoreNotFoundError
 from kafkalite.log import log
+from kafkalite.model import EPOCH
 from kafkalite.storage.maintenance import shipping
 from kafkalite.storage.maintenance.backup import Progress
 
 DOWNLOADS: Final = 8
 """Objects that are downloaded at the same time, and held in memory."""
-EPOCH: Final = datetime.fromtimestamp(0, UTC)
 MILLISECOND: Final = timedelta(milliseconds=1)
 
 
@@ -55,7 +55,7 @@ def restore(
     """Create a store from a continuous backup, and check it.
 
     The store ends at a commit boundary, and has the topics, group offsets, scheduled records and users of that moment.
-    It is not replicated. It appears at `path` only when it is complete.
+    It is not replicated, and only this user can access it. It appears at `path` only when it is complete.
 
     Args:
         url: The URL that was passed to the `Uploader`.
@@ -134,7 +134,8 @@ class _Restore:
             last = self._add_log(builder, generation._replace(time_ms=generation.began_ms), entries)
             self._progress(self._total, self._total)
             newest = archive.read_intact(bucket, LOG, max(entries, default=number)) or last
-            records = builder.finish(last.end, max(last.era, newest.era), check_progress)
+            era = (max(last.era, newest.era) // RESTORE_ERAS + 1) * RESTORE_ERAS
+            records = builder.finish(last.end, era - 1, check_progress)
         return RestoreReport(Path(os.path.realpath(path)), number, EPOCH + last.time_ms * MILLISECOND, records)
 
     def _add_log(self, builder: shipping.Builder, last: Entry, sizes: Mapping[int, int]) -> Entry:

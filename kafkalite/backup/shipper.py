@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from kafkalite.backup import archive
-from kafkalite.backup.archive import GENERATIONS, LOG, NOWHERE, Entry
+from kafkalite.backup.archive import GENERATIONS, LOG, NOWHERE, RESTORE_ERAS, Entry
 from kafkalite.backup.bucket import Bucket, name_of
 from kafkalite.config import MIB
 from kafkalite.errors import (
@@ -154,6 +154,12 @@ class Shipper:
                 f"{engine.journal.store_id.hex()}): restore that store, or choose another URL"
             )
         now = engine.positions()
+        if found is not None and not engine.replica[0] and now.era // RESTORE_ERAS < found.era // RESTORE_ERAS:
+            self.release()
+            raise ConfigError(
+                f"{url} is now the backup of a store that was restored from it, and {engine.place.path} is older: "
+                "use the restored store, or choose another URL for this one"
+            )
         if found is not None and engine.replica[0] and (now.era, now.tail) < (found.era, found.end.position):
             raise BackupConflictError(
                 f"{url} has later commits than {engine.place.path}, from leader epoch {found.era}: this host no longer "
@@ -215,11 +221,11 @@ class Shipper:
         while self._head.end != end:
             try:
                 spans = shipping.spans_between(journal, self._head.end, end)
-                pieces, reached, _ = shipping.take(journal, spans, OBJECT_BYTES, verify=False)
+                pieces, reached, _ = shipping.take(journal, spans, OBJECT_BYTES)
             except CorruptRecordError as error:
                 self._restart(
                     f"{self._engine.place.path} does not continue it ({error}): the store was restored, repaired or "
-                    "vacuumed, or the cleaner has freed segments that were not uploaded"
+                    "vacuumed, is damaged, or the cleaner has freed segments that were not uploaded"
                 )
                 break
             self._append(self._head.end, reached, pieces)
@@ -275,7 +281,7 @@ class Shipper:
         deadline = Deadline(self._policy.interval)
         while snapshot.spans:
             try:
-                pieces, _, rest = shipping.take(self._engine.journal, snapshot.spans, OBJECT_BYTES, verify=True)
+                pieces, _, rest = shipping.take(self._engine.journal, snapshot.spans, OBJECT_BYTES)
             except CorruptRecordError as error:
                 self._snapshot, self._renew_at = None, clock.boot_ms() + REVIEW_MS
                 raise CorruptRecordError(

@@ -210,7 +210,7 @@ class Uploader:
                     return
                 self._stopping.wait(min(self._interval * 2 ** min(self._failures - 1, 20), MAX_BACKOFF))
                 continue
-            if self._failures:
+            if self._failures and not self._engine.is_following:
                 log().info("the backup %s works again", self._bucket.url)
                 self._failures = 0
             if is_done:

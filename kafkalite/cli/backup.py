@@ -5,6 +5,8 @@ from time import sleep
 from typing import Any
 
 import rich_click as click
+from click import get_current_context
+from click.core import ParameterSource
 from rich.console import Console
 
 from kafkalite.api.store import engine_of
@@ -51,7 +53,8 @@ def backup(
         if not follow:
             (print_json if as_json else print_facts)({"uploaded": target})
         return
-    if follow or upload_settings:
+    source_of = get_current_context().get_parameter_source  # a configuration file's settings are for its URL
+    if any(source_of(name) is ParameterSource.COMMANDLINE for name in ("follow", *upload_settings)):
         raise click.UsageError("--follow and its settings need a URL as TARGET, such as file:///mnt/backups/shop")
     with open_store(store) as opened, advancing(f"copying {store}", "bytes") as on_progress:
         made = opened.backup(target, progress=on_progress)

@@ -64,7 +64,10 @@ def uploader_for(url: str, settings: dict[str, Any]) -> MakeUploader:
     require_extra()
     from kafkalite.backup import Uploader  # noqa: PLC0415  (it needs the extra)
     from kafkalite.backup.bucket import Bucket  # noqa: PLC0415  (as above)
+    from kafkalite.backup.shipper import MIN_RETENTION  # noqa: PLC0415  (as above)
 
+    if settings.get("retention", MIN_RETENTION) < MIN_RETENTION:
+        raise click.UsageError(f"the backup's retention is {settings['retention']:g}s: pass {MIN_RETENTION:g}s or more")
     Bucket(url)
     return functools.partial(Uploader, url=url, **settings)
 

@@ -84,16 +84,16 @@ def spans_between(journal: Journal, start: End, end: End) -> list[Span]:
     return spans[::-1]
 
 
-def take(journal: Journal, spans: Sequence[Span], room: int, *, verify: bool) -> tuple[list[Piece], End, list[Span]]:
+def take(journal: Journal, spans: Sequence[Span], room: int) -> tuple[list[Piece], End, list[Span]]:
     """Read about `room` bytes of whole commits. Return them, their end, and the remaining spans.
 
-    Without `verify`, a span that fits is copied without a look at its frames. Raises `CorruptRecordError`.
+    Every frame is verified. Raises `CorruptRecordError`.
     """
     pieces: list[Piece] = []
     for count, span in enumerate(spans, 1):  # noqa: B007  (used after the loop)
         start = span.start.position
         first = segment.position_of(segment.number_of(start), 0)
-        end = _verified_end(journal, span, room) if verify or span.size > room else span.end
+        end = _verified_end(journal, span, room)
         if span.header:
             pieces.append((first, span.header))
         if end != span.start:
@@ -169,7 +169,7 @@ class Builder:
         if self._fd is not None:
             disk.flush(self._fd)
         self.close()
-        self._fd = disk.open_file(path, write=True, create=True, mode=opening.NEW_STORE_MODE)
+        self._fd = disk.open_file(path, write=True, create=True)  # private: the original's mode is not known
         return self._fd
 
     def finish(self, end: End, era: int, progress: backup.Progress | None) -> int:

@@ -20,6 +20,7 @@ from kafkalite.backup.bucket import sanitized
 from kafkalite.metrics import StoreCollector
 from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
+from tests.kit import damage
 from tests.kit.manual_clock import ManualClock
 
 SEGMENT = 512 << 10
@@ -507,7 +508,7 @@ def test_the_chain_survives_a_rebuild_and_a_repartition(site: Site, open_store: 
     assert len(site.names("generations")) == 1
     site.assert_restores()
     with kafkalite.connect(restore(site.url, site.directory / "earlier", until=before).path) as earlier:
-        assert earlier.stats().era == 2  # clients must not mistake it for the abandoned history
+        assert earlier.stats().era == 1000  # clients must not mistake it for the abandoned history
 
 
 def test_a_vacuum_begins_a_generation(tmp_path: Path, open_store: OpenStore) -> None:
@@ -624,3 +625,46 @@ def test_errors_lose_their_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_KEY", "hunter2")
     text = "key hunter2: GET https://me:pw@host/a?sig=abc failed: <Error><Code>Denied</Code><Token>xyz</Token>\nDebug"
     assert sanitized(text) == "key ***: GET https://host/a failed (Denied)"
+
+
+def test_the_original_cannot_take_the_url_back_from_a_restored_store(site: Site) -> None:
+    site.append()
+    site.uploader().sync()
+    path = restore(site.url, site.directory / "new.klite").path
+    assert os.name == "nt" or path.stat().st_mode & 0o077 == 0
+    with kafkalite.connect(path) as new:
+        new.topic("large").append_many([os.urandom(500_000)] * 6)
+        new.delete_topic("large")
+        Uploader(new, site.url).sync()
+    assert kafkalite.vacuum(path).bytes_after < 3_000_000
+    with kafkalite.connect(path) as new:
+        new.topic("orders").append(b"after the restore")
+        Uploader(new, site.url).sync()
+        site.append()
+        with pytest.raises(kafkalite.ConfigError, match="restored from it"):
+            site.uploader().sync()
+        assert site.restored() == contents(new)
+
+
+def test_a_damaged_commit_is_not_uploaded(site: Site) -> None:
+    site.append()
+    uploader = site.uploader()
+    uploader.sync()
+    before = contents(site.store)
+    for value in (b"first", b"to be damaged", b"last"):
+        site.store.topic("orders").append(value)
+    files = site.store.path.glob("*.segment") if site.store.path.is_dir() else [site.store.path]
+    [(file, at)] = [(one, at) for one in files if (at := one.read_bytes().find(b"to be damaged")) >= 0]
+    with damage.flip(file, at), pytest.raises(kafkalite.CorruptRecordError):
+        uploader.sync()
+    assert site.restored() == before
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("AWS_ENDPOINT_URL", "127.0.0.1:1"), ("AWS_ACCESS_KEY_ID", "id\n"), ("AWS_SESSION_TOKEN", "t\n")],
+)
+def test_a_malformed_variable_is_named(site: Site, monkeypatch: pytest.MonkeyPatch, name: str, value: str) -> None:
+    monkeypatch.setenv(name, value)
+    with pytest.raises(kafkalite.ConfigError, match=name):
+        Uploader(site.store, "s3://bucket/shop")

@@ -36,3 +36,9 @@ def test_bad_arguments(run: Run, orders: Path, tmp_path: Path) -> None:
     ]:
         result = run(*arguments)
         assert (result.exit_code, text in result.stderr) == (status, True), result.stderr
+
+
+def test_the_settings_of_a_file_do_not_prevent_a_backup_to_a_path(run: Run, orders: Path, tmp_path: Path) -> None:
+    (tmp_path / "k.toml").write_text('[backup]\nfollow = true\nretention = "30d"\n')
+    assert run("backup", orders, tmp_path / "copy.klite", "--config-file", tmp_path / "k.toml").exit_code == 0
+    assert run("backup", orders, tmp_path / "other.klite", "--follow").exit_code == 2
