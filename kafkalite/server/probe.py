@@ -7,14 +7,11 @@ from kafkalite.server.broker import Broker
 from kafkalite.server.listener import SocketListener
 from kafkalite.server.monitoring import BrokerState, Counters
 from kafkalite.storage.engine import Engine
-from kafkalite.system.locks import is_free_within
 
 STUCK_SECONDS: Final = 10.0
 """An event loop that is this late fails the liveness probe."""
 STOPPING_SECONDS: Final = 120.0
 """The same while the server stops, and waits for its threads."""
-INDEX_SECONDS: Final = 0.2
-"""How long a probe waits for the index. A backup may hold it for longer, which is no failure."""
 
 
 class Probe:
@@ -52,7 +49,9 @@ class Probe:
 def _store_failure(engine: Engine) -> str:
     """Return why an open store has failed, or an empty string."""
     try:
-        if is_free_within(engine.reading, INDEX_SECONDS) and engine.positions().flush_failed:
+        if (
+            engine.can_read_now() and engine.positions().flush_failed
+        ):  # a backup may hold the index, which is no failure
             return "the store could not be flushed: check the disk and the kernel log"
     except ClosedError:  # the process is stopping, or replacing its replica
         pass
