@@ -46,9 +46,12 @@ class UploadState(NamedTuple):
 
 def write(path: Path, state: UploadState, access: disk.Access) -> None:
     fields = _LAYOUT.pack(*state)
-    file = disk.OpenFile(disk.open_file(path, write=True, create=access))
-    with disk.translated(f"cannot write {path}"):
-        disk.write(file.fd, [fields + hash64(fields).to_bytes(8)], 0, SIZE)
+    fd = disk.open_file(path, write=True, create=access)
+    try:
+        with disk.translated(f"cannot write {path}"):
+            disk.write(fd, [fields + hash64(fields).to_bytes(8)], 0, SIZE)
+    finally:
+        disk.close(fd)
 
 
 def read(path: Path, store_id: bytes) -> UploadState | None:
