@@ -8,6 +8,7 @@ import pytest
 from kafkalite.errors import ConfigError
 from kafkalite.storage.place import resolve
 from kafkalite.storage.segment import DirectorySegments, SingleFileSegments
+from kafkalite.system import disk
 
 
 @pytest.mark.parametrize(
@@ -70,6 +71,8 @@ def test_the_address_of_a_cluster_is_no_path_unless_it_exists(
     monkeypatch.chdir(tmp_path)
     with pytest.raises(ConfigError, match=f"write 'kafka://{address}'"):
         resolve(address)
+    if disk.path_problem(address):  # Windows has no such file names
+        return
     assert resolve(f"./{address}").path == tmp_path / address
     (tmp_path / address).mkdir()
     assert resolve(address).is_directory
