@@ -542,9 +542,6 @@ def abandon(fd: int) -> None:
 
 # Copies
 
-_RENAME_EXCHANGE: Final = 2
-_AT_FDCWD: Final = -100
-
 
 def copy_range(source: int, start: int, target: int, at: int, size: int) -> int:
     """Copy up to `size` bytes from `source` at `start` to `target` at `at`. Return the count, or 0 at end of file.

@@ -82,7 +82,7 @@ class Wakeup:
 
 def is_readable(fd: int, seconds: float) -> bool:
     """Wait until a socket or a `Receiver` is readable, or return False after `seconds`."""
-    if sys.platform != "win32" and hasattr(select, "poll"):  # there, `select` accepts only low descriptors
+    if sys.platform != "win32" and hasattr(select, "poll"):  # on POSIX, `select` accepts only low descriptors
         poll = select.poll()
         poll.register(fd, select.POLLIN)
         return bool(poll.poll(seconds * 1000))
