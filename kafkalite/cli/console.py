@@ -25,10 +25,10 @@ from kafkalite.system import signals
     "-p", "--port", type=click.IntRange(0, 65535), default=0, show_default=True,
     help="The port to listen on; 0 picks a free one.",
 )  # fmt: skip
-@click.option("--write", is_flag=True, help="Let the page append records, clean, and run CREATE, DROP and INSERT.")
+@click.option("--write", is_flag=True, help="Let the page change topics, offsets, records and queries.")
 @click.option("--no-browser", is_flag=True, help="Print the URL without opening a browser.")
 def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
-    """Browse a store in a web UI: topics, messages, groups, the cleaner, and SQL.
+    """Browse and administer a store in a web UI: topics, records, groups, schemas and SQL.
 
     STORE may also be a cluster: kafka://HOST:PORT.
 

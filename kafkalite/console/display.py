@@ -1,23 +1,37 @@
 """Renders keys and values as text, by the type that the user chose or by detection.
 
-Nothing here is markup: the page inserts every string as text.
+Nothing here is markup: the page inserts every string as text. JSON is never parsed and written again, which would
+change numbers such as 1.10 and drop repeated names.
 """
 
 import codecs
 import json
-from typing import Any, Final
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, Literal
+
+import msgspec
 
 import kafkalite
 
 CONTROL: Final = frozenset(map(chr, range(32))) - frozenset("\t\n\r")
 LONG_BYTES: Final = 8
 """The size of an integer from Kafka's LongSerializer."""
-MAX_DECODED_BYTES: Final = 1 << 20
+MAX_DECODED_BYTES: Final = 4 << 20
 """Larger values are neither pretty-printed nor decoded from MessagePack."""
 MAX_VALIDATED_BYTES: Final = 1 << 16
 """Larger values are not validated when the user chooses JSON."""
 MAX_CHARACTER_BYTES: Final = 4
 """The maximum size of a character in UTF-8."""
+MAX_PREVIEW_CHARACTERS: Final = 300
+"""The limit for a key, a value or a field in a list."""
+MAX_FIELD_DEPTH: Final = 4
+
+Kind = Literal["auto", "text", "json", "int", "msgpack", "hex"]
+
+_ESCAPES: Final = re.compile(r"\\\\|(?:\\u[0-9a-fA-F]{4})+")
+_decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def render(data: bytes | None, kind: str, max_characters: int, *, pretty: bool = False) -> dict[str, Any]:
@@ -32,8 +46,8 @@ def render(data: bytes | None, kind: str, max_characters: int, *, pretty: bool =
     try:
         text = _decoded(data, plain, actual, pretty=pretty and len(data) <= MAX_DECODED_BYTES)
         if kind == "json" and len(data) <= MAX_VALIDATED_BYTES:
-            json.loads(data)
-    except (kafkalite.DeserializationError, TypeError, ValueError, RecursionError) as error:
+            msgspec.json.decode(data, type=msgspec.Raw)
+    except (kafkalite.DeserializationError, msgspec.DecodeError, TypeError, ValueError, RecursionError) as error:
         message = "" if kind == "auto" else f"not {actual}: {error}"
         actual = "hex" if plain is None else "text"
         text = plain or ""
@@ -79,7 +93,69 @@ def _decoded(data: bytes, plain: str | None, kind: str, *, pretty: bool) -> str:
         value = kafkalite.MSGPACK.deserialize(data)
         return json.dumps(value, ensure_ascii=False, default=str, indent=2 if pretty else None)
     if kind == "json" and pretty:
-        return json.dumps(json.loads(data), ensure_ascii=False, indent=2)
+        return _unescaped(msgspec.json.format(data, indent=2).decode())
     if plain is None and kind != "hex":
         raise ValueError("it is not UTF-8 text")
-    return plain or ""
+    return _unescaped(plain or "") if kind == "json" else plain or ""
+
+
+def _unescaped(text: str) -> str:
+    """Replace JSON's escapes of printable non-ASCII characters by those characters."""
+
+    def replace(escapes: re.Match[str]) -> str:
+        characters: str = json.loads(f'"{escapes[0]}"')
+        return characters if characters.isprintable() and min(characters) > "\x7f" else escapes[0]
+
+    return _ESCAPES.sub(replace, text) if "\\u" in text else text
+
+
+def full_text(data: bytes | None, kind: str, *, pretty: bool = False) -> dict[str, Any]:
+    """Render a key or value without truncating it."""
+    return render(data, kind, sys.maxsize // MAX_CHARACTER_BYTES, pretty=pretty)
+
+
+def searchable_text(data: bytes | None, kind: str) -> str:
+    """Return the text that a search looks at: what is displayed, or for unknown binary data the text within it."""
+    if not data:
+        return ""
+    if kind in ("int", "msgpack", "hex") or (kind == "auto" and not 32 <= data[0] < 128):  # noqa: PLR2004  (ASCII)
+        shown = full_text(data, kind)
+        if shown["type"] != "hex" or kind == "hex":
+            return str(shown["text"])
+    text = data.decode(errors="replace")
+    return _unescaped(text) if kind != "text" and text[0] in "{[" else text
+
+
+def field_paths(data: bytes | None, depth: int = MAX_FIELD_DEPTH) -> Iterator[str]:
+    """Yield the names of the fields of a JSON or MessagePack object. Those of nested objects are joined by dots."""
+    for name, value in _fields(data).items():
+        if len(name) <= MAX_PREVIEW_CHARACTERS:
+            yield name
+            if depth > 1:
+                yield from (f"{name}.{path}" for path in field_paths(bytes(value), depth - 1))
+
+
+def field_texts(data: bytes | None, paths: Sequence[str]) -> list[dict[str, Any] | None]:
+    """Render these fields of a value as JSON. A missing field is None."""
+    fields = _fields(data) if paths else {}
+    found = (_field(fields, path) for path in paths)
+    return [None if one is None else render(one, "json", MAX_PREVIEW_CHARACTERS) for one in found]
+
+
+def _field(fields: dict[str, msgspec.Raw], path: str) -> bytes | None:
+    """Look up a path. A name may itself contain dots."""
+    if path in fields:
+        return bytes(fields[path])
+    for name, value in fields.items():
+        if path.startswith(f"{name}.") and (found := _field(_fields(bytes(value)), path[len(name) + 1 :])):
+            return found
+    return None
+
+
+def _fields(data: bytes | None) -> dict[str, msgspec.Raw]:
+    if not data or len(data) > MAX_DECODED_BYTES:
+        return {}
+    try:
+        return _decode_object(data if data[:1].isascii() else full_text(data, "msgpack")["text"])
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return {}

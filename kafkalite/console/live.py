@@ -1,94 +1,134 @@
-"""Samples the store continuously, and publishes to all open pages. A history fills the charts of a new page."""
+"""Samples the store in a thread, for the lists of topics and groups, the rates, and the history of the charts."""
 
-import asyncio
 import logging
+import threading
 from collections import deque
-from collections.abc import AsyncIterator
+from heapq import nlargest
 from time import monotonic, time
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, Self
 
 import kafkalite
 from kafkalite.console.activity import Sample, Sampler, compare
+from kafkalite.console.listing import Row
 
 INTERVAL_SECONDS: Final = 2.0
 """The time between two samples. A slow sample, as on a large cluster, is followed by a longer pause."""
 MAX_DUTY_CYCLE: Final = 0.1
 """The fraction of the time that sampling may take."""
+WAIT_SECONDS: Final = 1.0
+"""How long a request waits for the first sample, or for one that includes the console's own last write."""
 HISTORY_POINTS: Final = 900
 """The number of points in the charts."""
-MAX_TOPICS: Final = 500
-MAX_GROUPS: Final = 100
-MAX_PARTITIONS: Final = 200
-"""Limits on what a page shows. The busiest topics and the groups with the highest lag come first."""
-MAX_LAG_SERIES: Final = 8
-"""The number of groups in the lag chart."""
-CHARTED: Final = ("records_per_s", "bytes_per_s", "removed_per_s", "journal_bytes")
+MAX_LAG_HISTORIES: Final = 200
+"""The number of groups whose lag is recorded. Those with the highest lag come first."""
+LARGEST_TOPICS: Final = 10
+CHARTED: Final = ("records_per_s", "journal_bytes")
+
+
+class Snapshot(NamedTuple):
+    """A sample, and its comparison with the previous one."""
+
+    sample: Sample
+    totals: Row
+    topics: dict[str, Row]
+    groups: dict[str, Row]
 
 
 class Live:
-    """The live metrics of a store."""
+    """The live metrics of a store. It samples while its `with` block runs."""
 
     def __init__(self, store: kafkalite.Store) -> None:
         self._store = store
-        self._history: deque[dict[str, Any]] = deque(maxlen=HISTORY_POINTS)
-        self._view: dict[str, Any] = {}
-        self._changed = asyncio.Event()
+        self._history: deque[Row] = deque(maxlen=HISTORY_POINTS)
+        self._snapshot: Snapshot | None = None
+        self._error: str | None = None
+        self._changed = threading.Condition()
+        self._requested = 1
+        self._completed = 0
+        """The value of `_requested` when the last complete sample started."""
+        self._is_stopping = False
+        self._thread = threading.Thread(target=self._run, name="kafkalite-console", daemon=True)
 
-    async def run(self) -> None:
-        """Sample until canceled."""
-        sampler = before = None
-        while True:
-            started = monotonic()
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._is_stopping = True
+        self.refresh()
+        self._thread.join(WAIT_SECONDS)  # it may be waiting for an unreachable cluster
+
+    def refresh(self) -> None:
+        """Take the next sample now."""
+        with self._changed:
+            self._requested += 1
+            self._changed.notify_all()
+
+    def snapshot(self) -> Snapshot | None:
+        """Return the latest sample, or None if the first one is still running."""
+        with self._changed:
+            requested = self._requested
+            self._changed.wait_for(lambda: self._completed >= requested, WAIT_SECONDS)
+            return self._snapshot
+
+    def status(self) -> Row:
+        """Return the age in seconds of the latest sample, and the error of the last attempt."""
+        snapshot = self._snapshot
+        return {"age": None if snapshot is None else round(monotonic() - snapshot.sample.time), "error": self._error}
+
+    def lag_history(self, groups: list[str]) -> Row:
+        """Return the times of the samples, and a list of lags for each of these groups."""
+        points = list(self._history)
+        series = [[name, [point["lags"].get(name) for point in points]] for name in groups]
+        return {"time": [point["time"] for point in points], "lags": series}
+
+    def overview(self) -> Row:
+        """Return the totals of the store, their history, and the largest topics."""
+        snapshot, points = self.snapshot(), list(self._history)
+        if snapshot is None:
+            return {"status": self.status(), "totals": None}
+        stats = snapshot.sample.stats
+        sized = (one for one in snapshot.topics.values() if one["bytes"])
+        return {
+            "status": self.status(),
+            "totals": snapshot.totals,
+            "stats": stats and stats.as_dict(),
+            "history": {name: [point[name] for point in points] for name in ("time", *CHARTED)},
+            "largest": nlargest(LARGEST_TOPICS, sized, key=lambda one: one["bytes"]),
+        }
+
+    def brokers(self) -> list[Row]:
+        """Return the brokers. They are not part of a sample, which fails while a replicated store has no leader."""
+        return [one._asdict() for one in self._store.brokers()]
+
+    def _run(self) -> None:
+        sampler = Sampler(self._store)
+        while not self._is_stopping:
+            started, requested = monotonic(), self._requested
             try:
-                if sampler is None:
-                    sampler = await asyncio.to_thread(Sampler, self._store)
-                now = await asyncio.to_thread(sampler.sample, started)
-                if before is not None:
-                    self._add(before, now)
-                before = now
+                self._add(sampler.sample(started))
+                self._error = None
             except (kafkalite.KafkaliteError, OSError) as error:  # a cluster may become reachable again
-                self._publish({"error": str(error)})
+                self._error = str(error)
             except Exception as error:  # a bug, which must not freeze every open page
                 logging.getLogger("kafkalite.console").exception("reading the store's metrics failed")
-                self._publish({"error": repr(error)})
+                self._error = repr(error)
             pause = INTERVAL_SECONDS if self._history else INTERVAL_SECONDS / 4
-            await asyncio.sleep(max(pause, (monotonic() - started) / MAX_DUTY_CYCLE))
+            if self._error is None:
+                pause = max(pause, (monotonic() - started) / MAX_DUTY_CYCLE)
+            with self._changed:
+                self._completed = requested
+                self._changed.notify_all()
+                self._changed.wait_for(lambda: self._requested > self._completed, pause)
 
-    def _add(self, before: Sample, now: Sample) -> None:
-        view = compare(before, now)
-        counts = {"topic_count": len(view["topics"]), "group_count": len(view["groups"])}
-        view["topics"] = view["topics"][:MAX_TOPICS]
-        view["groups"] = [one | _details(now.groups[one["group"]]) for one in view["groups"][:MAX_GROUPS]]
-        lags = {one["group"]: one["lag"] for one in view["groups"][:MAX_LAG_SERIES]}
-        point = {"time": round(time(), 1), "lags": lags} | {name: view.get(name) for name in CHARTED}
-        self._history.append(point)
-        self._publish(view | counts | {"point": point})
-
-    def _publish(self, view: dict[str, Any]) -> None:
-        self._view = view
-        self._changed.set()
-        self._changed = asyncio.Event()
-
-    async def views(self) -> AsyncIterator[dict[str, Any]]:
-        """Yield the current view with its history, and then each new view."""
-        yield self._view | {"history": list(self._history)}
-        while True:
-            await self._changed.wait()
-            yield self._view
-
-
-def _details(group: kafkalite.GroupInfo) -> dict[str, Any]:
-    """Return the members and partitions of a group."""
-    return {
-        "type": group.type,
-        "member_list": [
-            {"id": one.member_id, "client": one.client_id, "host": one.host, "partitions": len(one.partitions)}
-            for one in group.members[:MAX_PARTITIONS]
-        ],
-        "partitions": [
-            {
-                "topic": one.topic, "partition": one.partition, "owner": one.owner, "committed": one.committed,
-                "end": one.end, "lag": one.lag,
-            } for one in group.partitions[:MAX_PARTITIONS]
-        ],
-    }  # fmt: skip
+    def _add(self, now: Sample) -> None:
+        before = self._snapshot
+        totals: dict[str, Any] = compare(now._replace(time=now.time - 1) if before is None else before.sample, now)
+        topics = {one["topic"]: one for one in totals.pop("topics")}
+        groups = {one["group"]: one | {"type": now.groups[one["group"]].type} for one in totals.pop("groups")}
+        totals |= {"topics": len(topics), "groups": len(groups)}
+        totals["partitions"] = sum(one["partitions"] for one in topics.values())
+        self._snapshot = Snapshot(now, totals, dict(sorted(topics.items())), dict(sorted(groups.items())))
+        if before is not None:
+            lags = {name: groups[name]["lag"] for name in list(groups)[:MAX_LAG_HISTORIES]}
+            self._history.append({"time": round(time(), 2), "lags": lags} | {one: totals.get(one) for one in CHARTED})

@@ -1,10 +1,13 @@
-"""Runs each query in its own process: `python -m kafkalite.console.query STORE`.
+"""Lists persistent queries, and runs each other query in its own process: `python -m kafkalite.console.query STORE`.
 
 A query can then be stopped at any moment, and one that runs out of memory does not take down the console. Imports take
 most of a second, so one process starts in advance and waits for a query on its standard input. It prints one JSON value
 per line: an object with the columns, an array for each row, and an object with the outcome. A change to an updating
 result is `{"key": …, "row": […]}`, where a null row removes the key. The process exits when its standard input closes,
 which also happens when the console dies.
+
+A statement first runs on a read-only connection. If it turns out to write, the outcome is `{"needs_confirmation":
+true}`, and the page asks the user before it sends the statement again.
 """
 
 import _thread
@@ -15,13 +18,15 @@ import math
 import os
 import sys
 from asyncio.subprocess import Process
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, Mapping
 from threading import Thread
 from time import monotonic
 from typing import Any, Final
 
 import kafkalite
+from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.formats.row_text import as_text
+from kafkalite.formats.tables.declared import TOPIC
 
 MAX_ROWS: Final = 1000
 MAX_CHARACTERS: Final = 1000
@@ -32,10 +37,30 @@ EXIT_SECONDS: Final = 0.5
 MAX_EXACT_INTEGER: Final = 2**53
 """JavaScript represents integers exactly up to this value."""
 MAX_LINE_BYTES: Final = 1 << 26
-READ_ONLY: Final = "the console is read-only: start it with --write to run CREATE, DROP or INSERT"
+READ_ONLY: Final = "the console is read-only: start it with --write to make changes"
 
 Config = Mapping[str, str]
 """Connection settings. They may include a password, so they are passed on standard input and not as arguments."""
+
+
+class PersistentQueries:
+    """The operations on persistent queries."""
+
+    def __init__(self, store: kafkalite.Store) -> None:
+        self._store = store
+
+    def queries(self, listing: Listing = FIRST_PAGE) -> Row:
+        """List the persistent queries with their lag, counts and errors."""
+        try:
+            self._store.topic(TOPIC, create=False)
+        except kafkalite.UnknownTopicError:  # which needs no DuckDB
+            return listing.page_of([])
+        result = self._store.sql("SHOW QUERIES")
+        return listing.page_of([dict(zip(result.columns, row, strict=True)) for row in result], "name")
+
+    def drop_query(self, name: str) -> None:
+        """Drop a persistent query. Its target topic remains."""
+        self._store.sql('DROP QUERY "{}"'.format(name.replace('"', '""')))
 
 
 class Queries:
@@ -66,7 +91,7 @@ class Queries:
         child = await (prepared or self._start())
         return child if child.returncode is None else await self._start()
 
-    async def run(self, query: str) -> AsyncIterator[str]:
+    async def run(self, query: str, *, is_confirmed: bool = False) -> AsyncGenerator[str, None]:
         """Yield the lines that the process prints. Closing the iterator stops the process."""
         child = await self._take()
         assert child.stdin is not None
@@ -74,7 +99,7 @@ class Queries:
         assert child.stderr is not None
         deadline: float | None = monotonic() + TIMEOUT_SECONDS
         try:
-            child.stdin.write(json.dumps([query, self._config]).encode() + b"\n")
+            child.stdin.write(json.dumps([query, self._config, is_confirmed]).encode() + b"\n")
             while line := await asyncio.wait_for(
                 child.stdout.readline(), None if deadline is None else deadline - monotonic()
             ):
@@ -118,15 +143,16 @@ def main(store: str, write: str = "") -> None:
     request = sys.stdin.buffer.readline()
     if not request:
         return
-    query, config = json.loads(request)
+    query, config, is_confirmed = json.loads(request)
     Thread(target=_interrupt_at_eof, args=(_detach_stdin(),), daemon=True).start()
     try:
-        with kafkalite.connect(store, create=False, read_only=not write, config=config) as opened:
+        with kafkalite.connect(store, create=False, read_only=not (write and is_confirmed), config=config) as opened:
             _print_rows(opened.sql(query))
-    except kafkalite.StorePermissionError as error:
-        _print({"error": str(error) if write else READ_ONLY})
     except kafkalite.KafkaliteError as error:
-        _print({"error": str(error)})
+        if isinstance(error, kafkalite.StorePermissionError) and "read_only=True" in str(error):
+            _print({"needs_confirmation": True} if write else {"error": READ_ONLY})
+        else:
+            _print({"error": str(error)})
     except KeyboardInterrupt:
         pass
 

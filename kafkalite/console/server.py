@@ -29,7 +29,7 @@ def serve(
         store: The store to show.
         target: The path or URL that `store` was opened with.
         port: The port on 127.0.0.1. 0 picks a free one.
-        write: Whether the page may append records, run the cleaner, and run INSERT.
+        write: Whether the page may change the store.
         config: The connection settings that `store` was opened with. Queries open their own connections.
         on_ready: Called with the URL once browsers can connect.
 

@@ -74,6 +74,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.decoded": "writes decoded values as JSON",
         "formats.tables": "infers fields, and decodes those that a query needs",
         "sql": "the definitions, checkpoints and state of persistent queries",
+        "console": "validates requests, and formats JSON without changing its numbers",
     },
     "pyarrow": {
         "formats.tables.layout": "converts records to Arrow (extra `sql`)",

@@ -1,0 +1,127 @@
+"""The list of groups, the page of one group, and the reset of its offsets.
+
+A reset has two steps. The preview resolves a position to offsets, as `kafka-consumer-groups.sh --dry-run` does. The
+page then sends those offsets back, so that exactly what the user saw is applied.
+"""
+
+from collections import defaultdict
+from heapq import nlargest
+from typing import Final, Literal
+
+import msgspec
+
+import kafkalite
+from kafkalite.console.listing import FIRST_PAGE, Listing, Row
+from kafkalite.console.live import Live
+from kafkalite.console.search import open_topic, parse_integer, parse_time
+
+MAX_LAG_SERIES: Final = 8
+"""The number of groups in the lag chart."""
+MAX_LISTED_TOPICS: Final = 1000
+
+
+class OffsetChange(msgspec.Struct):
+    """A row of the preview."""
+
+    topic: str
+    partition: int
+    committed: int | None
+    offset: int
+
+
+class Groups:
+    """The operations on consumer groups and share groups."""
+
+    def __init__(self, store: kafkalite.Store, live: Live) -> None:
+        self._store = store
+        self._live = live
+
+    def groups(self, listing: Listing = FIRST_PAGE, topic: str | None = None) -> Row:
+        """List all groups, or those that read a topic along with their lag in it."""
+        snapshot = self._live.snapshot()
+        rows = [] if snapshot is None else list(snapshot.groups.values())
+        if snapshot is not None and topic is not None:
+            rows = [one | {"lag": lag_of(snapshot.sample.groups[one["group"]], topic)} for one in rows]
+            rows = [one for one in rows if one["lag"] is not None]
+        charted = nlargest(MAX_LAG_SERIES, listing.matching(rows, "group"), key=lambda one: one["lag"])
+        history = self._live.lag_history(sorted(one["group"] for one in charted))
+        return listing.page_of(rows, "group") | {"status": self._live.status(), "history": history}
+
+    def group(self, group: str) -> Row:
+        """Describe a group."""
+        (info,) = self._store.groups(group)
+        topics = sorted({one.topic for one in info.partitions})
+        return {
+            "state": info.state, "type": info.type, "assignor": info.assignor, "members": len(info.members),
+            "lag": info.lag, "partitions": len(info.partitions), "topics": topics[:MAX_LISTED_TOPICS],
+            "history": self._live.lag_history([group]),
+        }  # fmt: skip
+
+    def members(self, group: str, listing: Listing = FIRST_PAGE) -> Row:
+        """List a group's members."""
+        (info,) = self._store.groups(group)
+        return listing.page_of(
+            {"member": one.member_id, "client": one.client_id, "host": one.host, "partitions": len(one.partitions)}
+            for one in info.members
+        )
+
+    def offsets(self, group: str, listing: Listing = FIRST_PAGE) -> Row:
+        """List a group's progress in each partition."""
+        (info,) = self._store.groups(group)
+        rows = (one._asdict() | {"lag": _lag(one), "metadata": None} for one in info.partitions)
+        return listing.page_of(rows, "topic") | {"type": info.type}
+
+    def preview_reset(
+        self,
+        group: str,
+        to: Literal["earliest", "latest", "time", "offset", "shift"],
+        value: str = "",
+        topic: str | None = None,
+        partition: int | None = None,
+    ) -> list[Row]:
+        """Return the new offset of each selected partition. One that is out of range becomes the nearest valid one."""
+        (info,) = self._store.groups(group)
+        by_topic = defaultdict(list)
+        for one in info.partitions:
+            if topic in (None, one.topic) and partition in (None, one.partition):
+                by_topic[one.topic].append(one)
+        if not by_topic:
+            where = ("" if topic is None else f" of topic {topic!r}") + ("" if partition is None else f" {partition}")
+            raise ValueError(f"group {group!r} reads no partition{where}: choose one that its page lists")
+        rows = []
+        for name, partitions in by_topic.items():
+            at_time = open_topic(self._store, name).offsets_for_time(parse_time(value)) if to == "time" else {}
+            for one in partitions:
+                current = one.start if one.committed is None else one.committed
+                if to in ("offset", "shift"):
+                    wanted = parse_integer(value) + (current if to == "shift" else 0)
+                else:
+                    wanted = at_time[one.partition] if to == "time" else one.start if to == "earliest" else one.end
+                offset = max(one.start, min(wanted, one.end))
+                change = {"topic": name, "partition": one.partition, "committed": one.committed, "offset": offset}
+                rows.append(change | {"shift": offset - max(current, one.start), "lag": one.end - offset})
+        return rows
+
+    def reset_offsets(self, group: str, changes: list[OffsetChange]) -> None:
+        """Apply a preview, unless the group has committed other offsets since."""
+        (info,) = self._store.groups(group)
+        committed = {(one.topic, one.partition): one.committed for one in info.partitions}
+        if not info.members and any(committed.get((one.topic, one.partition)) != one.committed for one in changes):
+            raise ValueError(f"the offsets of group {group!r} have changed since the preview: preview the reset again")
+        offsets = {kafkalite.TopicPartition(one.topic, one.partition): one.offset for one in changes}
+        self._store.alter_offsets(group, offsets)
+
+    def delete_group(self, group: str) -> None:
+        """Delete a group that has no members."""
+        self._store.delete_group(group)
+
+
+def lag_of(group: kafkalite.GroupInfo, topic: str) -> int | None:
+    """Return a group's lag in a topic, or None if it does not read the topic."""
+    lags = [_lag(one) for one in group.partitions if one.topic == topic]
+    return sum(lags) if lags else None
+
+
+def _lag(partition: kafkalite.GroupPartition) -> int:
+    """A partition without a committed offset counts in full, as in `GroupInfo.lag`."""
+    return partition.end - partition.start if partition.lag is None else partition.lag

@@ -1,0 +1,185 @@
+"""Searching, opening and appending records, and resending dead letters."""
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Annotated, Final, Literal
+
+import msgspec
+
+import kafkalite
+from kafkalite.console import search
+from kafkalite.console.display import MAX_PREVIEW_CHARACTERS, Kind, field_paths, field_texts, full_text, render
+from kafkalite.console.listing import FIRST_PAGE, Listing, Row
+from kafkalite.console.search import Cursor, Filter, RawRecord, open_topic
+from kafkalite.formats.records.dead_letter import HEADER_PREFIX
+from kafkalite.formats.tables.registered import Schemas
+
+MAX_RECORDS: Final = 100
+"""The maximum number of records in one response."""
+MAX_CHARACTERS: Final = 50_000
+"""The limit for a key or value in the detail view. It can be copied or downloaded in full."""
+MAX_HEADERS: Final = 200
+MAX_COLUMNS: Final = 50
+MAX_FIELDS: Final = 200
+SAMPLED_RECORDS: Final = 30
+"""The number of matches whose fields are offered as columns."""
+MAX_LETTERS: Final = 10_000
+"""The number of dead letters that are listed, and that can be resent at once."""
+
+Encoding = Literal["text", "json", "hex", "null"]
+Columns = Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_COLUMNS)]
+Limit = Annotated[int, msgspec.Meta(ge=1, le=MAX_RECORDS)]
+
+
+class Selection(msgspec.Struct, frozen=True):
+    """The filters of the records tab."""
+
+    start: Literal["newest", "oldest", "offset", "time"] = "newest"
+    at: str = ""
+    """The offset or the time."""
+    partition: int | None = None
+    key: str = ""
+    text: str = ""
+    type: Kind = "auto"
+    columns: Columns = ()
+
+
+class Records:
+    """The operations on records."""
+
+    def __init__(self, store: kafkalite.Store) -> None:
+        self._store = store
+
+    def _filter(self, selection: Selection) -> Filter:
+        return Filter(selection.key, selection.text, selection.type, Schemas(self._store))
+
+    def search(
+        self, topic: str, selection: Selection, cursor: Cursor | None = None, topic_id: str | None = None,
+        limit: Limit = MAX_RECORDS, *, follow: bool = False,
+    ) -> Row:  # fmt: skip
+        """Search from the start position, or from the cursor of the previous response. Following starts at the end."""
+        handle, wanted = open_topic(self._store, topic, topic_id), self._filter(selection)
+        if cursor is None:
+            cursor = search.start(handle, "newest" if follow else selection.start, selection.at, selection.partition)
+        elif follow and selection.partition is None and len(cursor) < handle.partition_count:
+            cursor = handle.beginning_offsets() | cursor
+        fields: dict[str, None] = {}
+        sampled = iter(range(SAMPLED_RECORDS))
+
+        def describe(record: RawRecord) -> Row:
+            key, value = wanted.decode(topic, record.key, record.value)
+            if next(sampled, None) is not None:
+                fields.update(dict.fromkeys(islice(field_paths(value), MAX_FIELDS)))
+            cells = field_texts(value, selection.columns)
+            return _row(record, key, value, wanted.type) | {"fields": cells, "hit": wanted.hit(record)}
+
+        backward = selection.start == "newest" and not follow
+        result = search.search(handle, cursor, wanted.matches, describe, limit, backward=backward)
+        return result._asdict() | {"fields": list(fields)[:MAX_FIELDS], "topic_id": handle.topic_id}
+
+    def record(self, topic: str, partition: int, offset: int, selection: Selection) -> Row:
+        """Return one record with its headers. Of a long key or value, return the part around the search hit."""
+        record, wanted = self._read(topic, partition, offset), self._filter(selection)
+        key, value = wanted.decode(topic, record.key, record.value)
+        headers = [
+            (name[:MAX_PREVIEW_CHARACTERS], render(data, "auto", MAX_CHARACTERS // 10))
+            for name, data in record.headers[:MAX_HEADERS]
+        ]
+        return {
+            "time": record.timestamp_ms,
+            "key": _excerpt(key, "auto", wanted),
+            "value": _excerpt(value, wanted.type, wanted),
+            "schema_id": int.from_bytes((record.value or b"")[1:5]) if value != record.value else None,
+            "headers": headers,
+            "header_count": len(record.headers),
+            "size": len(record.value or b""),
+        }
+
+    def content(
+        self, topic: str, partition: int, offset: int, part: Literal["key", "value"], type: Kind | None = None  # noqa: A002
+    ) -> bytes:  # fmt: skip
+        """Return an entire key or value: as text of this type, or else as it is stored."""
+        record = self._read(topic, partition, offset)
+        key, value = record.key, record.value
+        if type is not None:
+            key, value = self._filter(Selection(type=type)).decode(topic, key, value)
+        data = key if part == "key" else value
+        return data or b"" if type is None else (full_text(data, type)["text"] or "").encode(errors="replace")
+
+    def _read(self, topic: str, partition: int, offset: int) -> RawRecord:
+        handle = open_topic(self._store, topic)
+        record = next(handle.read(partition, start=offset, until=offset + 1), None)
+        if record is None:
+            raise ValueError(f"partition {partition} has no record at offset {offset}: it may have been compacted")
+        return record
+
+    def append(
+        self, topic: str, key: tuple[Encoding, str], value: tuple[Encoding, str], headers: Sequence[tuple[str, str]],
+        partition: int | None = None,
+    ) -> Row:  # fmt: skip
+        """Append a record. The key and the value each come with their encoding."""
+        metadata = open_topic(self._store, topic).append(
+            _encode("value", *value),
+            key=_encode("key", *key),
+            partition=partition,
+            headers=[(name, text.encode()) for name, text in headers],
+        )
+        return metadata._asdict()
+
+    # Dead letters
+
+    def dead_letters(self, topic: str, listing: Listing = FIRST_PAGE) -> Row:
+        """List the dead letters that have not been resent. `matching` identifies those of all pages."""
+        handle, decoder = open_topic(self._store, topic), self._filter(Selection())
+        rows = []
+        for letter in islice(kafkalite.dead_letters(self._store, topic), MAX_LETTERS + 1):
+            record = letter.record
+            row = _row(record, *decoder.decode(letter.source_topic or topic, record.key, record.value), "auto")
+            row |= {"source": letter.source_topic, "group": letter.group_id, "attempts": letter.delivery_count}
+            error = letter.error and letter.error[:MAX_PREVIEW_CHARACTERS]
+            rows.append(row | {"error": error, "key_text": row["key"]["text"]})
+        matching = listing.matching(rows[:MAX_LETTERS], "error", "source", "group", "key_text")
+        return listing.page_of(matching) | {
+            "matching": [(one["partition"], one["offset"], one["source"]) for one in matching],
+            "limit": MAX_LETTERS if len(rows) > MAX_LETTERS else None,
+            "topic_id": handle.topic_id,
+        }
+
+    def resend(self, topic: str, topic_id: str, letters: set[tuple[int, int]], to: str | None = None) -> Row:
+        """Resend the dead letters at these partitions and offsets. Those that were already resent are ignored."""
+        open_topic(self._store, topic, topic_id)
+        report = kafkalite.resend(
+            self._store, topic, where=lambda one: (one.record.partition, one.record.offset) in letters, to=to
+        )
+        return {"sent": sum(report.sent.values())}
+
+
+def _row(record: RawRecord, key: bytes | None, value: bytes | None, kind: str) -> Row:
+    return {
+        "partition": record.partition,
+        "offset": record.offset,
+        "time": record.timestamp_ms,
+        "key": render(key, "auto", MAX_PREVIEW_CHARACTERS),
+        "value": render(value, kind, MAX_PREVIEW_CHARACTERS),
+        "is_dead_letter": any(name == HEADER_PREFIX + "topic" for name, _ in record.headers),
+    }
+
+
+def _excerpt(data: bytes | None, kind: str, wanted: Filter) -> Row:
+    shown = full_text(data, kind, pretty=True)
+    text = shown["text"]
+    if text is None or len(text) <= MAX_CHARACTERS:
+        return shown
+    start = max(0, (wanted.position_in(text) or 0) - MAX_CHARACTERS // 2)
+    start = text.find("\n", start, start + MAX_PREVIEW_CHARACTERS) + 1 or start if start else 0
+    return shown | {"text": text[start : start + MAX_CHARACTERS], "truncated": True, "start": start}
+
+
+def _encode(part: str, encoding: Encoding, text: str) -> bytes | None:
+    try:
+        if encoding == "json":
+            msgspec.json.decode(text, type=msgspec.Raw)
+        return None if encoding == "null" else bytes.fromhex(text) if encoding == "hex" else text.encode()
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        name = "JSON" if encoding == "json" else "hexadecimal"
+        raise ValueError(f"the {part} is not valid {name} ({error}): correct it, or append it as text") from None

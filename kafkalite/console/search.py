@@ -1,0 +1,262 @@
+"""Searches a topic forward or backward from a position, and merges the matches of its partitions by timestamp.
+
+A search reads in rounds. Each round reads one window of offsets, twice as large as the last, from each partition that
+may still have one of the next matches. A match is returned only when no partition can have an earlier one, so a busy
+partition and a quiet one interleave correctly.
+
+A search ends when it has enough matches, at the end of the topic, or after `SEARCH_SECONDS`. It returns a cursor that
+the next call resumes from, so the page can show the progress of a long search and stop it. Following a topic repeats
+the forward search.
+"""
+
+import contextlib
+import math
+import re
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from heapq import merge
+from time import monotonic
+from typing import Final, NamedTuple
+
+import kafkalite
+from kafkalite.console.display import render, searchable_text
+from kafkalite.console.listing import Row
+from kafkalite.formats.tables.readers import offset_ranges
+from kafkalite.formats.tables.registered import Schemas, is_registered
+from kafkalite.model import REPARTITION_GAP
+
+SEARCH_SECONDS: Final = 1.0
+FAST_ROUND_SECONDS: Final = 0.25
+"""Windows grow only while a round takes less than this."""
+HIT_CONTEXT: Final = 16
+"""The number of characters that are shown on each side of a search hit."""
+
+Raw = kafkalite.Topic[bytes, bytes | None]
+RawRecord = kafkalite.Record[bytes, bytes | None]
+Cursor = dict[int, int]
+"""The next offset to read, by partition. In a backward search, the exclusive end of the next window."""
+
+
+def open_topic(store: kafkalite.Store, name: str, topic_id: str | None = None) -> Raw:
+    """Open an existing topic. With an id, refuse a topic that has replaced the one that the user saw."""
+    topic = store.topic(name, create=False)
+    if topic_id not in (None, topic.topic_id):
+        raise ValueError(f"topic {name!r} was deleted and created again since this page loaded it: reload the page")
+    return topic
+
+
+def parse_integer(text: str) -> int:
+    """Parse an integer that the user typed."""
+    if not re.fullmatch(r"[+-]?[0-9]{1,19}", text.strip()):
+        raise ValueError(f"{text!r} is not valid: enter a whole number")
+    return int(text)
+
+
+def parse_time(text: str) -> datetime:
+    """Parse an ISO 8601 time, which is in UTC unless it has a time zone."""
+    try:
+        time = datetime.fromisoformat(text)
+    except ValueError:
+        raise ValueError(f"{text!r} is not a time: enter one such as 2013-01-01T05:00") from None
+    return time if time.tzinfo else time.replace(tzinfo=UTC)
+
+
+class Filter:
+    """Decodes and selects records. All conditions that are set must hold.
+
+    `key` is the entire key, as displayed. `text` is a case-insensitive substring of the key, the value or a header; the
+    space after the name of a JSON field is optional. `type` is the format of values.
+    """
+
+    def __init__(self, key: str = "", text: str = "", type: str = "auto", schemas: Schemas | None = None) -> None:  # noqa: A002
+        self.type = type
+        self._key = key
+        self._schemas = schemas
+        compact = text.lower().replace('": ', '":')
+        self._needles = {text.lower(), compact, compact.replace('":', '": ')} - {""}
+        self._pattern = re.compile("|".join(map(re.escape, sorted(self._needles, key=len))), re.IGNORECASE)
+
+    def decode(self, topic: str, key: bytes | None, value: bytes | None) -> tuple[bytes | None, bytes | None]:
+        """Convert a key with a schema id to JSON, and likewise the value unless the user has chosen a type."""
+        return self._to_json(key, topic), self._to_json(value, None) if self.type == "auto" else value
+
+    def _to_json(self, data: bytes | None, key_of: str | None) -> bytes | None:
+        if self._schemas is not None and is_registered(data):
+            with contextlib.suppress(Exception):  # the header is a coincidence, or the schema is missing
+                return self._schemas.to_json(data, key_of)
+        return data
+
+    def matches(self, record: RawRecord) -> bool:
+        """Return whether a record matches."""
+        key, value = self.decode(record.topic, record.key, record.value)
+        if self._key and (key is None or render(key, "auto", len(self._key) + 1)["text"] != self._key):
+            return False
+        if not self._needles:
+            return True
+        for _, text in self._parts(key, value, record):
+            lowered = text.lower()
+            for needle in self._needles:
+                if needle in lowered:
+                    return True
+        return False
+
+    def _parts(self, key: bytes | None, value: bytes | None, record: RawRecord) -> list[tuple[str, str]]:
+        parts = [("value", searchable_text(value, self.type)), ("key", searchable_text(key, "auto"))]
+        return parts + [("header", f"{name}: {searchable_text(data, 'auto')}") for name, data in record.headers]
+
+    def position_in(self, text: str) -> int | None:
+        """Return the position of the first search hit."""
+        found = self._pattern.search(text) if self._needles else None
+        return None if found is None else found.start()
+
+    def hit(self, record: RawRecord) -> Row | None:
+        """Return the first search hit with the text around it, and the part of the record that has it."""
+        if self._needles:
+            for part, text in self._parts(*self.decode(record.topic, record.key, record.value), record):
+                if found := self._pattern.search(text):
+                    start, end = max(0, found.start() - HIT_CONTEXT), found.end() + HIT_CONTEXT
+                    return {"part": part, "text": "…" * (start > 0) + text[start:end] + "…" * (end < len(text))}
+        return None
+
+
+class SearchResult(NamedTuple):
+    """The matches of one search in display order, and the cursor for the next one."""
+
+    records: list[Row]
+    cursor: Cursor
+    searched: int
+    """The number of offsets that the cursor has advanced by."""
+    remaining: int
+    """The number of offsets from the cursor to the end of the topic, or to its start in a backward search."""
+
+
+def start(topic: Raw, position: str, value: str = "", partition: int | None = None) -> Cursor:
+    """Return the cursor for `newest`, `oldest`, or the `offset` or `time` in `value`."""
+    ranges = offset_ranges(topic)
+    if partition is not None:
+        if partition not in ranges:
+            raise ValueError(f"topic {topic.name!r} has no partition {partition}: use 0 to {len(ranges) - 1}")
+        ranges = {partition: ranges[partition]}
+    if position == "time":
+        wanted = topic.offsets_for_time(parse_time(value))
+    else:
+        offset = parse_integer(value) if position == "offset" else 0
+        wanted = {number: offsets.stop if position == "newest" else offset for number, offsets in ranges.items()}
+    return {number: min(max(wanted[number], offsets.start), offsets.stop) for number, offsets in ranges.items()}
+
+
+class _Entry(NamedTuple):
+    """A match, or the point up to which a partition has been read. Entries sort in display order."""
+
+    order: float
+    is_frontier: bool
+    partition: int
+    offset: int
+    row: Row | None = None
+
+
+@dataclass
+class _Scan:
+    """The progress in one partition."""
+
+    partition: int
+    unread: range
+    """The offsets that remain, in the order of the search."""
+    window: int
+    matches: list[_Entry] = field(default_factory=list)
+    """Only rows are kept, so that large values do not accumulate in memory."""
+    frontier: float = -math.inf
+    """The `order` of the last record that was read."""
+
+    def entries(self) -> Iterator[_Entry]:
+        yield from self.matches
+        if self.unread:
+            yield _Entry(self.frontier, is_frontier=True, partition=self.partition, offset=self.unread.start)
+
+
+def search(
+    topic: Raw, cursor: Cursor, matches: Callable[[RawRecord], bool], describe: Callable[[RawRecord], Row], limit: int,
+    *, backward: bool,
+) -> SearchResult:  # fmt: skip
+    """Find up to `limit` records, starting at a cursor, and return the row that `describe` makes of each."""
+    window = max(2, -(-limit // max(1, len(cursor))))
+    scans = {number: _Scan(number, one, window) for number, one in _unread(topic, cursor, backward=backward).items()}
+    total, deadline = sum(len(scan.unread) for scan in scans.values()), None
+    taken: list[_Entry] = []
+    pending = [scan for scan in scans.values() if scan.unread]
+    while pending and (deadline is None or monotonic() < deadline):
+        started = monotonic()
+        _read_windows(topic, pending, matches, describe, backward=backward)
+        deadline = deadline or monotonic() + SEARCH_SECONDS  # the first round alone may be slow
+        for scan in pending if monotonic() - started < FAST_ROUND_SECONDS else ():
+            scan.window *= 2
+        taken, pending = _next_matches(scans, limit)
+    for entry in taken:
+        scans[entry.partition].matches.pop(0)
+    rests = {
+        number: range(scan.matches[0].offset, scan.unread.stop, scan.unread.step) if scan.matches else scan.unread
+        for number, scan in scans.items()
+    }
+    remaining = sum(map(len, rests.values()))
+    cursor = {number: rest.start + backward for number, rest in rests.items()}
+    return SearchResult([entry.row for entry in taken if entry.row], cursor, total - remaining, remaining)
+
+
+def _unread(topic: Raw, cursor: Cursor, *, backward: bool) -> dict[int, range]:
+    """Return the offsets that remain after a cursor. Records that were removed meanwhile are left out."""
+    ranges, unread = offset_ranges(topic), {}
+    for number, offset in cursor.items():
+        offsets = ranges.get(number)
+        if offsets is None or not offsets.start - REPARTITION_GAP < offset <= offsets.stop:
+            raise kafkalite.OffsetOutOfRangeError(
+                f"topic {topic.name!r} has no offset {offset} in partition {number}: it was repartitioned, "
+                "created again or restored. Start the search again"
+            )
+        first = max(offset, offsets.start)
+        unread[number] = range(first - 1, offsets.start - 1, -1) if backward else range(first, offsets.stop)
+    return unread
+
+
+def _read_windows(
+    topic: Raw, scans: Sequence[_Scan], matches: Callable[[RawRecord], bool], describe: Callable[[RawRecord], Row],
+    *, backward: bool,
+) -> None:  # fmt: skip
+    """Read the next window of these partitions, in one request."""
+    sign = -1 if backward else 1
+    windows = {scan.partition: scan.unread[: scan.window][::sign] for scan in scans}
+    found: dict[int, list[_Entry]] = {number: [] for number in windows}
+    frontiers: dict[int, int] = {}
+    for batch in topic.batches(
+        start={number: one.start for number, one in windows.items()},
+        until={number: one.stop for number, one in windows.items()},
+    ):
+        number = batch.partition
+        if len(batch) and not (backward and number in frontiers):
+            frontiers[number] = sign * batch.timestamps_ms[0 if backward else -1]
+        found[number] += [
+            _Entry(sign * one.timestamp_ms, is_frontier=False, partition=number, offset=one.offset, row=describe(one))
+            for one in batch
+            if matches(one)
+        ]
+    for scan in scans:
+        scan.matches += found[scan.partition][::sign]
+        scan.unread = scan.unread[scan.window :]
+        scan.frontier = frontiers.get(scan.partition, scan.frontier)
+
+
+def _next_matches(scans: dict[int, _Scan], limit: int) -> tuple[list[_Entry], list[_Scan]]:
+    """Return the matches that are certain to come next, and the partitions that may have others among `limit`."""
+    certain: list[_Entry] = []
+    pending: list[_Scan] = []
+    count = 0
+    for entry in merge(*(scan.entries() for scan in scans.values())):
+        if count == limit:
+            break
+        if entry.is_frontier:
+            pending.append(scans[entry.partition])
+        else:
+            count += 1
+            if not pending:
+                certain.append(entry)
+    return certain, pending

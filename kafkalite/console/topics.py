@@ -1,0 +1,90 @@
+"""The list of topics, the page of one topic, and the operations that create, alter and delete topics."""
+
+from itertools import islice
+from typing import Final
+
+import kafkalite
+from kafkalite.console.display import MAX_PREVIEW_CHARACTERS, render
+from kafkalite.console.groups import lag_of
+from kafkalite.console.listing import FIRST_PAGE, Listing, Row
+from kafkalite.console.live import Live
+from kafkalite.console.search import Filter, open_topic
+from kafkalite.formats.tables.registered import Schemas
+
+MAX_SCHEDULED: Final = 100
+MAX_NAMED_GROUPS: Final = 20
+RETENTION_SETTINGS: Final = ("cleanup_policy", "retention_ms", "retention_bytes")
+
+
+class Topics:
+    """The operations on topics."""
+
+    def __init__(self, store: kafkalite.Store, live: Live) -> None:
+        self._store = store
+        self._live = live
+
+    def topics(self, listing: Listing = FIRST_PAGE, *, internal: bool = False) -> Row:
+        """List the topics. By convention, internal ones start with an underscore."""
+        snapshot = self._live.snapshot()
+        rows = [{"topic": name} for name in self._store.topics()] if snapshot is None else snapshot.topics.values()
+        shown = [one for one in rows if internal or not one["topic"].startswith("_")]
+        more = {"status": self._live.status(), "totals": snapshot and snapshot.totals, "hidden": len(rows) - len(shown)}
+        return listing.page_of(shown, "topic") | more
+
+    def topic(self, topic: str) -> Row:
+        """Describe a topic. Its size and its groups are as of the latest sample."""
+        handle, snapshot = open_topic(self._store, topic), self._live.snapshot()
+        settings = handle.settings
+        known = {} if snapshot is None else snapshot.sample.groups
+        groups = [name for name, one in known.items() if lag_of(one, topic) is not None]
+        return {
+            **({} if snapshot is None else snapshot.topics.get(topic, {})),
+            **{name: settings.get(name) for name in RETENTION_SETTINGS},
+            "topic_id": handle.topic_id,
+            "partitions": handle.partition_count,
+            "group_count": None if snapshot is None else len(groups),
+            "groups": groups[:MAX_NAMED_GROUPS],
+            "scheduled": handle.scheduled_count(),
+        }
+
+    def partitions(self, topic: str, listing: Listing = FIRST_PAGE) -> Row:
+        """List a topic's partitions with their offsets and sizes."""
+        return listing.page_of(one._asdict() for one in self._store.partition_stats(topic))
+
+    def settings(self, topic: str) -> list[Row]:
+        """List a topic's settings. Values are text, because JavaScript cannot represent every 64-bit integer."""
+        return [one._asdict() for one in open_topic(self._store, topic).describe_settings()]
+
+    def scheduled(self, topic: str) -> Row:
+        """List the scheduled records that are due first."""
+        handle, decoder = open_topic(self._store, topic), Filter(schemas=Schemas(self._store))
+        rows = []
+        for one in islice(handle.scheduled(), MAX_SCHEDULED):
+            key, value = decoder.decode(topic, one.key, one.value)
+            parts = {"key": render(key, "auto", MAX_PREVIEW_CHARACTERS)}
+            parts["value"] = render(value, "auto", MAX_PREVIEW_CHARACTERS)
+            rows.append({"due": one.deliver_at_ms, "partition": one.partition} | parts)
+        return {"rows": rows, "total": len(rows) if len(rows) < MAX_SCHEDULED else handle.scheduled_count()}
+
+    def create_topic(self, topic: str, partitions: int, settings: dict[str, str]) -> None:
+        """Create a topic that does not exist yet."""
+        try:
+            open_topic(self._store, topic)
+        except kafkalite.UnknownTopicError:
+            self._store.topic(topic, partitions=partitions, config=settings)
+        else:
+            raise ValueError(f"topic {topic!r} already exists: choose another name")
+
+    def alter_topic(self, topic: str, topic_id: str, settings: dict[str, str], partitions: int | None = None) -> None:
+        """Change settings, or add partitions."""
+        open_topic(self._store, topic, topic_id).alter(partitions=partitions, config=settings)
+
+    def delete_topic(self, topic: str, topic_id: str) -> None:
+        """Delete a topic."""
+        open_topic(self._store, topic, topic_id)
+        self._store.delete_topic(topic)
+
+    def clean(self) -> Row:
+        """Apply retention and compaction now."""
+        report = self._store.compact()
+        return {"removed": report.expired + report.superseded, "freed_bytes": report.freed_bytes}
