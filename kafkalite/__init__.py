@@ -81,6 +81,7 @@ from kafkalite.errors import (
 from kafkalite.formats.serde import JSON, MSGPACK, Serde, json, optional
 from kafkalite.model import (
     Acl,
+    BrokerInfo,
     GroupInfo,
     GroupMember,
     GroupMetadata,
@@ -88,6 +89,7 @@ from kafkalite.model import (
     Record,
     RecordMetadata,
     ScheduledRecord,
+    SettingInfo,
     ShareRecord,
     TopicPartition,
 )
@@ -117,6 +119,7 @@ __all__ = [
     "BackupConflictError",
     "BackupError",
     "BackupReport",
+    "BrokerInfo",
     "CompactReport",
     "ClosedError",
     "ConcurrentUseError",
@@ -175,6 +178,7 @@ __all__ = [
     "Server",
     "SerializationError",
     "StaleMemberEpochError",
+    "SettingInfo",
     "ShareGroup",
     "ShareRecord",
     "Stats",

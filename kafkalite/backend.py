@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Acl, GroupInfo, GroupMetadata, TopicPartition
+from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMetadata, SettingInfo, TopicPartition
 from kafkalite.storage.catalog import TopicState, matching
 from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
@@ -470,6 +470,9 @@ class Topics(Protocol):
     def settings(self, topic: TopicState) -> dict[str, Any]:
         """Return the current settings. A state may have defaults for those that the user is not authorized to see."""
 
+    def describe_settings(self, topic: TopicState) -> list[SettingInfo]:
+        """Return the current settings with their defaults and descriptions, in any order."""
+
     def validate(self, settings: Mapping[str, Any]) -> None:
         """Refuse topic settings that need a feature which this backend lacks."""
 
@@ -549,6 +552,7 @@ class Admin(Protocol):
     def flush(self, timeout: float | None) -> None: ...
     def ping(self) -> None: ...
     def stats(self) -> "Stats": ...
+    def brokers(self) -> list[BrokerInfo]: ...
     def partition_stats(self, names: Sequence[str]) -> "list[PartitionStats]": ...
     def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]: ...
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None: ...

@@ -10,6 +10,7 @@ from types import MappingProxyType, NoneType, UnionType
 from typing import Any, Final, Literal, NamedTuple, TypedDict, get_args
 
 from kafkalite.errors import ConfigError
+from kafkalite.model import SettingInfo
 
 Scope = Literal["store", "topic", "producer", "group", "group_config", "server", "cluster"]
 
@@ -46,6 +47,14 @@ class Setting(NamedTuple):
         """The type in words, such as "str or None"."""
         kinds = get_args(self.type) or (self.type,)
         return " or ".join(_TYPE_NAMES.get(kind) or kind.__name__ for kind in kinds)
+
+    @property
+    def choices(self) -> tuple[str, ...]:
+        """The values of an enumeration or a boolean, as Kafka spells them."""
+        if self.type in (int, float) or self.pattern:
+            return ()
+        valid = self.valid or ((False, True) if self.type is bool else ())
+        return tuple(dict.fromkeys(kafka_text(self.name, value) for value in valid))
 
     def check(self, value: Any) -> Any:
         """Convert a value to the setting's type; raise `ConfigError` if it is invalid."""
@@ -529,7 +538,23 @@ def normalized(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 def kafka_text(name: str, value: Any) -> str:
     """Format the value of a topic setting as Apache Kafka spells it."""
+    if isinstance(value, float) and 0 < value < 0.001:  # Java's notation, which clients compare as text
+        from decimal import Decimal  # noqa: PLC0415  (slow to import, and rarely needed)
+
+        digits, _, exponent = f"{Decimal(str(value)):E}".partition("E")
+        return f"{digits if '.' in digits else digits + '.0'}E{exponent}"
     return "uncompressed" if (name, value) == ("compression_type", "none") else as_text(value)
+
+
+def describe_topic(overrides: Mapping[str, Any]) -> list[SettingInfo]:
+    """Describe all settings of a store's topic, given those that were set explicitly."""
+    return [
+        SettingInfo(
+            name.replace("_", "."), kafka_text(name, overrides.get(name, row.default)), kafka_text(name, row.default),
+            row.meaning, row.choices,
+        )
+        for name, row in SETTINGS["topic"].items()
+    ]  # fmt: skip
 
 
 def changed(overrides: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:

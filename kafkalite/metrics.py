@@ -11,16 +11,13 @@ backend does not report has no sample: Apache Kafka has only offsets and groups.
 `kafkalite metrics STORE` serves them. This module needs the extra `metrics`.
 """
 
-import contextlib
 import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from kafkalite import GroupInfo, PartitionStats, Stats, Store
-from kafkalite.api.store import engine_of
-from kafkalite.errors import UnsupportedError, missing_extra
-from kafkalite.system import disk
+from kafkalite.errors import missing_extra
 
 try:
     from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily
@@ -110,8 +107,7 @@ class StoreCollector(Collector):
             name: kind(name, description, labels=labels.split())
             for name, (kind, description, labels) in FAMILIES.items()
         }
-        samples = (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats))
-        for name, labels, *values in (*samples, *_disk_samples(self._store)):
+        for name, labels, *values in (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats)):
             if None not in values:
                 families[name].add_metric(labels, *values)
         return families.values()
@@ -154,14 +150,6 @@ def _group_samples(groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
             yield "kafka_consumergroup_lag_sum", [name, topic], lags[topic]
 
 
-def _disk_samples(store: Store) -> Iterator[_Sample]:
-    with contextlib.suppress(UnsupportedError, OSError):  # a remote store, or one that was just moved
-        path = engine_of(store).place.path
-        path = path if path.is_dir() else path.parent  # a directory may be a mount point
-        yield "kafkalite_disk_free_bytes", [], disk.free_bytes(path)
-        yield "kafkalite_disk_size_bytes", [], disk.total_bytes(path)
-
-
 def _store_samples(stats: Stats) -> Iterator[_Sample]:
     yield "kafka_server_brokertopicmetrics_messagesin_total", [""], stats.records
     yield "kafka_server_brokertopicmetrics_bytesin_total", [""], stats.appended_bytes
@@ -175,6 +163,8 @@ def _store_samples(stats: Stats) -> Iterator[_Sample]:
     yield "kafkalite_segments", [], stats.segments
     yield "kafkalite_journal_bytes", [], stats.journal_bytes
     yield "kafkalite_index_bytes", [], stats.index_bytes
+    yield "kafkalite_disk_free_bytes", [], stats.disk_free_bytes
+    yield "kafkalite_disk_size_bytes", [], stats.disk_size_bytes
     yield "kafkalite_unpublished_bytes", [], stats.unpublished_bytes
     yield "kafkalite_era", [], stats.era
     yield "kafkalite_cleaning", [], stats.is_cleaning

@@ -178,6 +178,45 @@ class GroupInfo(NamedTuple):
         return sum(one.end - one.start if one.lag is None else one.lag for one in self.partitions)
 
 
+class BrokerInfo(NamedTuple):
+    """A broker of a cluster, or a host of a replicated store, as `Store.brokers` describes it.
+
+    Attributes:
+        node_id: The broker's id. The hosts of a replicated store are numbered from 1, in the order of their names.
+        address: `host:port`, or `None` if the cluster does not report it because the broker is offline.
+        is_online: Whether the broker is running and connected to the cluster.
+        leader_count: The number of partitions that it leads.
+        replica_count: The number of partitions that it has a replica of, including those that it leads.
+        in_sync_count: The number of those replicas that are in sync.
+    """
+
+    node_id: int
+    address: str | None
+    is_online: bool
+    leader_count: int
+    replica_count: int
+    in_sync_count: int
+
+
+class SettingInfo(NamedTuple):
+    """A setting of a topic, as `Topic.describe_settings` describes it (KIP-569).
+
+    Attributes:
+        name: Kafka's dotted name, such as `retention.ms`.
+        value: The current value, as Kafka prints it.
+        default: The value that applies to a topic which does not set it. `None` if the cluster does not report that,
+            or if `Topic.alter` does not know the setting.
+        description: What the setting means, in plain text. Empty if unknown.
+        choices: The valid values of an enumeration or a boolean. Empty for other settings.
+    """
+
+    name: str
+    value: str
+    default: str | None
+    description: str
+    choices: tuple[str, ...]
+
+
 class RecordMetadata(NamedTuple):
     """The position and timestamp of a committed record.
 

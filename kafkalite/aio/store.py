@@ -41,7 +41,7 @@ from kafkalite.config import (
 )
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
-from kafkalite.model import Acl, Durability, GroupInfo, Position, Raw, Record, TopicPartition, Until
+from kafkalite.model import Acl, BrokerInfo, Durability, GroupInfo, Position, Raw, Record, TopicPartition, Until
 from kafkalite.storage.maintenance.backup import BackupReport, Progress
 from kafkalite.storage.maintenance.check import Report
 from kafkalite.storage.maintenance.cleaner import CompactReport
@@ -890,6 +890,27 @@ class Store:
         """
         self._context.use()
         return await self._context.threads.call(self._sync.stats, pool=CHORES)
+
+    async def brokers(self) -> list[BrokerInfo]:
+        """List the brokers, including those that are offline, with the number of partitions on each.
+
+        In a replicated store, one host leads all partitions, and every host has a replica of each. The leader reports
+        this, so the call waits while there is none. Without topics, all counts are 0, and do not show which host leads
+        or is in sync.
+
+        On Apache Kafka, the counts cover the topics that the user may describe, including internal ones. A broker that
+        is offline is listed if it has a replica of one of them.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            One entry per broker, sorted by node id. A store that was opened by its path has none.
+
+        Raises:
+            StorePermissionError: The user lacks DESCRIBE on the cluster of a kafkalite server.
+        """
+        self._context.use()
+        return await self._context.threads.call(self._sync.brokers, pool=CHORES)
 
     async def check(self, *, progress: Progress | None = None) -> Report:
         """Verify the whole journal and compare the index with it. Other processes may keep writing.

@@ -18,7 +18,7 @@ from kafkalite.backend import Commit
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, Until
+from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, SettingInfo, Until
 from kafkalite.storage.catalog import TopicState
 from kafkalite.system.clock import check_timeout
 
@@ -78,6 +78,23 @@ class Topic(Generic[K, V]):
         Over `kafka://`, this returns the most recently fetched values, so that it does not block.
         """
         return dict(self._state().settings)
+
+    async def describe_settings(self) -> list[SettingInfo]:
+        """Describe the topic's settings, with their defaults and valid values (KIP-569).
+
+        To return a setting to its default value, call `alter(config={info.name: info.default})`. On Apache Kafka, the
+        defaults and descriptions are the broker's.
+
+        This call changes nothing, so it is safe to cancel.
+
+        Returns:
+            One entry per setting, sorted by name.
+
+        Raises:
+            StorePermissionError: The user lacks DESCRIBE_CONFIGS on the topic.
+        """
+        self._context.use()
+        return await self._context.look_up(self._sync.describe_settings)
 
     async def alter(
         self, *, partitions: int | None = None, config: ConfigMapping | None = None, **settings: Unpack[TopicSettings]
@@ -464,6 +481,24 @@ class Topic(Generic[K, V]):
         """
         self._context.use()
         return await self._context.look_up(partial(self._sync.end_offsets, isolation_level=isolation_level))
+
+    async def offsets_for_time(self, time: datetime | timedelta) -> dict[int, int]:
+        """Look up where each partition reaches a point in time, like Kafka's `offsetsForTimes` (KIP-79).
+
+        This call changes nothing, so it is safe to cancel.
+
+        Args:
+            time: An aware `datetime`, or a `timedelta` before now.
+
+        Returns:
+            The offset of the first record with this timestamp or a later one, by partition. If there is no such record
+            before the last stable offset, it is that offset, as in `end_offsets`.
+
+        Raises:
+            ConfigError: `time` is neither an aware `datetime` nor a `timedelta`.
+        """
+        self._context.use()
+        return await self._context.threads.call(partial(self._sync.offsets_for_time, time), pool=CHORES)
 
 
 def handle_of(topic: Any) -> Any:

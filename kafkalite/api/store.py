@@ -37,7 +37,7 @@ from kafkalite.errors import (
     noted_on,
 )
 from kafkalite.formats.serde import Serde, resolve, resolve_key
-from kafkalite.model import Acl, Durability, Position, Raw, Record, TopicPartition, Until
+from kafkalite.model import Acl, BrokerInfo, Durability, Position, Raw, Record, TopicPartition, Until
 from kafkalite.storage.catalog import TopicState, check_name, check_partitions
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.offsets import check_offset, check_partition
@@ -870,6 +870,25 @@ class Store:
         """
         self._handle.use()
         return self._backend.admin.stats()
+
+    def brokers(self) -> list[BrokerInfo]:
+        """List the brokers, including those that are offline, with the number of partitions on each.
+
+        In a replicated store, one host leads all partitions, and every host has a replica of each. The leader reports
+        this, so the call waits while there is none. Without topics, all counts are 0, and do not show which host leads
+        or is in sync.
+
+        On Apache Kafka, the counts cover the topics that the user may describe, including internal ones. A broker that
+        is offline is listed if it has a replica of one of them.
+
+        Returns:
+            One entry per broker, sorted by node id. A store that was opened by its path has none.
+
+        Raises:
+            StorePermissionError: The user lacks DESCRIBE on the cluster of a kafkalite server.
+        """
+        self._handle.use()
+        return self._backend.admin.brokers()
 
     def partition_stats(self, *topics: str) -> "list[PartitionStats]":
         """Return the offsets, sizes and record counts of partitions.

@@ -16,12 +16,12 @@ from kafkalite.api.batches import Batches, RecordBatch, decode_records
 from kafkalite.api.delays import due_time, scheduled_records
 from kafkalite.api.delivery import NO_OFFSET
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
-from kafkalite.api.positions import resolve_range, tail_offsets
+from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
 from kafkalite.backend import Backend, Commit, Reader, Source
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError, UnsupportedError, missing_extra
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, Until
+from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, SettingInfo, Until
 from kafkalite.storage.catalog import TopicState, check_partitions
 from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import TopicEncoder
@@ -88,6 +88,21 @@ class Topic(Generic[K, V]):
         """The topic's current settings, by their Kafka names with `_` in place of `.`."""
         self._handle.use()
         return self._backend.topics.settings(self._state)
+
+    def describe_settings(self) -> list[SettingInfo]:
+        """Describe the topic's settings, with their defaults and valid values (KIP-569).
+
+        To return a setting to its default value, call `alter(config={info.name: info.default})`. On Apache Kafka, the
+        defaults and descriptions are the broker's.
+
+        Returns:
+            One entry per setting, sorted by name.
+
+        Raises:
+            StorePermissionError: The user lacks DESCRIBE_CONFIGS on the topic.
+        """
+        self._handle.use()
+        return sorted(self._backend.topics.describe_settings(self._state))
 
     def alter(
         self, *, partitions: int | None = None, config: ConfigMapping | None = None, **settings: Unpack[TopicSettings]
@@ -567,6 +582,25 @@ class Topic(Generic[K, V]):
         topics = self._backend.topics
         bounds = topics.stable_bounds if isolation_level == "read_committed" else topics.bounds
         return {partition: end for partition, (_, end) in bounds(self._state, range(self.partition_count)).items()}
+
+    def offsets_for_time(self, time: datetime | timedelta) -> dict[int, int]:
+        """Look up where each partition reaches a point in time, like Kafka's `offsetsForTimes` (KIP-79).
+
+        Args:
+            time: An aware `datetime`, or a `timedelta` before now.
+
+        Returns:
+            The offset of the first record with this timestamp or a later one, by partition. If there is no such record
+            before the last stable offset, it is that offset, as in `end_offsets`.
+
+        Raises:
+            ConfigError: `time` is neither an aware `datetime` nor a `timedelta`.
+        """
+        if not isinstance(time, datetime | timedelta):
+            raise ConfigError(f"time={time!r} is not valid: pass an aware datetime, or a timedelta before now")
+        timestamp_ms, ends = timestamp_of(time, "time"), self.end_offsets()
+        found = self._backend.topics.offsets_for_time(self._state, list(ends), timestamp_ms)
+        return {partition: min(found[partition], end) for partition, end in ends.items()}
 
     def delete_records(self, before: Mapping[int, int]) -> None:
         """Delete the oldest records of partitions by advancing their log start offsets (KIP-107).

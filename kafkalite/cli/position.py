@@ -146,12 +146,5 @@ def offsets_at(
             raise CommandFailedError(f"topic {topic.name!r} has no partition {number}: it has {len(known)}")
     bounds = {number: known[number] for number in partitions or sorted(known)}
     resolved = position.resolve(topic, bounds)
-    if isinstance(resolved, Mapping):
-        return dict(resolved)
-    return {number: _at(topic, number, resolved, end) for number, (_, end) in bounds.items()}
-
-
-def _at(topic: kafkalite.Topic[Any, Any], partition: int, moment: Any, end: int) -> int:
-    """Return the offset of the first record at or after a time, or else the end offset."""
-    record = next(topic.read(partition, start=moment), None)
-    return end if record is None else record.offset
+    offsets = resolved if isinstance(resolved, Mapping) else topic.offsets_for_time(resolved)
+    return {number: offsets[number] for number in bounds}

@@ -142,17 +142,12 @@ def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalite.
     }
 
 
-def _setting_text(value: object) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)
-
-
 def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalite.PartitionStats]) -> None:
     total = counts.total(partitions)
     unit = "offsets" if total.records is None else "records"
     output.print_facts({"topic": found.name, "partitions": total.partitions, unit: getattr(total, unit)})
     output.print_heading("settings")
-    settings = sorted(found.settings.items())
-    output.print_facts({name.replace("_", "."): _setting_text(value) for name, value in settings})
+    output.print_facts({one.name: one.value for one in found.describe_settings()})
     output.print_heading("partitions")
     columns = ["PARTITION", "BEGINNING OFFSET", "END OFFSET", unit.upper()]
     rows = [

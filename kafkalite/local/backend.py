@@ -25,12 +25,13 @@ from kafkalite.backend import (
     Source,
     Writer,
 )
+from kafkalite.config import describe_topic
 from kafkalite.errors import UnsupportedError
 from kafkalite.local.cleaning import keep_clean
 from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
-from kafkalite.model import Acl, GroupInfo, TopicPartition
+from kafkalite.model import Acl, BrokerInfo, GroupInfo, SettingInfo, TopicPartition
 from kafkalite.storage import delayed
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.delay_timer import timer_of
@@ -169,6 +170,9 @@ class LocalTopics:
     def settings(self, topic: TopicState) -> dict[str, Any]:
         return dict(self.current(topic).settings)
 
+    def describe_settings(self, topic: TopicState) -> list[SettingInfo]:
+        return describe_topic(self.current(topic).overrides)
+
     def validate(self, settings: Mapping[str, Any]) -> None:
         """A store supports every setting."""
 
@@ -250,6 +254,9 @@ class LocalAdmin:
         from kafkalite.storage.maintenance.stats import gather
 
         return gather(self._engine)
+
+    def brokers(self) -> list[BrokerInfo]:
+        return []
 
     def remote_access(self) -> None:
         return None

@@ -1,5 +1,6 @@
 """Groups, users and ACLs of any Kafka cluster, through its admin API."""
 
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NoReturn, get_args
 
@@ -9,8 +10,8 @@ from confluent_kafka import admin as kafka
 from kafkalite import config, model
 from kafkalite.backend import Topics
 from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
-from kafkalite.model import Acl, GroupInfo, GroupMember, GroupPartition
-from kafkalite.remote.cluster import KafkaCluster
+from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMember, GroupPartition
+from kafkalite.remote.cluster import KafkaCluster, address_of
 from kafkalite.remote.failure import failure, unsupported
 from kafkalite.remote.reader import PartitionKey
 from kafkalite.remote.topics import known_settings
@@ -59,6 +60,18 @@ class KafkaAdmin:
     def stats(self) -> Stats:
         partitions = self.partition_stats(())
         return Stats(topics=len({one.topic for one in partitions}), partitions=len(partitions))
+
+    def brokers(self) -> list[BrokerInfo]:
+        found = self._cluster.retried(lambda seconds: self._cluster.metadata("listing brokers", seconds))
+        partitions = [one for topic in found.topics.values() for one in topic.partitions.values()]
+        leaders = Counter(one.leader for one in partitions)
+        replicas = Counter(node for one in partitions for node in one.replicas)
+        in_sync = Counter(node for one in partitions for node in one.isrs)
+        online = {node: address_of(one.host, one.port) for node, one in found.brokers.items()}
+        return [
+            BrokerInfo(node, online.get(node), node in online, leaders[node], replicas[node], in_sync[node])
+            for node in sorted({*online, *replicas})
+        ]
 
     def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:
         """Return only offsets: confluent-kafka cannot send DescribeLogDirs, and no API counts records."""

@@ -89,7 +89,7 @@ class RemoteBackend:
         server = connection if cluster.is_kafkalite else None
         self.identity = self._cluster = cluster
         self.location = cluster.name
-        kafka_topics = KafkaTopics(cluster)
+        kafka_topics = KafkaTopics(cluster, connection)
         self.topics: Topics = kafka_topics if server is None else ServerTopics(server, kafka_topics)
         kafka_admin = KafkaAdmin(cluster, self.topics, connection.offset_metadata)
         self.admin: Admin = kafka_admin if server is None else ServerAdmin(server, kafka_admin)

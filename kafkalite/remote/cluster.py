@@ -90,6 +90,11 @@ def hosts_of(target: str) -> str:
     return ",".join(host if re.search(r":\d+$", host) else f"{host}:{DEFAULT_PORT}" for host in hosts)
 
 
+def address_of(host: str, port: int) -> str:
+    """Return `host:port`, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 class KafkaCluster:
     """A connection to a cluster. Threads may share it; a forked child reconnects."""
 
@@ -220,13 +225,20 @@ class KafkaCluster:
 
         return self.until(once, KafkaTimeoutError)
 
+    def metadata(self, what: str, seconds: float = CALL_SECONDS) -> Any:
+        """Return the brokers that are online, and all topics with their partitions."""
+        try:
+            return self.admin.list_topics(timeout=seconds)
+        except KafkaException as error:
+            raise failure(error, f"{self.name}: {what}") from error
+
     def _brokers(self) -> list[str]:
         """Return the brokers' addresses if the cluster responds quickly. This also refreshes the partition leaders."""
         try:
             found = self.admin.list_topics(timeout=FIRST_TRY_SECONDS).brokers.values()
         except KafkaException:
             return []
-        return [f"[{one.host}]:{one.port}" if ":" in str(one.host) else f"{one.host}:{one.port}" for one in found]
+        return [address_of(str(one.host), one.port) for one in found]
 
     def _renew_admin(self) -> None:
         """Use a new client from now on: the old one remembers a group's coordinator even when that is gone."""

@@ -163,11 +163,15 @@ class Connection:
             AuthenticationError: The credentials are wrong, or the broker's certificate is not trusted.
             KafkaTimeoutError: No broker responded within `timeout` seconds.
         """
+        found = self.call_any(API_VERSIONS, ApiVersionsRequest(), 0, timeout)
+        return {one.api_key: range(one.min_version, one.max_version + 1) for one in found.api_keys}
+
+    def call_any(self, api: Api, request: Struct, version: int, timeout: float | None = DEFAULT_TIMEOUT) -> Any:
+        """Send an idempotent request to any broker of kafkalite or Apache Kafka. Raises as `versions` does."""
         retries = Retries(self, timeout)
         while True:
             with retries, contextlib.closing(self._open(self._next_broker(), retries.deadline)) as link:
-                found = link.call(API_VERSIONS, ApiVersionsRequest(), retries.deadline, silence=SETUP_TIMEOUT)
-                return {one.api_key: range(one.min_version, one.max_version + 1) for one in found.api_keys}
+                return link.call(api, request, retries.deadline, version, SETUP_TIMEOUT)
             retries.wait()
 
     def call(

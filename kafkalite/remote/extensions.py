@@ -25,7 +25,8 @@ from kafkalite.formats.schemas.apis.admin import (
 )
 from kafkalite.formats.schemas.apis.lookup import LOOKUP, MAX_KEY_BYTES, LookupRequest, LookupResponse
 from kafkalite.formats.schemas.apis.stats import STATS, StatsRequest
-from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
+from kafkalite.model import BrokerInfo, GroupInfo, GroupMember, GroupPartition, TopicPartition
+from kafkalite.remote.cluster import address_of
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, SILENCE_TIMEOUT, Connection
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.maintenance.stats import PartitionStats, Stats
@@ -74,7 +75,22 @@ def _lookup(
 
 def stats(connection: Connection) -> Stats:
     """Return the statistics of the leader's store."""
-    return Stats(**vars(connection.call(STATS, StatsRequest()).stats))
+    found = vars(connection.call(STATS, StatsRequest()).stats)
+    known: dict[str, Any] = {name: value for name, value in found.items() if value != -1}
+    return Stats(**known)
+
+
+def brokers(connection: Connection) -> list[BrokerInfo]:
+    """Return the brokers as the leader sees them, or none if the server is too old to report them."""
+    response = connection.call(STATS, StatsRequest())
+    count = response.stats.partitions
+    return [
+        BrokerInfo(
+            one.node_id, address_of(one.host, one.port), one.is_online, count * one.is_leader, count,
+            count * one.is_in_sync,
+        )
+        for one in response.brokers
+    ]  # fmt: skip
 
 
 def partition_stats(connection: Connection, names: Sequence[str]) -> list[PartitionStats]:

@@ -5,12 +5,13 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 from kafkalite.backend import Progress
+from kafkalite.config import describe_topic
 from kafkalite.errors import StorePermissionError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
     CONSUMER_GROUP_HEARTBEAT,
     ConsumerGroupHeartbeatRequest,
 )
-from kafkalite.model import Acl, GroupInfo, TopicPartition
+from kafkalite.model import Acl, BrokerInfo, GroupInfo, SettingInfo, TopicPartition
 from kafkalite.remote import extensions
 from kafkalite.remote.access import ServerAccess
 from kafkalite.remote.admin import KafkaAdmin
@@ -51,6 +52,9 @@ class ServerTopics:
 
     def settings(self, topic: TopicState) -> dict[str, Any]:
         return dict(extensions.refresh(self._connection, topic, all_settings=True).settings)
+
+    def describe_settings(self, topic: TopicState) -> list[SettingInfo]:
+        return describe_topic(extensions.refresh(self._connection, topic, all_settings=True).overrides)
 
     def validate(self, settings: Mapping[str, Any]) -> None:
         """The server supports every setting."""
@@ -138,6 +142,9 @@ class ServerAdmin:
 
     def stats(self) -> Stats:
         return extensions.stats(self._connection)
+
+    def brokers(self) -> list[BrokerInfo]:
+        return extensions.brokers(self._connection) or self._kafka.brokers()
 
     def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:
         return extensions.partition_stats(self._connection, names)

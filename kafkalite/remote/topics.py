@@ -28,10 +28,12 @@ from kafkalite.errors import (
     UnknownPartitionError,
     UnknownTopicError,
 )
-from kafkalite.model import INTERNAL_TOPICS
+from kafkalite.model import INTERNAL_TOPICS, SettingInfo
 from kafkalite.remote.cluster import CALL_SECONDS, KafkaCluster, topic_id_of
-from kafkalite.remote.failure import failure, unsupported
+from kafkalite.remote.connection import Connection
+from kafkalite.remote.failure import unsupported
 from kafkalite.remote.offsets import NO_RECORD
+from kafkalite.remote.settings import describe_settings
 from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock
 
@@ -63,23 +65,24 @@ class TopicStates:
 class KafkaTopics:
     """The `Topics` of a Kafka cluster."""
 
-    def __init__(self, cluster: KafkaCluster) -> None:
+    def __init__(self, cluster: KafkaCluster, connection: Connection) -> None:
         self._cluster = cluster
+        self._connection = connection
         self._states = TopicStates(METADATA_SECONDS)
 
     def names(self) -> list[str]:
         """Return the sorted names of all topics except Kafka's internal ones."""
-        try:
-            found = self._cluster.admin.list_topics(timeout=CALL_SECONDS).topics
-        except KafkaException as error:
-            raise failure(error, f"{self._cluster.name}: listing topics") from error
-        return sorted(found.keys() - set(INTERNAL_TOPICS))
+        return sorted(self._cluster.metadata("listing topics").topics.keys() - set(INTERNAL_TOPICS))
 
     def get(self, name: str) -> TopicState:
         return self._describe(name, needs_settings=False)
 
     def settings(self, topic: TopicState) -> dict[str, Any]:
         return dict(_same(topic, self._describe(topic.name, needs_settings=True)).settings)
+
+    def describe_settings(self, topic: TopicState) -> list[SettingInfo]:
+        _same(topic, self._describe(topic.name, needs_settings=True))
+        return describe_settings(self._cluster, self._connection, topic.name)
 
     def _describe(self, name: str, *, needs_settings: bool) -> TopicState:
         resource = ConfigResource(ResourceType.TOPIC, name)

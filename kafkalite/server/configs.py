@@ -4,7 +4,6 @@ A setting is described by its synonyms: the places that give it a value, of whic
 """
 
 from collections.abc import Mapping
-from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from kafkalite import config
@@ -195,11 +194,7 @@ def _static(name: str, value: Any, default: Any) -> list[Synonym]:
 
 
 def _synonym(name: str, value: Any, source: int) -> Synonym:
-    text = config.kafka_text(name, value)
-    if isinstance(value, float) and 0 < value < 0.001:  # Java's notation, which clients compare as text
-        digits, _, exponent = f"{Decimal(text):E}".partition("E")
-        text = f"{digits if '.' in digits else digits + '.0'}E{exponent}"
-    return Synonym(name=_dotted(name), value=text, source=source)
+    return Synonym(name=_dotted(name), value=config.kafka_text(name, value), source=source)
 
 
 def _dotted(name: str) -> str:

@@ -5,7 +5,14 @@ from functools import cache, partial
 from typing import Any
 
 from kafkalite.aio.threads import SCANS
-from kafkalite.formats.schemas.apis.stats import STATS, PartitionCounts, StatsRequest, StatsResponse, StoreStats
+from kafkalite.formats.schemas.apis.stats import (
+    STATS,
+    BrokerStatus,
+    PartitionCounts,
+    StatsRequest,
+    StatsResponse,
+    StoreStats,
+)
 from kafkalite.formats.schemas.extension import Failure
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -24,9 +31,15 @@ async def stats(request: StatsRequest, call: Call) -> StatsResponse:
 
 def _of_store(call: Call) -> StatsResponse:
     call.check("CLUSTER")  # they cover all topics
-    found = gather(call.broker.engine).as_dict()
-    del found["backup_lag_seconds"], found["backup_lag_bytes"]  # version 0 has no such fields
-    return StatsResponse(stats=StoreStats(**found))
+    found, brokers = gather(call.broker.engine).as_dict(), call.brokers
+    statuses = [
+        BrokerStatus(
+            node_id=node_id, host=host, port=port, is_leader=node_id == brokers.leader,
+            is_online=node_id in brokers.in_sync, is_in_sync=node_id in brokers.in_sync,
+        )
+        for node_id, (host, port) in sorted(brokers.addresses.items())
+    ]  # fmt: skip
+    return StatsResponse(stats=StoreStats(**_without_none(found)), brokers=statuses)
 
 
 def _of_partitions(topics: Sequence[str], call: Call) -> StatsResponse:

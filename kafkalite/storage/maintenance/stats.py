@@ -15,6 +15,7 @@ from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from itertools import islice
+from pathlib import Path
 from struct import Struct
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -64,8 +65,10 @@ class Stats:
         flush_seconds: The total time spent flushing, in seconds.
         is_cleaning: Whether a process is cleaning the store, or reading its whole journal for a check or a backup.
         backup_lag_seconds: Upper bound of the age in seconds of the oldest commit that a continuous backup lacks; 0 for
-            none. None without a continuous backup, and over `kafka://`.
+            none. None without a continuous backup.
         backup_lag_bytes: Upper bound of the journal bytes that it lacks.
+        disk_free_bytes: The space that is available on the store's file system. A replicated store reports its leader's.
+        disk_size_bytes: The size of that file system. Both are None if the server is too old to report them.
     """
 
     topics: int
@@ -84,6 +87,8 @@ class Stats:
     is_cleaning: bool | MaybeNone = None
     backup_lag_seconds: float | None = None
     backup_lag_bytes: int | None = None
+    disk_free_bytes: int | None = None
+    disk_size_bytes: int | None = None
 
     @property
     def mean_flush_ms(self) -> float | MaybeNone:
@@ -116,6 +121,7 @@ def gather(engine: Engine) -> Stats:
         sizes = {index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0] for key, value in rows}
         topics = [msgpack.unpackb(value) for _, value in index.rows(transaction, index.TOPICS)]
     lag_seconds, lag_bytes = upload_state.lag(engine.here(), engine.journal.store_id, positions.tail, sizes)
+    free_bytes, size_bytes = _disk_space(engine.here().path)
     return Stats(
         topics=len(topics),
         partitions=sum(count for topic in topics for _, count in topic["logs"]),
@@ -133,7 +139,18 @@ def gather(engine: Engine) -> Stats:
         is_cleaning=engine.locks.is_cleaning(),
         backup_lag_seconds=lag_seconds,
         backup_lag_bytes=lag_bytes,
+        disk_free_bytes=free_bytes,
+        disk_size_bytes=size_bytes,
     )
+
+
+def _disk_space(path: Path) -> tuple[int | None, int | None]:
+    """Return the available bytes and the size of a store's file system."""
+    try:
+        path = path if path.is_dir() else path.parent  # a directory may be a mount point
+        return disk.free_bytes(path), disk.total_bytes(path)
+    except OSError:  # the store was just moved
+        return None, None
 
 
 def _between(positions: Positions) -> int:
