@@ -104,6 +104,11 @@ def partition_stats(connection: Connection, names: Sequence[str]) -> list[Partit
 # Topics
 
 
+def topic_names(connection: Connection) -> list[str]:
+    """Return the topics that the client may describe, sorted. An older server raises `UnsupportedError`."""
+    return list(_call(connection, Action.LIST_TOPICS).topic_names)
+
+
 def topic(connection: Connection, name: str) -> TopicState:
     """Return a topic's state. Without DESCRIBE_CONFIGS, settings that appends and reads do not need are defaults."""
     return TopicState(name, _topic_value(_call(connection, Action.DESCRIBE_TOPIC, name=name)), 0)

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from kafkalite.backend import Progress
 from kafkalite.config import describe_topic
-from kafkalite.errors import StorePermissionError
+from kafkalite.errors import StorePermissionError, UnsupportedError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
     CONSUMER_GROUP_HEARTBEAT,
     ConsumerGroupHeartbeatRequest,
@@ -38,7 +38,10 @@ class ServerTopics:
         self._kafka = kafka
 
     def names(self) -> list[str]:
-        return self._kafka.names()
+        try:
+            return extensions.topic_names(self._connection)
+        except UnsupportedError:  # an older server
+            return self._kafka.names()
 
     def get(self, name: str) -> TopicState:
         return self._states.keep(extensions.topic(self._connection, name))

@@ -166,12 +166,7 @@ class KafkaTopics:
     def delete(self, name: str) -> None:
         """Delete a topic; raises `UnknownTopicError`."""
         self._cluster.outcomes(self._cluster.admin.delete_topics([name]), f"deleting topic {name!r}")
-
-        def check_deleted() -> None:
-            if name in self.names():
-                raise KafkaTimeoutError(f"{self._cluster.name}: topic {name!r} still exists")
-
-        self._cluster.until(check_deleted, KafkaTimeoutError)
+        self._cluster.await_change(lambda: name not in self.names(), f"topic {name!r}")
 
     def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
         """Remove the records before an offset, by partition."""

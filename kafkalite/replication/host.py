@@ -539,7 +539,9 @@ class Host:
         def on_start(answer: Callable[[ForwardedRequest], "Future[bytes]"]) -> None:
             node.answer = answer if is_leading else None
 
-        cluster = Replication(is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect)
+        cluster = Replication(
+            is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect, lambda: _online(node)
+        )
         tls = None if self._secret is None else self._secret.for_clients
         try:
             server = Server(
@@ -555,7 +557,7 @@ class Host:
 
 def _brokers(node: Node) -> Brokers:
     """Return the brokers to advertise to Kafka clients. A host names itself as leader only while it accepts appends."""
-    ids = {name: number for number, name in enumerate(sorted(node.members), 1)}
+    ids = _node_ids(node)
     record, is_isolated = node.record, node.is_isolated
     addresses = {ids[one.name]: (one.host, one.port) for one in node.members.values()}
     if record is None or is_isolated:
@@ -564,6 +566,15 @@ def _brokers(node: Node) -> Brokers:
     is_absent = leader == node.name and not node.is_leading
     in_sync = sorted({ids[host_of(copy)] for copy in record.in_sync})
     return Brokers(addresses, -1 if is_absent else ids[leader], in_sync, record.epoch)
+
+
+def _online(node: Node) -> dict[int, bool]:
+    ids, leader = _node_ids(node), node.leader
+    return {} if leader is None else {ids[name]: is_in_sync for name, is_in_sync in leader.online_hosts().items()}
+
+
+def _node_ids(node: Node) -> dict[str, int]:
+    return {name: number for number, name in enumerate(sorted(node.members), 1)}
 
 
 def _is_new(member: Member) -> bool:

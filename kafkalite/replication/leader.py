@@ -204,6 +204,14 @@ class Leader:
         live = {self.me, *(peer.copy for peer in self.peers if peer.is_live)}
         return [name for name in self.record.in_sync if name in live and not self._is_late(name)]
 
+    def online_hosts(self) -> dict[str, bool]:
+        """Return this host and those that respond to it, each with whether it is in sync and intact."""
+        in_sync = self.in_sync_now()
+        others = {
+            peer.member.name: peer.copy in in_sync and not peer.is_damaged for peer in self.peers if peer.is_online
+        }
+        return {host_of(self.me): self.me in in_sync and not self.scrubber.damage, **others}
+
     def has_intact_successor(self) -> bool:
         """Return whether a replica without known damage could take over."""
         in_sync = self.in_sync_now()
@@ -330,6 +338,8 @@ class _Peer:
         self.seen = clock.monotonic()
         """When it was last caught up."""
         self.is_live = False
+        self.is_online = False
+        """Whether the host responds, even if it cannot follow yet."""
         self.is_damaged = False
         self._retention = _Retention(leader.engine)
         self._is_copying = False
@@ -367,6 +377,7 @@ class _Peer:
             self.connection = connect_to_trusted(self.member.replication, LATE, self.member.secret)
             self._replicate(self.connection)
         except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:
+            self.is_online = False
             if isinstance(error, CorruptRecordError):  # the next commits were freed, or this journal is damaged
                 self._leader.scrubber.suspect()
             if self.is_live:
@@ -389,6 +400,7 @@ class _Peer:
         )  # fmt: skip
         connection.send(Message(HELLO, epoch, body=greeting))
         answer = connection.receive()
+        self.is_online = True
         if answer.body and (problem := refusal(host_of(leader.me), self.member.name, answer.facts)):
             self._report(problem)
         elif answer.kind == REFUSED:

@@ -57,3 +57,5 @@ class Replication(NamedTuple):
     """Called once the server runs, with the function that handles the requests that followers forward."""
     on_damage: Callable[[], object] = lambda: None
     """Called when a client fetches a damaged batch."""
+    online_brokers: Callable[[], Mapping[int, bool]] = dict
+    """On the leader, returns the ids of the brokers that are running, each with whether it is in sync right now."""

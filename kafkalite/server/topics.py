@@ -118,7 +118,8 @@ class ServedTopics:
         """Find a topic's name by its id. Reads all topics again if any has changed since the last time."""
         epoch = self._engine.positions().catalog
         if epoch != self._epoch:
-            self._names = {topic.topic_id: topic.name for topic in self.all()}
+            names = self._engine.read(lambda snapshot: snapshot.topic_names())
+            self._names = {known: name for known, name in names.items() if not name.startswith(UNFINISHED)}
             self._epoch = epoch
         name = self._names.get(topic_id)
         if name is None:
@@ -138,12 +139,19 @@ class ServedTopics:
             self._engine.topic(name)
             raise TopicSettingsError(f"there is a topic {name!r} already: use it, or choose another name")
 
+    def names(self) -> list[str]:
+        """Return the names of all topics, sorted."""
+        return [name for name in self._engine.topic_names() if not name.startswith(UNFINISHED)]
+
+    def partition_count(self) -> int:
+        """Return the number of partitions of all topics."""
+        counts = self._engine.read(lambda snapshot: snapshot.partition_counts())
+        return sum(count for name, count in counts.items() if not name.startswith(UNFINISHED))
+
     def all(self) -> list[TopicState]:
         """Return all topics, sorted by name."""
         found = []
-        for name in self._engine.topic_names():
-            if name.startswith(UNFINISHED):
-                continue
+        for name in self.names():
             try:
                 found.append(self._engine.topic(name))
             except UnknownTopicError:  # just deleted
@@ -162,7 +170,7 @@ class PartitionBudget:
     def take(self, count: int) -> None:
         """Count new partitions; raises `RefusalError` if they are too many. The first topic may have any number."""
         if self._existing is None:
-            self._existing = sum(topic.partition_count for topic in self._topics.all())
+            self._existing = self._topics.partition_count()
         if self._added and self._added + count > MAX_PARTITIONS_PER_REQUEST:
             raise RefusalError(
                 POLICY_VIOLATION,

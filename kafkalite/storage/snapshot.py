@@ -42,6 +42,10 @@ class Snapshot:
         """Return a topic's state, or None if it does not exist."""
         return catalog.read_topic(self.lmdb_transaction, name, self.positions.catalog)
 
+    def partition_counts(self) -> dict[str, int]:
+        """Return the number of partitions of each topic."""
+        return catalog.partition_counts(self.lmdb_transaction)
+
     def topic_names(self) -> dict[bytes, str]:
         """Return the name of every topic, by topic id."""
         return catalog.names_by_id(self.lmdb_transaction)

@@ -425,8 +425,9 @@ def _refuse_members(engine: Engine, snapshot: Snapshot, group_id: str) -> None:
 
 
 def _check_offsets(engine: Engine, offsets: Mapping[TopicPartition, int]) -> None:
+    numbers: dict[str, list[int]] = {}
+    for name, number in offsets:
+        numbers.setdefault(name, []).append(number)
+    bounds = {name: log_reader.bounds(engine, engine.topic(name), some) for name, some in numbers.items()}
     for (name, number), offset in offsets.items():
-        state = engine.topic(name)
-        state.log_id(number)
-        first, end = log_reader.bounds(engine, state, [number])[number]
-        check_offset(TopicPartition(name, number), offset, first, end)
+        check_offset(TopicPartition(name, number), offset, *bounds[name][number])

@@ -323,8 +323,9 @@ def groups_with_clients(snapshot: Snapshot) -> list[str]:
 def offsets_of(snapshot: Snapshot, topic: str) -> list[bytes]:
     """Return the keys of all groups' committed offsets for a topic."""
     found: list[bytes] = []
+    name = topic.encode()
     for key, value in snapshot.states(OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2)):
-        record = decode(OFFSETS_LOG, key, value)
+        record = decode(OFFSETS_LOG, key, value) if name in key else None  # decoding is the slow part
         if isinstance(record, OffsetCommit) and record.topic == topic:
             found.append(key)
     return found

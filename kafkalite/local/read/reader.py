@@ -121,9 +121,10 @@ class LocalReader:
             if self._growing and self._has_grown():
                 self._grow()
             for _ in range(len(self._readers)):
-                reader = self._readers[self._turn % len(self._readers)]
+                turn = self._turn % len(self._readers)
+                reader = self._readers[turn]
                 if reader.is_finished() or (not reader.log.has_next() and not self._follow):
-                    self._readers.remove(reader)
+                    del self._readers[turn]
                 elif reader.log.has_next():
                     self._turn += 1
                     return reader

@@ -78,6 +78,13 @@ def _as_text(settings: Mapping[str, Any], names: Iterable[str]) -> list[Setting]
 # Topics
 
 
+def _list_topics(_request: AdminRequest, call: Call) -> AdminResponse:
+    epoch = call.broker.engine.positions().catalog
+    return AdminResponse(
+        topic_names=[name for name in call.broker.topics.names() if call.allows("TOPIC", name, epoch=epoch)]
+    )
+
+
 def _describe_topic(request: AdminRequest, call: Call) -> AdminResponse:
     if request.action == Action.DESCRIBE_TOPIC_SETTINGS:
         return _described(authorized_topic(call, request.name, request.topic_id, "DESCRIBE_CONFIGS"), call)
@@ -250,6 +257,7 @@ def _describe_access(request: AdminRequest, call: Call) -> AdminResponse:
 
 
 _ACTIONS: Final[Mapping[int, tuple[Callable[[AdminRequest, Call], AdminResponse | None], str]]] = {
+    Action.LIST_TOPICS: (_list_topics, READS),
     Action.DESCRIBE_TOPIC: (_describe_topic, READS),
     Action.DESCRIBE_TOPIC_SETTINGS: (_describe_topic, READS),
     Action.CREATE_TOPIC: (_create_topic, CHORES),

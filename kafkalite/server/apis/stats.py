@@ -32,10 +32,11 @@ async def stats(request: StatsRequest, call: Call) -> StatsResponse:
 def _of_store(call: Call) -> StatsResponse:
     call.check("CLUSTER")  # they cover all topics
     found, brokers = gather(call.broker.engine).as_dict(), call.brokers
+    online = {brokers.leader: True} if call.broker.cluster is None else call.broker.cluster.online_brokers()
     statuses = [
         BrokerStatus(
             node_id=node_id, host=host, port=port, is_leader=node_id == brokers.leader,
-            is_online=node_id in brokers.in_sync, is_in_sync=node_id in brokers.in_sync,
+            is_online=node_id in online, is_in_sync=online.get(node_id, False),
         )
         for node_id, (host, port) in sorted(brokers.addresses.items())
     ]  # fmt: skip

@@ -26,7 +26,7 @@ from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedE
 from kafkalite.formats.records import batch, control
 from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, parse
 from kafkalite.storage import frame, index, upload_state
-from kafkalite.storage.catalog import TopicState
+from kafkalite.storage.catalog import TopicState, partition_counts
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow, Positions
 from kafkalite.storage.journal import Journal
@@ -67,7 +67,7 @@ class Stats:
         backup_lag_seconds: Upper bound of the age in seconds of the oldest commit that a continuous backup lacks; 0 for
             none. None without a continuous backup.
         backup_lag_bytes: Upper bound of the journal bytes that it lacks.
-        disk_free_bytes: The space that is available on the store's file system. A replicated store reports its leader's.
+        disk_free_bytes: The space that is available on the store's file system. In a replicated store, the leader's.
         disk_size_bytes: The size of that file system. Both are None if the server is too old to report them.
     """
 
@@ -119,12 +119,12 @@ def gather(engine: Engine) -> Stats:
         positions = engine.index.seen(transaction)
         rows = index.rows(transaction, index.SEGMENTS)
         sizes = {index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0] for key, value in rows}
-        topics = [msgpack.unpackb(value) for _, value in index.rows(transaction, index.TOPICS)]
+        topics = partition_counts(transaction)
     lag_seconds, lag_bytes = upload_state.lag(engine.here(), engine.journal.store_id, positions.tail, sizes)
     free_bytes, size_bytes = _disk_space(engine.here().path)
     return Stats(
         topics=len(topics),
-        partitions=sum(count for topic in topics for _, count in topic["logs"]),
+        partitions=sum(topics.values()),
         segments=len(sizes),
         journal_bytes=sum(sizes.values()) + positions.spare_size,
         index_bytes=disk.used_bytes(engine.here().index),
@@ -211,12 +211,15 @@ class PartitionWatch:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._catalog = -1
+        self._rows: Mapping[str, bytes] = {}
+        """The catalog's rows of the topics that were polled so far."""
+        self._has_all = False
         self._topics: dict[str, TopicState] = {}
         self._logs: dict[int, _Counted] = {}
 
     def poll(self, names: Sequence[str] = ()) -> list[PartitionStats]:
         """Return the current statistics of these topics, or of all. Raises `UnknownTopicError`, `ClosedError`."""
-        self._read_topics(self._engine)
+        self._read_topics(self._engine, names)
         for name in names:
             if name not in self._topics:
                 raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists the names")
@@ -231,15 +234,24 @@ class PartitionWatch:
             for partition, log in enumerate(map(self._logs.__getitem__, topic.log_ids))
         ]  # fmt: skip
 
-    def _read_topics(self, engine: Engine) -> None:
-        """Update the topics, and forget the logs of those that were deleted."""
+    def _read_topics(self, engine: Engine, names: Sequence[str]) -> None:
+        """Update these topics and those of earlier polls, or all. Forget the logs of those that were deleted."""
         with engine.reading, engine.snapshot() as transaction:
             epoch = engine.index.seen(transaction).catalog
-            if epoch == self._catalog:
+            if epoch == self._catalog and (self._has_all or (names and self._rows.keys() >= set(names))):
                 return
-            rows = index.rows(transaction, index.TOPICS)
-            topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), epoch) for key, value in rows]
-        self._topics, self._catalog = {topic.name: topic for topic in topics}, epoch
+            has_all = self._has_all or not names
+            if has_all:
+                rows = {key[1:].decode(): value for key, value in index.rows(transaction, index.TOPICS)}
+            else:
+                found = {name: index.get(transaction, index.topic_key(name)) for name in {*self._rows, *names}}
+                rows = {name: value for name, value in found.items() if value is not None}
+        topics = [
+            self._topics[name] if self._rows.get(name) == value else TopicState(name, msgpack.unpackb(value), epoch)
+            for name, value in rows.items()
+        ]
+        self._topics, self._rows = {topic.name: topic for topic in topics}, rows
+        self._catalog, self._has_all = epoch, has_all
         self._logs = {one: self._logs[one] for topic in topics for one in topic.log_ids if one in self._logs}
 
     def _count(self, engine: Engine, log_ids: Sequence[int]) -> None:

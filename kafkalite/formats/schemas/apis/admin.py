@@ -6,7 +6,7 @@ from typing import Final
 
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.extension import FIRST_KEY, Failure
-from kafkalite.formats.schemas.fields import NO_UUID, Boolean, Bytes, Int8, Int32, Int64, String, Struct, Uuid
+from kafkalite.formats.schemas.fields import NO_UUID, Boolean, Bytes, Int8, Int32, Int64, String, Struct, Uuid, field
 
 MAX_ITEMS: Final = 10_000
 """Settings, groups and offsets of one request."""
@@ -33,6 +33,8 @@ class Action(IntEnum):
     LIST_SCHEDULED = 13
     """Returns the next rows after the key `after`."""
     COUNT_SCHEDULED = 14
+    LIST_TOPICS = 15
+    """Returns only names. Kafka's Metadata would also describe every partition."""
     DESCRIBE_ACCESS = 20
     """Returns who may use the server, unless that is unchanged since `known_epoch`."""
 
@@ -174,6 +176,7 @@ class AdminResponse(Struct):
     access: AccessDescription | None = None
     scheduled: Sequence[ScheduledRow] = ()
     scheduled_count: Int64 = 0
+    topic_names: Sequence[String] = field(tag=0, default=())
 
 
 ADMIN = Api(FIRST_KEY + 3, AdminRequest, AdminResponse, first=0, last=0, flexible=0)
