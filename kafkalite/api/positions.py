@@ -62,6 +62,8 @@ def resolve_range(
     topic: TopicState, partitions: Sequence[int], start: Position, until: Until, topics: Topics
 ) -> list[Range]:
     """Return the offsets to read in each partition. Raises `ConfigError`, `OffsetOutOfRangeError`."""
+    if isinstance(start, Mapping) and type(until) is not int:  # a plain offset is refused if there are several
+        partitions = [partition for partition in partitions if partition in start]
     bounds = topics.bounds(topic, partitions)
     starts = _offsets(topics, topic, bounds, start, "start")
     ends = {} if until is None else _offsets(topics, topic, bounds, "latest" if until == "end" else until, "until")

@@ -92,7 +92,7 @@ class KafkaAdmin:
         raise unsupported("way to check the logins of other services", "use a kafkalite store or server")
 
     def ping(self) -> None:
-        self._topics.names()
+        self._cluster.node_ids()
 
     # Groups
 

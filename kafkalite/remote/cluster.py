@@ -232,6 +232,15 @@ class KafkaCluster:
         except KafkaException as error:
             raise failure(error, f"{self.name}: {what}") from error
 
+    def node_ids(self) -> list[int]:
+        """Return the ids of the brokers that are online. Any broker answers, without describing topics."""
+
+        def describe(seconds: float) -> Any:
+            admin = self.admin  # held until the response arrives
+            return self.outcome(admin.describe_cluster(request_timeout=seconds), "describing the cluster")
+
+        return [node.id for node in self.retried(describe).nodes]
+
     def _brokers(self) -> list[str]:
         """Return the brokers' addresses if the cluster responds quickly. This also refreshes the partition leaders."""
         try:

@@ -75,10 +75,7 @@ def _default(setting: DescribeConfigsResourceResult, broker: Callable[[], Mappin
 
 def _broker_settings(cluster: KafkaCluster) -> dict[str, str | None]:
     """Return the settings of one broker, or none if the user is not authorized to see them."""
-    nodes = cluster.retried(
-        lambda seconds: cluster.outcome(cluster.admin.describe_cluster(request_timeout=seconds), "listing brokers")
-    ).nodes
-    resource = ConfigResource(ResourceType.BROKER, str(min(node.id for node in nodes)))
+    resource = ConfigResource(ResourceType.BROKER, str(min(cluster.node_ids())))
     try:
         (entries,) = cluster.ask("settings of a broker", "describe_configs", [resource]).values()
     except StorePermissionError:

@@ -384,12 +384,12 @@ class PartitionLogs:
         """
         engine = self._engine
         start, end = log_reader.bounds(engine, topic, [partition])[partition]
+        if timestamp_ms == EARLIEST:
+            return ListedOffset(start)
         if reads_committed:
             end = engine.read(
                 lambda snapshot: self.transactions.stable_end(snapshot, TopicPartition(topic.name, partition), end)
             )
-        if timestamp_ms == EARLIEST:
-            return ListedOffset(start)
         if timestamp_ms == LATEST:
             return ListedOffset(end)
         if timestamp_ms == GREATEST_TIMESTAMP:

@@ -420,12 +420,14 @@ def _likely_spellings(name: str) -> tuple[str, ...]:
 
 
 def sample(topic: TopicReader) -> Iterator[Chunk]:
-    """Yield the first and last records of each partition.
+    """Yield the first and last records of each partition, or of some if there are more than `SAMPLE_RECORDS`.
 
     The very first also comes alone, because a chunk with new fields is slow to decode.
     """
     ranges = offset_ranges(topic)
     count = SAMPLE_RECORDS // max(1, len(ranges)) + 1
+    filled = [number for number, offsets in ranges.items() if offsets]
+    ranges = {number: ranges[number] for number in filled[:: 1 + len(filled) // (SAMPLE_RECORDS + 1)]}
     heads = {number: offsets[:count] for number, offsets in ranges.items()}
     tails = {number: offsets[count:][-count:] for number, offsets in ranges.items()}
     for number, chunk in enumerate(from_batches(chain(read_ranges(topic, heads), read_ranges(topic, tails)))):

@@ -304,8 +304,8 @@ def _share_info(engine: Engine, group_id: str) -> GroupInfo:
     def describe(snapshot: Snapshot) -> tuple[list[ShareGroupMemberMetadata], set[TopicState | None], int]:
         topics = TopicLookup(snapshot)
         members = living(snapshot, engine.member_files, group_id)
-        found = {topics.identified(topic_id) for topic_id in share_groups.topic_ids(snapshot, group_id)}
-        found |= {topics.named(name) for member in members for name in member.subscribed_topic_names}
+        found = {topics.named(name) for member in members for name in member.subscribed_topic_names}
+        found |= {topics.identified(topic_id) for topic_id in share_groups.topic_ids(snapshot, group_id)}
         return members, found, group_epoch(snapshot, group_id)
 
     members, found, epoch = engine.read(describe)

@@ -11,6 +11,7 @@ committed offset could not identify them: it is also missing for a partition tha
 
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from itertools import count, repeat
 from typing import Final, NamedTuple
 
@@ -73,6 +74,8 @@ class TopicLookup:
         self.epoch = snapshot.positions.catalog
         self._by_name: dict[str, TopicState | None] = {}
         self._by_id: dict[bytes, TopicState] = {}
+        self.likely_names: dict[bytes, str] = {}
+        """Names to try for topic ids first. The index has topics only by name, so the alternative is to scan it."""
         self._owners: dict[int, Owner] = {}
         self._unindexed: list[TopicState] = []
         """Topics whose logs are not in `_owners` yet, because they are often not needed."""
@@ -89,15 +92,16 @@ class TopicLookup:
         self._by_id[topic.topic_id] = topic
         self._unindexed.append(topic)
 
-    def _load_all(self) -> None:
-        for topic_id, name in self._snapshot.topic_names().items():
-            if topic_id not in self._by_id:
-                self.named(name)
+    @cached_property
+    def _names(self) -> dict[bytes, str]:
+        return self._snapshot.topic_names()
 
     def identified(self, topic_id: bytes) -> TopicState | None:
         """Return a topic by id, or None if it was deleted."""
-        if topic_id not in self._by_id:
-            self._load_all()
+        if topic_id in self.likely_names:
+            self.named(self.likely_names[topic_id])
+        if topic_id not in self._by_id and topic_id in self._names:
+            self.named(self._names[topic_id])
         return self._by_id.get(topic_id)
 
     def owner(self, log_id: int) -> Owner | None:
@@ -105,7 +109,8 @@ class TopicLookup:
         if log_id not in self._owners:
             self._index_owners()
         if log_id not in self._owners:
-            self._load_all()
+            for name in self._names.values():
+                self.named(name)
             self._index_owners()
         return self._owners.get(log_id)
 
@@ -231,6 +236,7 @@ def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> Loaded:
                     epoch = record.epoch
                 case ConsumerGroupPartitionMetadata():
                     met = {topic.topic_id: topic for topic in record.topics}
+                    topics.likely_names = {topic.topic_id: topic.topic for topic in record.topics}
                 case ConsumerGroupTargetAssignmentMetadata():
                     target_epoch = record.assignment_epoch
                 case ConsumerGroupMemberMetadata():

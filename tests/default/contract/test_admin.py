@@ -2,6 +2,7 @@
 
 import contextlib
 from functools import partial
+from operator import sub
 from pathlib import Path
 
 import pytest
@@ -71,6 +72,21 @@ def test_the_store_is_configured_flushed_and_measured(store: kafkalite.Store) ->
     after = store.stats()
     assert (after.topics, after.partitions) == (before.topics + 1, before.partitions + 3)
     assert after.records >= before.records + 2
+    assert 0 < (after.disk_free_bytes or 0) <= (after.disk_size_bytes or 0)
+    assert (after.backup_lag_seconds, after.backup_lag_bytes) == (None, None)
+
+
+def test_brokers_count_their_partitions(target: str, store: kafkalite.Store) -> None:
+    before = store.brokers()  # Apache Kafka may have internal topics
+    store.topic("t", partitions=3)
+    addresses = target.removeprefix("kafka://").split(",") if target.startswith("kafka://") else []
+    assert [one[:3] for one in before] == [(number, address, True) for number, address in enumerate(addresses, 1)]
+
+    def added() -> list[tuple[int, ...]]:
+        pairs = zip(before, store.brokers(), strict=True)
+        return sorted(tuple(map(sub, new[3:], old[3:])) for old, new in pairs)
+
+    until(lambda: added() == [(0, 3, 3)] * len(addresses[1:]) + [(3, 3, 3)] * len(addresses[:1]))
 
 
 def test_sql_and_arrow_read_topics(store: kafkalite.Store) -> None:

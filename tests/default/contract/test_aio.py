@@ -1,6 +1,7 @@
 """The API for asyncio, as a web application uses it."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
@@ -68,5 +69,18 @@ def test_invalid_arguments_raise_as_in_blocking_code(target: str) -> None:
             with pytest.raises(ConfigError):
                 store.producer(transactional_id="")
             assert await topic.end_offsets() == {0: 0}
+
+    asyncio.run(main())
+
+
+def test_tasks_describe_brokers_settings_and_offsets(target: str) -> None:
+    async def main() -> None:
+        async with aio.connect(target) as store:
+            topic = await store.topic("t", retention_bytes=5000)
+            await topic.append(b"old", timestamp_ms=1000)
+            await topic.append(b"new")
+            assert await topic.offsets_for_time(timedelta(hours=1)) == {0: 1}
+            assert ("retention.bytes", "5000", "-1") in [one[:3] for one in await topic.describe_settings()]
+            assert bool(await store.brokers()) == target.startswith("kafka://")
 
     asyncio.run(main())

@@ -1,6 +1,7 @@
 """Topics: created, found, compared, altered, deleted."""
 
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from kafkalite import (
     UnknownPartitionError,
     UnknownTopicError,
 )
+from tests.kit.manual_clock import until
 
 
 @dataclass
@@ -94,3 +96,36 @@ def test_a_program_finds_the_same_classes_everywhere(store: kafkalite.Store) -> 
     assert isinstance(orders, kafkalite.Topic)
     with store.producer() as producer:
         assert isinstance(producer, kafkalite.Producer)
+
+
+def test_settings_are_described_and_return_to_their_defaults(store: kafkalite.Store) -> None:
+    """The values are spelled as `kafka-configs.sh --describe --all` prints them."""
+    changes = {"cleanup.policy": "compact", "compression.type": "uncompressed", "min.cleanable.dirty.ratio": "1.0E-4"}
+    topic = store.topic("t", config=changes)
+    found = {one.name: one for one in topic.describe_settings()}
+    assert list(found) == sorted(found)
+    assert {name: found[name].value for name in changes} == changes
+    assert [found[name].default for name in changes] == ["delete", "producer", "0.5"]
+    assert set(found["compression.type"].choices) == {"uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"}
+    assert (found["preallocate"].value, found["preallocate"].choices) == ("false", ("false", "true"))
+    assert found["retention.ms"].choices == found["leader.replication.throttled.replicas"].choices == ()
+    assert "compact" in found["min.cleanable.dirty.ratio"].description
+
+    defaults = {name: one.default for name, one in found.items() if one.default is not None}
+    topic.alter(config=defaults)
+    until(lambda: defaults.items() <= {one.name: one.value for one in topic.describe_settings()}.items())
+    store.delete_topic("t")
+    with pytest.raises(UnknownTopicError):
+        topic.describe_settings()
+
+
+def test_offsets_for_time_are_the_first_at_or_after_it(store: kafkalite.Store) -> None:
+    topic = store.topic("t", partitions=3)
+    for partition, seconds in ((0, 10), (0, 30), (0, 20), (1, 10)):
+        topic.append(b"x", partition=partition, timestamp_ms=1000 * seconds)
+    found = {seconds: topic.offsets_for_time(datetime.fromtimestamp(seconds, UTC)) for seconds in (10, 20, 31)}
+    assert found == {10: {0: 0, 1: 0, 2: 0}, 20: {0: 1, 1: 1, 2: 0}, 31: {0: 3, 1: 1, 2: 0}}
+    assert topic.offsets_for_time(timedelta(hours=1)) == found[31]
+    for invalid in (datetime(2020, 1, 1), 10_000):  # noqa: DTZ001
+        with pytest.raises(kafkalite.ConfigError, match="aware datetime"):
+            topic.offsets_for_time(invalid)  # type: ignore[arg-type]

@@ -12,6 +12,7 @@ import trustme
 
 import kafkalite
 from kafkalite import Acl, GroupMetadata, TopicPartition, config
+from kafkalite.api.store import engine_of
 from kafkalite.backend import Commit, GroupOffsets, MemberOffsets, Source
 from kafkalite.formats.records import compression, envelope, native
 from kafkalite.formats.records.envelope import SealedBatch
@@ -21,7 +22,8 @@ from kafkalite.remote import connection as connection_module
 from kafkalite.remote import extensions
 from kafkalite.remote.commit import CommitWriter
 from kafkalite.remote.connection import Connection
-from kafkalite.storage.catalog import TopicState
+from kafkalite.storage import upload_state
+from kafkalite.storage.catalog import UNFINISHED, TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.key_index import Expectation
 from tests.conftest import OpenStore
@@ -373,3 +375,18 @@ def test_tls_and_each_login_mechanism(store: kafkalite.Store, tmp_path: Path) ->
         for wrong in (login, trusting | {"sasl_password": "wrong"}):
             with connected(server.bootstrap, **wrong) as connection, pytest.raises(kafkalite.AuthenticationError):
                 connection.versions()
+
+
+def test_stats_have_the_lag_of_a_backup(connection: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
+    for lag in ((None, None), (0.0, 0), (1.5, 4096)):
+        monkeypatch.setattr(upload_state, "lag", lambda *_, lag=lag: lag)
+        found = extensions.stats(connection)
+        assert (found.backup_lag_seconds, found.backup_lag_bytes) == lag
+
+
+def test_only_topics_that_the_client_may_describe_are_listed(store: kafkalite.Store, connection: Connection) -> None:
+    for name in ("b", "hidden", "a", f"{UNFINISHED}a"):
+        engine_of(store).create_topic(name, 1, {})
+    assert extensions.topic_names(connection) == ["a", "b", "hidden"]
+    store.add_acls(*(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", name) for name in "ab"))
+    assert extensions.topic_names(connection) == ["a", "b"]
