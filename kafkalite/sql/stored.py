@@ -54,12 +54,8 @@ def prune(topic: RawTopic, ranges: dict[int, range], condition: Condition) -> di
     pruned = {partition: _prune_offsets(partition, offsets, condition) for partition, offsets in ranges.items()}
     min_timestamp_ms = _min_timestamp_ms(condition) if "_timestamp" in condition.names else 0
     if min_timestamp_ms:
-        since = EPOCH + timedelta(milliseconds=min_timestamp_ms)
-        for partition, offsets in pruned.items():
-            if offsets:
-                batch = next(topic.batches(partition, start=since), None)
-                start = offsets.stop if batch is None else batch.offsets[0]
-                pruned[partition] = offsets[max(0, start - offsets.start) :]
+        starts = topic.offsets_for_time(EPOCH + timedelta(milliseconds=min_timestamp_ms))
+        return {number: offsets[max(0, starts[number] - offsets.start) :] for number, offsets in pruned.items()}
     return pruned
 
 

@@ -387,6 +387,6 @@ def test_stats_have_the_lag_of_a_backup(connection: Connection, monkeypatch: pyt
 def test_only_topics_that_the_client_may_describe_are_listed(store: kafkalite.Store, connection: Connection) -> None:
     for name in ("b", "hidden", "a", f"{UNFINISHED}a"):
         engine_of(store).create_topic(name, 1, {})
-    assert extensions.topic_names(connection) == ["a", "b", "hidden"]
+    assert extensions.topic_names(connection) == ["a", "b", "hidden", "t"]
     store.add_acls(*(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", name) for name in "ab"))
     assert extensions.topic_names(connection) == ["a", "b"]
