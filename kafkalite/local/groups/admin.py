@@ -304,8 +304,8 @@ def _share_info(engine: Engine, group_id: str) -> GroupInfo:
     def describe(snapshot: Snapshot) -> tuple[list[ShareGroupMemberMetadata], set[TopicState | None], int]:
         topics = TopicLookup(snapshot)
         members = living(snapshot, engine.member_files, group_id)
-        found = {topics.identified(topic_id) for topic_id in share_groups.topic_ids(snapshot, group_id)}
-        found |= {topics.named(name) for member in members for name in member.subscribed_topic_names}
+        found = {topics.named(name) for member in members for name in member.subscribed_topic_names}
+        found |= {topics.identified(topic_id) for topic_id in share_groups.topic_ids(snapshot, group_id)}
         return members, found, group_epoch(snapshot, group_id)
 
     members, found, epoch = engine.read(describe)
@@ -425,8 +425,9 @@ def _refuse_members(engine: Engine, snapshot: Snapshot, group_id: str) -> None:
 
 
 def _check_offsets(engine: Engine, offsets: Mapping[TopicPartition, int]) -> None:
+    numbers: dict[str, list[int]] = {}
+    for name, number in offsets:
+        numbers.setdefault(name, []).append(number)
+    bounds = {name: log_reader.bounds(engine, engine.topic(name), some) for name, some in numbers.items()}
     for (name, number), offset in offsets.items():
-        state = engine.topic(name)
-        state.log_id(number)
-        first, end = log_reader.bounds(engine, state, [number])[number]
-        check_offset(TopicPartition(name, number), offset, first, end)
+        check_offset(TopicPartition(name, number), offset, *bounds[name][number])

@@ -15,6 +15,7 @@ from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from itertools import islice
+from pathlib import Path
 from struct import Struct
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -25,7 +26,7 @@ from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedE
 from kafkalite.formats.records import batch, control
 from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, parse
 from kafkalite.storage import frame, index, upload_state
-from kafkalite.storage.catalog import TopicState
+from kafkalite.storage.catalog import TopicState, partition_counts
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow, Positions
 from kafkalite.storage.journal import Journal
@@ -64,8 +65,10 @@ class Stats:
         flush_seconds: The total time spent flushing, in seconds.
         is_cleaning: Whether a process is cleaning the store, or reading its whole journal for a check or a backup.
         backup_lag_seconds: Upper bound of the age in seconds of the oldest commit that a continuous backup lacks; 0 for
-            none. None without a continuous backup, and over `kafka://`.
+            none. None without a continuous backup.
         backup_lag_bytes: Upper bound of the journal bytes that it lacks.
+        disk_free_bytes: The space that is available on the store's file system. In a replicated store, the leader's.
+        disk_size_bytes: The size of that file system. Both are None if the server is too old to report them.
     """
 
     topics: int
@@ -84,6 +87,8 @@ class Stats:
     is_cleaning: bool | MaybeNone = None
     backup_lag_seconds: float | None = None
     backup_lag_bytes: int | None = None
+    disk_free_bytes: int | None = None
+    disk_size_bytes: int | None = None
 
     @property
     def mean_flush_ms(self) -> float | MaybeNone:
@@ -114,11 +119,12 @@ def gather(engine: Engine) -> Stats:
         positions = engine.index.seen(transaction)
         rows = index.rows(transaction, index.SEGMENTS)
         sizes = {index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0] for key, value in rows}
-        topics = [msgpack.unpackb(value) for _, value in index.rows(transaction, index.TOPICS)]
+        topics = partition_counts(transaction)
     lag_seconds, lag_bytes = upload_state.lag(engine.here(), engine.journal.store_id, positions.tail, sizes)
+    free_bytes, size_bytes = _disk_space(engine.here().path)
     return Stats(
         topics=len(topics),
-        partitions=sum(count for topic in topics for _, count in topic["logs"]),
+        partitions=sum(topics.values()),
         segments=len(sizes),
         journal_bytes=sum(sizes.values()) + positions.spare_size,
         index_bytes=disk.used_bytes(engine.here().index),
@@ -133,7 +139,18 @@ def gather(engine: Engine) -> Stats:
         is_cleaning=engine.locks.is_cleaning(),
         backup_lag_seconds=lag_seconds,
         backup_lag_bytes=lag_bytes,
+        disk_free_bytes=free_bytes,
+        disk_size_bytes=size_bytes,
     )
+
+
+def _disk_space(path: Path) -> tuple[int | None, int | None]:
+    """Return the available bytes and the size of a store's file system."""
+    try:
+        path = path if path.is_dir() else path.parent  # a directory may be a mount point
+        return disk.free_bytes(path), disk.total_bytes(path)
+    except OSError:  # the store was just moved
+        return None, None
 
 
 def _between(positions: Positions) -> int:
@@ -194,12 +211,15 @@ class PartitionWatch:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._catalog = -1
+        self._rows: Mapping[str, bytes] = {}
+        """The catalog's rows of the topics that were polled so far."""
+        self._has_all = False
         self._topics: dict[str, TopicState] = {}
         self._logs: dict[int, _Counted] = {}
 
     def poll(self, names: Sequence[str] = ()) -> list[PartitionStats]:
         """Return the current statistics of these topics, or of all. Raises `UnknownTopicError`, `ClosedError`."""
-        self._read_topics(self._engine)
+        self._read_topics(self._engine, names)
         for name in names:
             if name not in self._topics:
                 raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists the names")
@@ -214,15 +234,24 @@ class PartitionWatch:
             for partition, log in enumerate(map(self._logs.__getitem__, topic.log_ids))
         ]  # fmt: skip
 
-    def _read_topics(self, engine: Engine) -> None:
-        """Update the topics, and forget the logs of those that were deleted."""
+    def _read_topics(self, engine: Engine, names: Sequence[str]) -> None:
+        """Update these topics and those of earlier polls, or all. Forget the logs of those that were deleted."""
         with engine.reading, engine.snapshot() as transaction:
             epoch = engine.index.seen(transaction).catalog
-            if epoch == self._catalog:
+            if epoch == self._catalog and (self._has_all or (names and self._rows.keys() >= set(names))):
                 return
-            rows = index.rows(transaction, index.TOPICS)
-            topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), epoch) for key, value in rows]
-        self._topics, self._catalog = {topic.name: topic for topic in topics}, epoch
+            has_all = self._has_all or not names
+            if has_all:
+                rows = {key[1:].decode(): value for key, value in index.rows(transaction, index.TOPICS)}
+            else:
+                found = {name: index.get(transaction, index.topic_key(name)) for name in {*self._rows, *names}}
+                rows = {name: value for name, value in found.items() if value is not None}
+        topics = [
+            self._topics[name] if self._rows.get(name) == value else TopicState(name, msgpack.unpackb(value), epoch)
+            for name, value in rows.items()
+        ]
+        self._topics, self._rows = {topic.name: topic for topic in topics}, rows
+        self._catalog, self._has_all = epoch, has_all
         self._logs = {one: self._logs[one] for topic in topics for one in topic.log_ids if one in self._logs}
 
     def _count(self, engine: Engine, log_ids: Sequence[int]) -> None:
