@@ -95,6 +95,7 @@ from kafkalite.version import __version__
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
+    from kafkalite.api.dead_letters import DeadLetter, ResendReport, dead_letters, resend
     from kafkalite.api.retries import Backoff, DoNotRetry, RetryAfter
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
@@ -125,6 +126,7 @@ __all__ = [
     "ControlledServer",
     "CopiedTopic",
     "CorruptRecordError",
+    "DeadLetter",
     "Delivery",
     "DeliveryError",
     "DeserializationError",
@@ -169,6 +171,7 @@ __all__ = [
     "RecordTooLargeError",
     "RepairReport",
     "Report",
+    "ResendReport",
     "RetryAfter",
     "SequenceError",
     "Serde",
@@ -205,9 +208,11 @@ __all__ = [
     "check",
     "connect",
     "copy_topics",
+    "dead_letters",
     "json",
     "optional",
     "repair",
+    "resend",
     "serve",
     "vacuum",
 ]
@@ -219,17 +224,21 @@ _LAZY = {
     "ConsumerGroup": "kafkalite.api.consumer_group",
     "ControlledServer": "kafkalite.server.controlled",
     "CopiedTopic": "kafkalite.storage.maintenance.copy_topics",
+    "DeadLetter": "kafkalite.api.dead_letters",
     "DoNotRetry": "kafkalite.api.retries",
     "PartitionStats": "kafkalite.storage.maintenance.stats",
     "RepairReport": "kafkalite.storage.maintenance.repair",
     "VacuumReport": "kafkalite.storage.maintenance.vacuum",
     "Report": "kafkalite.storage.maintenance.check",
+    "ResendReport": "kafkalite.api.dead_letters",
     "RetryAfter": "kafkalite.api.retries",
     "Server": "kafkalite.server.server",
     "ShareGroup": "kafkalite.api.share_group",
     "Stats": "kafkalite.storage.maintenance.stats",
     "Transaction": "kafkalite.api.transaction",
     "check": "kafkalite.storage.maintenance.repair",
+    "dead_letters": "kafkalite.api.dead_letters",
+    "resend": "kafkalite.api.dead_letters",
     "repair": "kafkalite.storage.maintenance.repair",
     "vacuum": "kafkalite.storage.maintenance.vacuum",
     "serve": "kafkalite.server.server",

@@ -1,21 +1,8 @@
-"""`kafkalite resend`: send dead letters back to their source topics, each once.
+"""`kafkalite resend`: send dead letters back to their source topics, each once."""
 
-The consumer group `resend-TOPIC` reads the letters. One transaction resends some of them and commits its offsets.
-
-That offset also passes the letters that a filter skips. So the same transaction appends their offsets to the topic
-`TOPIC.skipped`, as one JSON record per partition:
-
-    {"topic_id": "…", "partition": 0, "offsets": [3, 4, 9]}
-
-Each run first consumes that topic in the same way, with a group of its own, and appends again what it skips again. A
-letter that has not been resent is therefore always in one of two places: after the group's offset, or in one unconsumed
-record of `TOPIC.skipped`.
-"""
-
-from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cache, cached_property, partial
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable, Sequence
+from functools import cache, partial
+from typing import Any, NamedTuple
 
 import rich_click as click
 
@@ -24,16 +11,6 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import complete_topic, get_topic, json_option, open_store, store_or_url_argument
-from kafkalite.formats.records.dead_letter import HEADER_PREFIX
-
-MAX_BYTES: Final = 1 << 20
-"""The approximate size of the letters that one transaction resends or skips."""
-LETTER_BYTES: Final = 100
-"""What each letter counts for besides its value. This also limits the size of a record of skipped offsets."""
-
-Letter = kafkalite.Record[bytes, bytes | None]
-Source = tuple[kafkalite.Topic[Any, Any], Callable[[Any], Iterable[Letter]]]
-"""A topic that a group consumes, and the function that returns the letters for one of its records."""
 
 
 class Filter(NamedTuple):
@@ -46,14 +23,15 @@ class Filter(NamedTuple):
     partitions: Sequence[int]
     offsets: Sequence[int]
 
-    def matches(self, letter: Letter) -> bool:
+    def matches(self, letter: kafkalite.DeadLetter) -> bool:
         """Return whether the letter meets all conditions."""
-        key = None if letter.key is None else letter.key.decode(errors="surrogateescape")
+        record = letter.record
+        key = None if record.key is None else record.key.decode(errors="surrogateescape")
         exact = (
-            (self.topics, _header(letter, "topic")), (self.groups, _header(letter, "group")), (self.keys, key),
-            (self.partitions, letter.partition), (self.offsets, letter.offset),
+            (self.topics, letter.source_topic or ""), (self.groups, letter.group_id or ""), (self.keys, key),
+            (self.partitions, record.partition), (self.offsets, record.offset),
         )  # fmt: skip
-        has_error = not self.errors or any(text in _header(letter, "message") for text in self.errors)
+        has_error = not self.errors or any(text in (letter.error or "") for text in self.errors)
         return has_error and all(not wanted or value in wanted for wanted, value in exact)
 
 
@@ -93,20 +71,34 @@ def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json:
     """
     wanted = Filter(**conditions)
     with open_store(store, write=not dry_run) as opened:
-        resender = _Resender(opened, get_topic(opened, name), wanted, target)
+        check_topic = cache(partial(get_topic, opened))  # its error suggests a similar name
+        for one in filter(None, [name, target]):
+            check_topic(one)
+
+        def is_selected(letter: kafkalite.DeadLetter) -> bool:
+            if is_wanted := wanted.matches(letter):
+                check_topic(_destination(letter, target))
+            return is_wanted
+
         if dry_run:
-            _print_letters(resender.preview(), as_json=as_json)
+            letters = filter(is_selected, kafkalite.dead_letters(opened, name))
+            _print_letters((_row(letter, target) for letter in letters), as_json=as_json)
             return
-        resender.resend()
+        report = kafkalite.resend(opened, name, where=is_selected, to=target)
+    if report.lost:
+        output.note(
+            f"{output.plural(report.lost, 'skipped dead letter')} cannot be resent: since then, {name} was truncated, "
+            "repartitioned or created again"
+        )
     if as_json:
-        for topic, count in sorted(resender.sent.items()):
+        for topic, count in sorted(report.sent.items()):
             output.print_json({"topic": topic, "records": count})
-    elif resender.sent:
-        output.print_table(["TOPIC", "RECORDS"], sorted(resender.sent.items()), right=["RECORDS"])
-    elif not resender.skipped_count:
+    elif report.sent:
+        output.print_table(["TOPIC", "RECORDS"], sorted(report.sent.items()), right=["RECORDS"])
+    elif not report.skipped:
         output.note(f"{name} has no new dead letters")
-    if resender.skipped_count:
-        output.note(f"the filter skipped {output.plural(resender.skipped_count, 'dead letter')}")
+    if report.skipped:
+        output.note(f"the filter skipped {output.plural(report.skipped, 'dead letter')}")
 
 
 def _print_letters(rows: Iterable[dict[str, Any]], *, as_json: bool) -> None:
@@ -121,121 +113,20 @@ def _print_letters(rows: Iterable[dict[str, Any]], *, as_json: bool) -> None:
     output.note(f"would resend {output.plural(len(found), 'dead letter')}")
 
 
-class _Resender:
-    """One run of the command."""
-
-    def __init__(
-        self, store: kafkalite.Store, letters: kafkalite.Topic[bytes, bytes | None], wanted: Filter, target: str | None
-    ) -> None:
-        self.sent: Counter[str] = Counter()
-        self.skipped_count = 0
-        self._store = store
-        self._letters = letters
-        self._wanted = wanted
-        self._target = target
-        self._skipped_name = f"{letters.name}.skipped"
-        self._topic_named = cache(partial(get_topic, store))
-        if target is not None:
-            self._topic_named(target)
-
-    def _sources(self) -> Iterator[Source]:
-        """Yield where the letters are that have not been resent, the older ones first."""
-        if self._skipped_name in self._store.topics():
-            yield self._store.topic(self._skipped_name, create=False, value=kafkalite.JSON), self._listed
-        yield self._letters, lambda letter: [letter]
-
-    @cached_property
-    def _skipped_topic(self) -> kafkalite.Topic[Any, Any]:
-        """The topic of skipped offsets, created when it is first needed."""
-        return self._store.topic(self._skipped_name, value=kafkalite.JSON, retention_ms=-1)
-
-    def _listed(self, record: kafkalite.Record[Any, Any]) -> list[Letter]:
-        """Return the letters that a record of skipped offsets lists."""
-        try:
-            topic_id, partition, offsets = (record.value[name] for name in ("topic_id", "partition", "offsets"))
-        except (KeyError, TypeError) as error:
-            raise CommandFailedError(
-                f"resend keeps its state in the topic {record.topic!r}, which has another record at offset "
-                f"{record.offset}: use that name for nothing else"
-            ) from error
-        found: list[Letter] = []
-        if topic_id == self._letters.topic_id:
-            start, end, listed = self._letters.beginning_offsets()[partition], max(offsets) + 1, set(offsets)
-            if start < end:
-                letters = self._letters.read(partition, start=max(start, min(offsets)), until=end)
-                found = [letter for letter in letters if letter.offset in listed]
-        if missing := len(offsets) - len(found):
-            output.note(
-                f"{output.plural(missing, 'skipped dead letter')} cannot be resent: since then, {self._letters.name} "
-                "was truncated, repartitioned or created again"
-            )
-        return found
-
-    def preview(self) -> Iterator[dict[str, Any]]:
-        """Describe the letters that `resend` would send. This joins no group."""
-        for topic, letters_of in self._sources():
-            for record in self._unconsumed(topic):
-                for letter in filter(self._wanted.matches, letters_of(record)):
-                    yield {
-                        "partition": letter.partition, "offset": letter.offset, "topic": self._destination(letter).name,
-                        "group": _header(letter, "group") or None,
-                        "key": None if letter.key is None else letter.key.decode(errors="backslashreplace"),
-                        "value": None if letter.value is None else output.preview(letter.value),
-                        "error": _header(letter, "message") or None,
-                    }  # fmt: skip
-
-    def _unconsumed(self, topic: kafkalite.Topic[Any, Any]) -> Iterator[kafkalite.Record[Any, Any]]:
-        try:
-            progress = self._store.groups(f"resend-{topic.name}")[0].partitions
-        except kafkalite.GroupNotFoundError:
-            progress = ()
-        committed = {one.partition: one.committed or 0 for one in progress if one.topic == topic.name}
-        for partition, start in topic.beginning_offsets().items():
-            yield from topic.read(partition, start=max(start, committed.get(partition, 0)))
-
-    def resend(self) -> None:
-        """Resend the letters that match, and record the offsets of the others."""
-        with self._store.producer() as producer:
-            for topic, letters_of in self._sources():
-                with self._store.consumer_group(f"resend-{topic.name}", topic, enable_auto_commit=False) as group:
-                    some = map(letters_of, group.records(until="end"))
-                    has_more = True
-                    while has_more:
-                        with producer.transaction(group) as transaction:
-                            has_more = self._fill(transaction, some)
-
-    def _fill(self, transaction: kafkalite.Transaction, some: Iterator[Iterable[Letter]]) -> bool:
-        """Add letters to a transaction until it is full. Return whether there may be more."""
-        skipped: defaultdict[int, list[int]] = defaultdict(list)
-        size = 0
-        for letters in some:
-            for letter in letters:
-                size += LETTER_BYTES + len(letter.value or b"")
-                if self._wanted.matches(letter):
-                    topic = self._destination(letter)
-                    headers = [one for one in letter.headers if not one[0].startswith(HEADER_PREFIX)]
-                    transaction.send(topic, letter.value, key=letter.key, headers=headers)
-                    self.sent[topic.name] += 1
-                else:
-                    skipped[letter.partition].append(letter.offset)
-            if size > MAX_BYTES:
-                break
-        for partition, offsets in skipped.items():
-            listed = {"topic_id": self._letters.topic_id, "partition": partition, "offsets": offsets}
-            transaction.send(self._skipped_topic, listed, partition=0)
-            self.skipped_count += len(offsets)
-        return size > MAX_BYTES
-
-    def _destination(self, letter: Letter) -> kafkalite.Topic[bytes, bytes | None]:
-        name = self._target or _header(letter, "topic")
-        if not name:
-            raise CommandFailedError(
-                f"{letter.topic!r}, partition {letter.partition}, offset {letter.offset} has no source topic: pass "
-                "--to TOPIC"
-            )
-        return self._topic_named(name)
+def _row(letter: kafkalite.DeadLetter, target: str | None) -> dict[str, Any]:
+    record = letter.record
+    return {
+        "partition": record.partition, "offset": record.offset, "topic": _destination(letter, target),
+        "group": letter.group_id, "key": None if record.key is None else record.key.decode(errors="backslashreplace"),
+        "value": None if record.value is None else output.preview(record.value), "error": letter.error,
+    }  # fmt: skip
 
 
-def _header(letter: Letter, name: str) -> str:
-    """Return the value of a dead letter's header, or an empty string."""
-    return (dict(letter.headers).get(HEADER_PREFIX + name) or b"").decode(errors="replace")
+def _destination(letter: kafkalite.DeadLetter, target: str | None) -> str:
+    record, name = letter.record, target or letter.source_topic
+    if name is None:
+        raise CommandFailedError(
+            f"{record.topic!r}, partition {record.partition}, offset {record.offset} has no source topic: pass "
+            "--to TOPIC"
+        )
+    return name

@@ -62,6 +62,7 @@ SECTIONS = (
     ("Transactions", ("Transaction",)),
     ("Consumer groups and share groups", ("ConsumerGroup", "ShareGroup", "ShareRecord")),
     ("Retries in worker pools", ("Backoff", "RetryAfter", "DoNotRetry")),
+    ("Dead letters", ("dead_letters", "DeadLetter", "resend", "ResendReport")),
     ("Records", ("Record", "RecordBatch", "TopicPartition")),
     ("SQL", ("QueryResult",)),
     ("Serialization", ("JSON", "MSGPACK", "json", "optional", "Serde")),

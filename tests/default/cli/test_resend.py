@@ -68,7 +68,7 @@ def test_a_record_without_a_source_needs_a_target(run: Run, path: Path) -> None:
 
 
 def test_more_letters_than_a_transaction_takes(run: Run, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kafkalite.cli.resend.MAX_BYTES", 10)
+    monkeypatch.setattr("kafkalite.api.dead_letters.MAX_BYTES", 10)
     values = [b"%02d" % number for number in range(30)]
     with kafkalite.connect(path) as store:
         store.topic("orders")
@@ -90,7 +90,7 @@ def letter(store: kafkalite.Store, value: str, partition: int = 0) -> None:
 def test_filters_resend_each_letter_once_and_keep_the_others(
     run: Run, path: Path, monkeypatch: pytest.MonkeyPatch, max_bytes: int
 ) -> None:
-    monkeypatch.setattr("kafkalite.cli.resend.MAX_BYTES", max_bytes)
+    monkeypatch.setattr("kafkalite.api.dead_letters.MAX_BYTES", max_bytes)
     given = ["a orders g Timeout", "b mails g Timeout", "c orders h Timeout", "d orders g Bug", "e mails h Bug"]
     with kafkalite.connect(path) as store:
         for number, value in enumerate(given):

@@ -11,7 +11,8 @@ from kafkalite.formats.records.dead_letter import HEADER_PREFIX
 from tests.kit.manual_clock import until
 
 SMALL_TRANSACTIONS = (
-    "import runpy, kafkalite.cli.resend as it; it.MAX_BYTES = 500; runpy.run_module('kafkalite', run_name='__main__')"
+    "import runpy, kafkalite.api.dead_letters as it; it.MAX_BYTES = 500; "
+    "runpy.run_module('kafkalite', run_name='__main__')"
 )
 
 
@@ -36,5 +37,6 @@ def test_each_letter_is_resent_once_whatever_is_killed(path: Path, seed: int) ->
         with started("--key", "b") as one, started("--key", "c") as other:
             assert (one.wait(), other.wait()) == (0, 0)
         assert b"d" not in {record.key for record in orders.read()}
+        assert {b"b", b"c"}.isdisjoint(letter.record.key for letter in kafkalite.dead_letters(store, "failed"))
         assert started().wait() == 0
         assert sorted(record.value or b"" for record in orders.read()) == sorted(values)

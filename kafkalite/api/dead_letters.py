@@ -1,0 +1,377 @@
+"""`dead_letters` and `resend`: list dead letters, and send them back to their source topics, each once.
+
+The consumer group `resend-TOPIC` reads the letters. One transaction resends some of them and commits its offsets.
+
+That offset also passes the letters that a filter skips. So the same transaction appends their offsets to the topic
+`TOPIC.skipped`, as one JSON record per partition:
+
+    {"topic_id": "…", "partition": 0, "offsets": [3, 4, 9]}
+
+Each call first consumes that topic in the same way, with a group of its own, and appends again what it skips again. A
+letter that has not been resent is therefore always in one of two places: after the group's offset, or in one unconsumed
+record of `TOPIC.skipped`.
+
+Concurrent calls share the partitions, so one call may skip a letter that the other wants. Each therefore repeats these
+steps, until its own filter has rejected all letters that are left.
+"""
+
+import contextlib
+import json
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache, cached_property, partial
+from typing import Any, Final, NamedTuple
+
+from kafkalite.api.producer import Producer
+from kafkalite.api.store import Store
+from kafkalite.api.topic import Topic
+from kafkalite.api.transaction import Transaction
+from kafkalite.errors import (
+    ConfigError,
+    FencedMemberError,
+    GroupNotEmptyError,
+    GroupNotFoundError,
+    InvalidTopicError,
+    UnknownTopicError,
+)
+from kafkalite.formats.records.dead_letter import HEADER_PREFIX, parse_headers
+from kafkalite.formats.serde import JSON
+from kafkalite.model import Record
+from kafkalite.storage.catalog import check_name
+from kafkalite.system import clock
+
+MAX_BYTES: Final = 1 << 20
+"""The approximate size of the letters that one transaction resends or skips."""
+LETTER_BYTES: Final = 100
+"""What each letter counts for besides its value. This also limits the size of a record of skipped offsets."""
+RETRY_SECONDS: Final = 0.2
+MAX_STALL_SECONDS: Final = 120.0
+"""How long to wait for a member that commits nothing. Apache Kafka needs up to 70 seconds to clean up after a crash."""
+
+RawRecord = Record[bytes, bytes | None]
+RawTopic = Topic[bytes, bytes | None]
+
+
+class DeadLetter(NamedTuple):
+    """A record of a dead letter topic, with what its headers say about the failure (KIP-1191).
+
+    An attribute is `None` if its header is missing or malformed.
+
+    Attributes:
+        record: The record in the dead letter topic, with all its headers.
+        source_topic: The topic of the record that failed.
+        source_partition: Its partition in that topic.
+        source_offset: Its offset in that partition.
+        group_id: The group in which it failed.
+        delivery_count: How many times it was delivered. 0 if a consumer group could not deserialize it.
+        error: Why it failed.
+    """
+
+    record: Record[bytes, bytes | None]
+    source_topic: str | None
+    source_partition: int | None
+    source_offset: int | None
+    group_id: str | None
+    delivery_count: int | None
+    error: str | None
+
+
+class ResendReport(NamedTuple):
+    """The result of `resend`.
+
+    Attributes:
+        sent: The number of letters that this call resent, by destination topic.
+        skipped: The number of letters that `where` rejected. A later call can resend them.
+        lost: The number of letters that an earlier call skipped, and that can no longer be resent, because the dead
+            letter topic has since been truncated, repartitioned or created again. Only one call reports each.
+    """
+
+    sent: dict[str, int]
+    skipped: int
+    lost: int
+
+
+class _Listing(NamedTuple):
+    """A record of `TOPIC.skipped`."""
+
+    topic_id: str
+    partition: int
+    offsets: set[int]
+
+
+def dead_letters(store: Store, topic: str) -> Iterator[DeadLetter]:
+    """List the dead letters that have not been resent. This joins no group, and works on a read-only store.
+
+    Args:
+        store: An open store.
+        topic: The name of the dead letter topic.
+
+    Returns:
+        A lazy iterator: first the letters that `resend` has skipped, then the newer ones. Within a partition, they are
+        in offset order. While a `resend` is running, the letters that it is working on may be included or not.
+
+    Raises:
+        UnknownTopicError: The topic does not exist.
+        ConfigError: The topic `TOPIC.skipped` is used for something else.
+        OffsetOutOfRangeError: During iteration, unread letters were removed.
+    """
+    return map(_letter, _Backlog(store, store.topic(topic, create=False)).records())
+
+
+def resend(
+    store: Store, topic: str, *, where: Callable[[DeadLetter], bool] | None = None, to: str | None = None
+) -> ResendReport:
+    """Resend dead letters to their source topics, each exactly once, even after a crash.
+
+    Each becomes a new record with the letter's key, value and original headers. Every group that reads the destination
+    receives it. The letters remain in their topic: the consumer group `resend-TOPIC` tracks the progress, and the topic
+    `TOPIC.skipped` lists the letters that `where` rejected. If the group is deleted or its offsets expire
+    (`offsets.retention.minutes`, seven days on Apache Kafka), the letters that remain are resent again.
+
+    Letters are resent in transactions of about 1 MiB. After an error, including one from `where`, earlier transactions
+    remain committed. The letter that caused it, the others in its transaction and all later ones are left for the next
+    call.
+
+    Concurrent calls share the work. Each returns only when all letters that existed at its start, and that it selects,
+    have been resent by one of them.
+
+    Args:
+        store: An open store.
+        topic: The name of the dead letter topic.
+        where: Returns whether to resend a letter. `None` resends all of them.
+        to: An existing topic that receives all letters, instead of their source topics.
+
+    Returns:
+        How many letters were resent, skipped and lost.
+
+    Raises:
+        UnknownTopicError: The dead letter topic or a destination does not exist.
+        ConfigError: A selected letter has no source topic and `to` is `None`, a destination is the dead letter topic
+            itself or `TOPIC.skipped`, or that topic is used for something else.
+        RecordTooLargeError: A letter exceeds its destination's `max_message_bytes`.
+        InvalidRecordError: A letter for a compacted topic has no key.
+        GroupNotEmptyError: Another member of `resend-TOPIC` holds letters, and committed nothing for 120 seconds.
+        OutcomeUnknownError: The last transaction may have been committed. It is safe to call this again.
+    """
+    if where is not None and not callable(where):
+        raise ConfigError(f"where={where!r} is not valid: pass a function that takes a DeadLetter")
+    letters = store.topic(topic, create=False)
+    with store.producer() as producer:
+        return _Resender(store, producer, letters, where, to).run()
+
+
+def _letter(record: RawRecord) -> DeadLetter:
+    letter = DeadLetter(record, *parse_headers(record.headers))
+    try:
+        check_name(letter.source_topic or "")
+    except InvalidTopicError:
+        return letter._replace(source_topic=None)
+    return letter
+
+
+def _skipped_topic(store: Store, letters: RawTopic) -> RawTopic | None:
+    try:
+        return store.topic(f"{letters.name}.skipped", create=False)
+    except (UnknownTopicError, InvalidTopicError):  # the suffix can make a name too long
+        return None
+
+
+def _listing(record: RawRecord) -> _Listing:
+    try:
+        found = json.loads(record.value or b"")
+        return _Listing(found["topic_id"], int(found["partition"]), set(map(int, found["offsets"])))
+    except (KeyError, TypeError, ValueError) as error:
+        raise ConfigError(
+            f"resend keeps its state in the topic {record.topic!r}, which has another record at offset "
+            f"{record.offset}: use that name for nothing else"
+        ) from error
+
+
+def _read_offsets(letters: RawTopic, offsets: Mapping[int, set[int]]) -> Iterator[RawRecord]:
+    """Yield the records at these offsets, by partition, that still exist."""
+    starts = {
+        partition: max(first, min(offsets[partition]))
+        for partition, first in letters.beginning_offsets().items()
+        if max(offsets.get(partition, ()), default=-1) >= first
+    }
+    if starts:
+        for record in letters.read(start=starts, until={one: max(offsets[one]) + 1 for one in starts}):
+            if record.offset in offsets[record.partition]:
+                yield record
+
+
+def _positions(store: Store, topic: RawTopic) -> dict[int, int]:
+    """Return where the group of `resend` continues in each partition of a topic."""
+    try:
+        progress = store.groups(f"resend-{topic.name}")[0].partitions
+    except GroupNotFoundError:
+        progress = ()
+    committed = {one.partition: one.committed or 0 for one in progress if one.topic == topic.name}
+    return {number: max(first, committed.get(number, 0)) for number, first in topic.beginning_offsets().items()}
+
+
+class _Backlog:
+    """Where the letters are that have not been resent.
+
+    A concurrent `resend` moves letters to the end of `TOPIC.skipped`. Reading that last cannot miss one.
+    """
+
+    def __init__(self, store: Store, letters: RawTopic) -> None:
+        self._letters = letters
+        self._starts = _positions(store, letters)
+        self._skipped: defaultdict[int, set[int]] = defaultdict(set)
+        self.is_complete = True
+        """False if an open transaction hides the end of `TOPIC.skipped`."""
+        if (topic := _skipped_topic(store, letters)) is None:
+            return
+        starts = _positions(store, topic)
+        topics = topic._backend.topics
+        end = topics.bounds(topic._state, [0])[0][1]
+        self.is_complete = topics.stable_bounds(topic._state, [0])[0][1] >= end
+        for listing in map(_listing, topic.read(start=starts)):
+            if listing.topic_id == letters.topic_id:
+                start = self._starts.get(listing.partition, 0)
+                self._skipped[listing.partition].update(offset for offset in listing.offsets if offset < start)
+
+    def is_skipped(self, record: RawRecord) -> bool:
+        """Return whether a letter is listed in `TOPIC.skipped`."""
+        return record.offset in self._skipped.get(record.partition, ())
+
+    def progress(self) -> object:
+        """Return a value that changes when a letter is resent, or skipped for the first time."""
+        return self._starts, sum(map(len, self._skipped.values()))
+
+    def records(self) -> Iterator[RawRecord]:
+        """Yield the letters, the skipped ones first."""
+        yield from _read_offsets(self._letters, self._skipped)
+        yield from self._letters.read(start=self._starts)
+
+
+class _Resender:
+    """One call of `resend`."""
+
+    def __init__(
+        self,
+        store: Store,
+        producer: Producer,
+        letters: RawTopic,
+        where: Callable[[DeadLetter], bool] | None,
+        to: str | None,
+    ) -> None:
+        self._store = store
+        self._producer = producer
+        self._letters = letters
+        self._where = where
+        self._to = to
+        self._sent: Counter[str] = Counter()
+        self._lost = 0
+        self._rejected: defaultdict[int, set[int]] = defaultdict(set)
+        """The offsets that `where` rejected, by partition."""
+        self._destination = cache(partial(_destination, store, letters))
+        if to is not None:
+            self._destination(to)
+
+    def run(self) -> ResendReport:
+        """Consume both topics, until all letters that exist now were resent or rejected."""
+        ends, progress, deadline = self._letters.end_offsets(), None, clock.Deadline(MAX_STALL_SECONDS)
+        self._consume_skipped()
+        self._consume_new()
+        while True:
+            backlog = _Backlog(self._store, self._letters)
+            left = (one for one in backlog.records() if one.offset < ends.get(one.partition, 0))
+            unseen = next((one for one in left if one.offset not in self._rejected[one.partition]), None)
+            if unseen is None and backlog.is_complete:
+                return ResendReport(dict(self._sent), sum(map(len, self._rejected.values())), self._lost)
+            if backlog.progress() != progress:
+                progress, deadline = backlog.progress(), clock.Deadline(MAX_STALL_SECONDS)
+            elif deadline.passed():
+                name = self._letters.name
+                raise GroupNotEmptyError(
+                    f"another member of the group 'resend-{name}' or 'resend-{name}.skipped' holds dead letters, and "
+                    f"has committed nothing for {MAX_STALL_SECONDS:g} seconds: stop it, and resend again. This call "
+                    f"resent {self._sent.total()}"
+                )
+            clock.sleep(RETRY_SECONDS)
+            if unseen is not None:
+                (self._consume_skipped if backlog.is_skipped(unseen) else self._consume_new)()
+
+    def _consume_skipped(self) -> None:
+        if (topic := _skipped_topic(self._store, self._letters)) is not None:
+            self._consume(topic, self._listed)
+
+    def _consume_new(self) -> None:
+        self._consume(self._letters, lambda record: [record])
+
+    def _listed(self, record: RawRecord) -> list[RawRecord | None]:
+        """Return the letters that a record of skipped offsets lists, and None for each one that is lost."""
+        listing = _listing(record)
+        offsets = {listing.partition: listing.offsets} if listing.topic_id == self._letters.topic_id else {}
+        found = list(_read_offsets(self._letters, offsets))
+        return [*found, *[None] * (len(listing.offsets) - len(found))]
+
+    def _consume(self, topic: RawTopic, letters_of: Callable[[RawRecord], Iterable[RawRecord | None]]) -> None:
+        """Resend or skip the letters for the records of a topic, in the partitions that this member gets."""
+        group = self._store.consumer_group(f"resend-{topic.name}", topic, enable_auto_commit=False)
+        with contextlib.suppress(FencedMemberError), group:  # `run` finds the letters of the aborted transaction
+            some = map(letters_of, group.records(until="end"))
+            has_more = True
+            while has_more:
+                with self._producer.transaction(group) as transaction:
+                    sent, lost, has_more = self._fill(transaction, some)
+                self._sent += sent
+                self._lost += lost
+
+    @cached_property
+    def _listings(self) -> Topic[Any, Any]:
+        """The topic of skipped offsets, created when it is first needed."""
+        return self._store.topic(f"{self._letters.name}.skipped", value=JSON, retention_ms=-1)
+
+    def _fill(
+        self, transaction: Transaction, some: Iterator[Iterable[RawRecord | None]]
+    ) -> tuple[Counter[str], int, bool]:
+        """Add letters to a transaction until it is full. Return those sent and lost, and whether there may be more."""
+        sent: Counter[str] = Counter()
+        skipped: defaultdict[int, list[int]] = defaultdict(list)
+        size = lost = 0
+        for records in some:
+            for record in records:
+                if record is None:
+                    lost += 1
+                    continue
+                size += LETTER_BYTES + len(record.value or b"")
+                letter, rejected = _letter(record), self._rejected[record.partition]
+                if record.offset not in rejected and (self._where is None or self._where(letter)):
+                    sent[self._send(transaction, letter)] += 1
+                else:
+                    rejected.add(record.offset)
+                    skipped[record.partition].append(record.offset)
+            if size > MAX_BYTES:
+                break
+        for partition, offsets in skipped.items():
+            listing = {"topic_id": self._letters.topic_id, "partition": partition, "offsets": offsets}
+            transaction.send(self._listings, listing, partition=0)
+        return sent, lost, size > MAX_BYTES
+
+    def _send(self, transaction: Transaction, letter: DeadLetter) -> str:
+        """Add a letter to a transaction, and return its destination."""
+        record, name = letter.record, self._to or letter.source_topic
+        if name is None:
+            raise ConfigError(
+                f"the dead letter in {record.topic!r}, partition {record.partition}, offset {record.offset} has no "
+                "source topic: choose a destination, or filter it out"
+            )
+        headers = [one for one in record.headers if not one[0].startswith(HEADER_PREFIX)]
+        transaction.send(self._destination(name), record.value, key=record.key, headers=headers)
+        return name
+
+
+def _destination(store: Store, letters: RawTopic, name: str) -> RawTopic:
+    if name in (letters.name, f"{letters.name}.skipped"):
+        raise ConfigError(f"the dead letters of {letters.name!r} cannot be resent to {name!r}: choose another topic")
+    try:
+        return store.topic(name, create=False)
+    except UnknownTopicError as error:
+        raise UnknownTopicError(
+            f"there is no topic {name!r} to resend the dead letters of {letters.name!r} to: create it, choose another "
+            "destination, or filter them out"
+        ) from error

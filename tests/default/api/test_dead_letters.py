@@ -1,0 +1,143 @@
+"""`kafkalite.dead_letters` and `kafkalite.resend`. The tests of the command cover more of them."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite import DeadLetter, ResendReport
+from kafkalite.api import dead_letters as module
+
+SOURCE = [("_dlq.errors.topic", b"orders")]
+
+
+@pytest.fixture
+def store(open_store: Callable[..., kafkalite.Store]) -> kafkalite.Store:
+    return open_store(":memory:")
+
+
+def values(store: kafkalite.Store) -> list[bytes | None]:
+    return [letter.record.value for letter in kafkalite.dead_letters(store, "failed")]
+
+
+def test_the_letters_of_both_kinds_of_groups_are_described(store: kafkalite.Store) -> None:
+    store.topic("failed")
+    store.topic("orders", partitions=2).append_many([b"1", b"{"], partition=1)
+    with store.consumer_group("g", store.topic("orders", value=kafkalite.JSON), dead_letter="failed") as group:
+        assert [record.value for record in group.records()] == [1]
+    with store.share_group("s", "orders", dead_letter="failed") as shared:
+        shared.reject(shared.poll()[0])
+    first, second = kafkalite.dead_letters(store, "failed")
+    assert first[1:6] == ("orders", 1, 1, "g", 0)
+    assert (first.error or "").startswith("cannot be decoded")
+    assert (second.record.topic, second.record.offset, *second[1:6]) == ("failed", 1, "orders", 1, 0, "s", 1)
+
+
+@pytest.mark.parametrize("value", [None, b"", b"\xff", b"-1 ", "²".encode(), b"9" * 5000])
+def test_malformed_headers_are_none(store: kafkalite.Store, value: bytes | None) -> None:
+    names = ["topic", "partition", "offset", "delivery.count"]
+    headers = [("_dlq.errors.group", b"\xff"), ("_dlq.errors.message", None)]
+    store.topic("failed").append(b"x", headers=[*headers, *((f"_dlq.errors.{name}", value) for name in names)])
+    assert [letter[1:] for letter in kafkalite.dead_letters(store, "failed")] == [(None,) * 6]
+
+
+def test_the_last_failure_is_not_mixed_with_an_earlier_one(store: kafkalite.Store) -> None:
+    store.topic("failed").append(b"x", headers=[*SOURCE, ("_dlq.errors.message", b"old"), ("_dlq.errors.topic", b"b")])
+    assert [(one.source_topic, one.error) for one in kafkalite.dead_letters(store, "failed")] == [("b", None)]
+
+
+def test_listing_needs_two_reads_of_a_read_only_store(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("orders")
+        failed = store.topic("failed", partitions=4)
+        for number in range(12):
+            failed.append(b"%d" % number, headers=SOURCE, partition=number % 4)
+        report = kafkalite.resend(store, "failed", where=lambda letter: letter.record.offset == 1)
+        assert report == ResendReport({"orders": 4}, 8, 0)
+        failed.append(b"new", partition=0)
+    reads, read = [], kafkalite.Topic.read
+    monkeypatch.setattr(kafkalite.Topic, "read", lambda it, **how: reads.append(it.name) or read(it, **how))  # type: ignore[func-returns-value]
+    monkeypatch.delattr(kafkalite.Store, "topics")
+    with kafkalite.connect(path, read_only=True) as store:
+        *skipped, new = values(store)
+    assert (sorted(int(one or b"") for one in skipped), new) == ([0, 1, 2, 3, 8, 9, 10, 11], b"new")
+    assert reads == ["failed.skipped", "failed", "failed"]
+
+
+@pytest.mark.parametrize(
+    ("headers", "error", "text"),
+    [
+        ([], kafkalite.ConfigError, "offset 3 has no source topic"),
+        ([("_dlq.errors.topic", b"gone")], kafkalite.UnknownTopicError, "no topic 'gone' to resend"),
+        ([("_dlq.errors.topic", b"failed")], kafkalite.ConfigError, "cannot be resent to 'failed'"),
+    ],
+)
+def test_an_error_keeps_earlier_transactions(
+    store: kafkalite.Store,
+    monkeypatch: pytest.MonkeyPatch,
+    headers: list[tuple[str, bytes]],
+    error: type[Exception],
+    text: str,
+) -> None:
+    monkeypatch.setattr(module, "MAX_BYTES", module.LETTER_BYTES + 1)  # two letters in a transaction
+    orders = store.topic("orders")
+    store.topic("failed").append_many([b"a", b"b", b"c", b"d", b"e"], headers=[*[SOURCE] * 3, headers, SOURCE])
+    with pytest.raises(error, match=text):
+        kafkalite.resend(store, "failed")
+    assert ([one.value for one in orders.read()], values(store)) == ([b"a", b"b"], [b"c", b"d", b"e"])
+    assert kafkalite.resend(store, "failed", where=lambda one: one.source_topic == "orders") == ({"orders": 2}, 1, 0)
+    assert kafkalite.resend(store, "failed", to="orders") == ({"orders": 1}, 0, 0)
+    assert [one.value for one in orders.read()] == [b"a", b"b", b"c", b"e", b"d"]
+
+
+def test_invalid_arguments_are_refused(store: kafkalite.Store) -> None:
+    with pytest.raises(kafkalite.UnknownTopicError):
+        kafkalite.dead_letters(store, "failed")
+    store.topic("failed")
+    for to in ("failed", "failed.skipped"):
+        with pytest.raises(kafkalite.ConfigError, match="cannot be resent to"):
+            kafkalite.resend(store, "failed", to=to)
+    with pytest.raises(kafkalite.ConfigError, match="where="):
+        kafkalite.resend(store, "failed", where="a")  # type: ignore[arg-type]
+    store.topic("failed.skipped").append(b"other")
+    for call in (kafkalite.dead_letters, kafkalite.resend):
+        with pytest.raises(kafkalite.ConfigError, match="use that name for nothing else"):
+            call(store, "failed")
+
+
+def test_another_member_never_causes_a_false_success(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The other member holds the only partition, until it leaves during the second wait."""
+    orders, waits = store.topic("orders"), []
+    store.topic("failed").append(b"a", headers=SOURCE)
+    with store.consumer_group("resend-failed", "failed", enable_auto_commit=False) as other:
+        assert other.assignment
+        with monkeypatch.context() as patch:
+            patch.setattr(module, "MAX_STALL_SECONDS", 0)
+            patch.setattr(module, "RETRY_SECONDS", 0)
+            with pytest.raises(kafkalite.GroupNotEmptyError, match="holds dead letters"):
+                kafkalite.resend(store, "failed")
+
+        def sleep(seconds: float) -> None:
+            waits.append(seconds)
+            if len(waits) == 2:
+                other.close()
+
+        monkeypatch.setattr("kafkalite.system.clock.sleep", sleep)
+        assert kafkalite.resend(store, "failed") == ({"orders": 1}, 0, 0)
+    assert [one.value for one in orders.read()] == [b"a"]
+
+
+def test_a_filter_is_asked_once_for_each_letter(store: kafkalite.Store) -> None:
+    store.topic("orders")
+    store.topic("failed").append_many([b"a", b"b", b"c"], headers=[SOURCE] * 3)
+    seen: list[DeadLetter] = []
+
+    def is_first(letter: DeadLetter) -> bool:
+        seen.append(letter)
+        return len(seen) == 1
+
+    assert (kafkalite.resend(store, "failed", where=is_first), len(seen)) == (({"orders": 1}, 2, 0), 3)
+    store.topic("failed").delete_records({0: 2})
+    assert values(store) == [b"c"]
+    assert [kafkalite.resend(store, "failed") for _ in range(2)] == [({"orders": 1}, 0, 1), ({}, 0, 0)]
