@@ -148,6 +148,8 @@ class KafkaMember:
     # Rebalance callbacks, which the library calls in the polling thread
 
     def _on_assign(self, consumer: Any, partitions: list[TopicPartition]) -> None:
+        if self._is_leaving:  # a client that is closing never answers a request for offsets
+            return
         self.epoch += 1
         self._first_fetch = Deadline(JOIN_SECONDS)
         assign = consumer.incremental_assign if self._is_cooperative else consumer.assign
@@ -366,7 +368,8 @@ class KafkaMember:
 
     def _is_at(self, ends: Mapping[PartitionKey, int]) -> bool:
         """Return whether all records before these ends were delivered, and no partition is still to come."""
-        if self._unstarted or any(at < ends.get(key, 0) for key, at in self.positions.items()):
+        queued = {_key_of_run(run): run.columns.offsets[0] for run in reversed(self._runs)}  # past transaction markers
+        if self._unstarted or any(queued.get(key, at) < ends.get(key, 0) for key, at in self.positions.items()):
             return False
         is_complete = ends.keys() <= self._original | self.owned.keys()
         return (bool(self.owned) and is_complete and not self._config.is_worker) or self._is_settled(ends)
